@@ -23,16 +23,16 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o600) -> None:
 
     On OSError the temporary file is removed and the old content is untouched.
     """
-    _replace(path, data, mode, sync=True)
+    _replace_file_atomically(path, data, mode, sync=True)
     fsync_directory(path.parent)
 
 
 def write_atomically(path: Path, data: bytes, *, mode: int = 0o600) -> None:
     """Replace *path* atomically but without fsync, for files that a power cut makes obsolete."""
-    _replace(path, data, mode, sync=False)
+    _replace_file_atomically(path, data, mode, sync=False)
 
 
-def _replace(path: Path, data: bytes, mode: int, *, sync: bool) -> None:
+def _replace_file_atomically(path: Path, data: bytes, mode: int, *, sync: bool) -> None:
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}.tmp")
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
     try:

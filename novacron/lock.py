@@ -48,7 +48,7 @@ class DataDirectoryLock:
         try:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as exc:
-            holder = _describe_holder(self._path)
+            holder = _describe_lock_holder(self._path)
             os.close(self._descriptor)
             raise DataDirectoryBusyError(
                 f"the data directory {data.root} is in use",
@@ -94,7 +94,7 @@ def check_owner(data: DataDirectory) -> None:
     if user == 0 and (owner := owner_of(data.secrets)):
         raise DataDirectoryUnusableError(
             f"refusing to boot on {data.root} as root",
-            why=f"the directory belongs to {_describe_user(owner)}, who could not read files that root writes",
+            why=f"the directory belongs to {_user_name_for_message(owner)}, who could not read files that root writes",
             remedy="boot as that user, or change the directory's owner to root (chown -R)",
             key="system.data_dir",
         )
@@ -124,7 +124,7 @@ def _unusable_error(root: Path, exc: OSError) -> DataDirectoryUnusableError:
     if link := dangling_link(place):
         why, remedy = link, DANGLING_LINK_REMEDY
     elif exc.errno in (errno.EACCES, errno.EPERM):
-        why = f"permission denied to {_describe_user(os.geteuid())} at {place}; {describe_owner(place)}"
+        why = f"permission denied to {_user_name_for_message(os.geteuid())} at {place}; {describe_owner(place)}"
         remedy = (
             f"{permission_remedy(root)}, or set system.data_dir to a directory that this user owns"
         )
@@ -157,20 +157,20 @@ def describe_owner(path: Path) -> str:
         except OSError:
             continue
         mode = stat.S_IMODE(found.st_mode)
-        return f"{place} belongs to {_describe_user(found.st_uid)} and has mode {mode:04o}"
+        return f"{place} belongs to {_user_name_for_message(found.st_uid)} and has mode {mode:04o}"
     return "the owner is unknown"
 
 
 def permission_remedy(root: Path) -> str:
     """Return the remedy for a permission error on *root*; it never suggests chown of a parent."""
-    user = _describe_user(os.geteuid())
+    user = _user_name_for_message(os.geteuid())
     if os.path.lexists(root):
         return f"run the node as the owner, change the directory's owner to {user} (chown -R)"
     name = user.removeprefix("user ")
     return f"create the directory for {user}, as root: “install -d -m 700 -o {name} {root}”"
 
 
-def _describe_user(number: int) -> str:
+def _user_name_for_message(number: int) -> str:
     import pwd  # Only needed after a failure.
 
     try:
@@ -179,7 +179,7 @@ def _describe_user(number: int) -> str:
         return f"user {number}"
 
 
-def _describe_holder(path: Path) -> str:
+def _describe_lock_holder(path: Path) -> str:
     try:
         owner = json.loads(path.read_bytes())
         return f"pid {int(owner['pid'])}, boot {owner['boot_id']}"

@@ -35,7 +35,7 @@ class Family:
             raise ValueError(f"metric {name} is already defined differently")
         _families[name] = self
 
-    def _check(self, labels: Labels) -> Labels:
+    def _check_label_count(self, labels: Labels) -> Labels:
         if len(labels) != len(self.label_names):
             raise ValueError(f"{self.name} takes labels {self.label_names}, got {labels}")
         return labels
@@ -52,7 +52,7 @@ class Counter(Family):
 
     def inc(self, *labels: str, by: float = 1.0) -> None:
         """Increase the counter of these label values."""
-        key = self._check(labels)
+        key = self._check_label_count(labels)
         self.values[key] = self.values.get(key, 0.0) + by
 
 
@@ -65,16 +65,16 @@ class Gauge(Family):
 
     def set(self, value: float, *labels: str) -> None:
         """Set the gauge of these label values."""
-        self.values[self._check(labels)] = value
+        self.values[self._check_label_count(labels)] = value
 
     def add(self, by: float, *labels: str) -> None:
         """Add *by* to the gauge; each contributor later subtracts what it added."""
-        key = self._check(labels)
+        key = self._check_label_count(labels)
         self.values[key] = self.values.get(key, 0.0) + by
 
     def remove(self, *labels: str) -> None:
         """Stop exporting the series of these label values."""
-        self.values.pop(self._check(labels), None)
+        self.values.pop(self._check_label_count(labels), None)
 
 
 class Histogram(Family):
@@ -94,7 +94,7 @@ class Histogram(Family):
 
     def observe(self, value: float, *labels: str) -> None:
         """Count *value* in the histogram of these label values."""
-        key = self._check(labels)
+        key = self._check_label_count(labels)
         counts, total = self.values.get(key) or ([0] * (len(self.buckets) + 1), 0.0)
         counts[bisect_left(self.buckets, value)] += 1
         self.values[key] = (counts, total + value)

@@ -40,19 +40,19 @@ def connect(
 def dial(host: str, port: int, proxy: Proxy | None, timeout_seconds: float) -> socket.socket:
     """Open a TCP connection or a tunnel. Raises ProxyError, OSError or UnicodeError."""
     if proxy is None:
-        return _dial(host, port, timeout_seconds)
-    require_tunnel_support(proxy)
+        return _open_tcp_connection(host, port, timeout_seconds)
+    require_proxy_tunnel_support(proxy)
     authority = urls.host_header(host, port)
-    connection = _dial_proxy(proxy, timeout_seconds)
+    connection = _connect_to_proxy(proxy, timeout_seconds)
     try:
-        _open_tunnel(connection, proxy, authority, timeout_seconds)
+        _open_http_connect_tunnel(connection, proxy, authority, timeout_seconds)
     except BaseException:
         connection.close()
         raise
     return connection
 
 
-def require_tunnel_support(proxy: Proxy) -> None:
+def require_proxy_tunnel_support(proxy: Proxy) -> None:
     if proxy.url.scheme == "https":
         raise ProxyError(
             f"{proxy} uses TLS, and tunnels through such a proxy are not supported",
@@ -61,14 +61,16 @@ def require_tunnel_support(proxy: Proxy) -> None:
         )
 
 
-def proxy_unreachable(proxy: Proxy, exc: Exception, timeout_seconds: float) -> ProxyError:
+def proxy_unreachable_error(proxy: Proxy, exc: Exception, timeout_seconds: float) -> ProxyError:
     return ProxyError(
         f"{proxy} is unreachable: {describe_error(exc, proxy.url.host, timeout_seconds)}",
         "check the proxy's address, and that it is running",
     )
 
 
-def tunnel_error(proxy: Proxy, authority: str, exc: OSError, timeout_seconds: float) -> ProxyError:
+def proxy_tunnel_error(
+    proxy: Proxy, authority: str, exc: OSError, timeout_seconds: float
+) -> ProxyError:
     return ProxyError(
         f"{proxy} opened no tunnel to {authority}: {describe_error(exc, proxy.url.host, timeout_seconds)}",
         "check that it is an HTTP proxy and can reach the server; see its log",
@@ -77,21 +79,21 @@ def tunnel_error(proxy: Proxy, authority: str, exc: OSError, timeout_seconds: fl
 
 def proxy_refusal(proxy: Proxy, status: int, authority: str) -> ProxyError:
     """Return the error for a proxy's HTTP *status*."""
-    answer = status_text(status)
+    response = status_text(status)
     if status == 407:
         fault = "rejects the user or password" if proxy.url.userinfo else "requires a login"
         return ProxyError(
-            f"{proxy} {fault} ({answer})",
+            f"{proxy} {fault} ({response})",
             "add credentials to the proxy URL: http://USER:PASSWORD@HOST:PORT",
             permanent=True,
         )
     if status >= 500 or status in (408, 429):
         return ProxyError(
-            f"{proxy} cannot reach {authority} ({answer})",
+            f"{proxy} cannot reach {authority} ({response})",
             "check that the proxy can reach the server, or add it to no_proxy",
         )
     return ProxyError(
-        f"{proxy} refuses to connect to {authority} ({answer})",
+        f"{proxy} refuses to connect to {authority} ({response})",
         "allow that host and port on the proxy, or add the host to no_proxy",
         permanent=True,
     )
@@ -128,27 +130,27 @@ def format_utc(seconds: float) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(seconds))
 
 
-def _dial(host: str, port: int, timeout_seconds: float) -> socket.socket:
+def _open_tcp_connection(host: str, port: int, timeout_seconds: float) -> socket.socket:
     connection = socket.create_connection((host, port), timeout_seconds)
     # http.client writes a request's head and body separately.
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return connection
 
 
-def _dial_proxy(proxy: Proxy, timeout_seconds: float) -> socket.socket:
+def _connect_to_proxy(proxy: Proxy, timeout_seconds: float) -> socket.socket:
     try:
-        return _dial(proxy.url.host, proxy.port, timeout_seconds)
+        return _open_tcp_connection(proxy.url.host, proxy.port, timeout_seconds)
     except (OSError, UnicodeError) as exc:
         if not proxy.url.port:
             with contextlib.suppress(OSError, UnicodeError):
-                return _dial(proxy.url.host, proxies.FALLBACK_PORT, timeout_seconds)
-        raise proxy_unreachable(proxy, exc, timeout_seconds) from exc
+                return _open_tcp_connection(proxy.url.host, proxies.FALLBACK_PORT, timeout_seconds)
+        raise proxy_unreachable_error(proxy, exc, timeout_seconds) from exc
 
 
-def _open_tunnel(
+def _open_http_connect_tunnel(
     connection: socket.socket, proxy: Proxy, authority: str, timeout_seconds: float
 ) -> None:
-    headers = proxy.tunnel_headers(authority)
+    headers = proxy.connect_request_headers(authority)
     lines = [f"CONNECT {authority} HTTP/1.1", *map(": ".join, headers.items()), "", ""]
     head, deadline = b"", time.monotonic() + timeout_seconds
     try:
@@ -164,6 +166,6 @@ def _open_tunnel(
         if found is None:
             raise ProtocolError("the response is not HTTP" if head else "the connection closed")
     except OSError as exc:
-        raise tunnel_error(proxy, authority, exc, timeout_seconds) from exc
+        raise proxy_tunnel_error(proxy, authority, exc, timeout_seconds) from exc
     if not 200 <= int(found[1]) < 300:
         raise proxy_refusal(proxy, int(found[1]), authority)

@@ -41,7 +41,7 @@ class Proxy(Record):
     variable: str  # the environment variable it came from, if any
 
     @property
-    def shown(self) -> str:
+    def url_without_credentials(self) -> str:
         return f"{self.url.scheme}://{join_address(self.url.host, self.port)}"
 
     @property
@@ -50,11 +50,13 @@ class Proxy(Record):
         login = self.url.userinfo
         return {"Proxy-Authorization": urls.basic_authorization(login)} if login else {}
 
-    def tunnel_headers(self, authority: str) -> dict[str, str]:
+    def connect_request_headers(self, authority: str) -> dict[str, str]:
         return {"Host": authority, "User-Agent": "NovaCron", **self.headers}
 
     def __str__(self) -> str:
-        return f"the proxy {self.shown}" + (f" (from {self.variable})" if self.variable else "")
+        return f"the proxy {self.url_without_credentials}" + (
+            f" (from {self.variable})" if self.variable else ""
+        )
 
 
 def parse(text: str, variable: str = "") -> Proxy:
@@ -83,7 +85,7 @@ def select(
 
     *setting* is a URL, ``env`` or empty. As in curl, ``no_proxy`` also overrides a URL.
     """
-    if not setting or _is_exempt(host, environ):
+    if not setting or _is_exempt_by_no_proxy(host, environ):
         return None
     if setting != FROM_ENVIRONMENT:
         return parse(setting)
@@ -99,7 +101,9 @@ def select_for_download(
     For compatibility, and unlike curl, this accepts ``HTTP_PROXY`` and ``HOST:PORT`` in ``no_proxy``,
     tunnels through an ``https://`` proxy without TLS, and ignores SOCKS in ``all_proxy``.
     """
-    if _is_exempt(host, environ) or _is_exempt(join_address(host, port), environ):
+    if _is_exempt_by_no_proxy(host, environ) or _is_exempt_by_no_proxy(
+        join_address(host, port), environ
+    ):
         return None
     own = (f"{scheme}_proxy", f"{scheme.upper()}_PROXY")
     variable, value = _first_set(own + _VARIABLES[scheme], environ)
@@ -113,7 +117,7 @@ def select_for_download(
 
 def unused_variable(scheme: str, host: str, environ: Mapping[str, str] = os.environ) -> str:
     """Return the proxy variable that curl would have used for *host*, if any."""
-    if is_loopback(host) or _is_exempt(host, environ):
+    if is_loopback(host) or _is_exempt_by_no_proxy(host, environ):
         return ""
     return _first_set(_VARIABLES[scheme], environ)[0]
 
@@ -122,7 +126,9 @@ def bypass_note(
     scheme: str, host: str, environ: Mapping[str, str] = os.environ, *, port: int | None = None
 ) -> str:
     """Explain why no proxy was used, if a variable is the cause. Only downloads pass *port*."""
-    if _is_exempt(host, environ) or (port and _is_exempt(join_address(host, port), environ)):
+    if _is_exempt_by_no_proxy(host, environ) or (
+        port and _is_exempt_by_no_proxy(join_address(host, port), environ)
+    ):
         return f"no proxy was used, because no_proxy matches {host}"
     if scheme == "http" and environ.get("HTTP_PROXY"):
         return "HTTP_PROXY was not used: like curl, only http_proxy in lower case is read"
@@ -151,7 +157,7 @@ def matches_no_proxy(host: str, no_proxy: str) -> bool:
     return False
 
 
-def _is_exempt(host: str, environ: Mapping[str, str]) -> bool:
+def _is_exempt_by_no_proxy(host: str, environ: Mapping[str, str]) -> bool:
     return matches_no_proxy(host, _first_set(("no_proxy", "NO_PROXY"), environ)[1])
 
 

@@ -34,7 +34,7 @@ class CommandUsers(Record):
     sudo_user: User | None = None  # who became the caller through sudo
 
 
-_parties: CommandUsers | None = None
+_command_users: CommandUsers | None = None
 
 
 def current_user() -> User:
@@ -55,7 +55,7 @@ def user_by_uid(uid: int, fallback_gid: int) -> User:
 
 def caller_uid() -> int:
     """Return the uid of the user who ran the command, whatever the current privileges."""
-    return os.geteuid() if _parties is None else _parties.caller.uid
+    return os.geteuid() if _command_users is None else _command_users.caller.uid
 
 
 def caller_name() -> str:
@@ -72,39 +72,42 @@ def caller_name() -> str:
 
 def can_switch_user() -> bool:
     """Return whether this process can switch between the caller's and the node's privileges."""
-    return _parties is not None
+    return _command_users is not None
 
 
 def is_impersonating_node() -> bool:
     """Return whether this process currently runs as the node's user for a different caller."""
-    return _parties is not None and _parties.caller.uid != _parties.node.uid == os.geteuid()
+    return (
+        _command_users is not None
+        and _command_users.caller.uid != _command_users.node.uid == os.geteuid()
+    )
 
 
 @contextmanager
-def acting_for(parties: CommandUsers) -> Iterator[None]:
+def acting_for(users: CommandUsers) -> Iterator[None]:
     """Run the block as the caller, allowing switches to the node's user. Needs root."""
-    global _parties
-    before, _parties = _parties, parties
+    global _command_users
+    before, _command_users = _command_users, users
     try:
-        with _as_user(parties.caller):
+        with _running_as_user(users.caller):
             yield
     finally:
-        _parties = before
+        _command_users = before
 
 
 def as_node() -> AbstractContextManager[None]:
     """Return a context that runs with the privileges of the node's user."""
-    return _as_user(_parties.node if _parties else None)
+    return _running_as_user(_command_users.node if _command_users else None)
 
 
 def as_caller() -> AbstractContextManager[None]:
     """Return a context that runs with the privileges of the user who ran the command."""
-    return _as_user(_parties.caller if _parties else None)
+    return _running_as_user(_command_users.caller if _command_users else None)
 
 
 def as_root() -> AbstractContextManager[None]:
     """Return a context that runs as root, if this process can switch users."""
-    return _as_user(User(0, 0, ()) if _parties else None)
+    return _running_as_user(User(0, 0, ()) if _command_users else None)
 
 
 def as_reader(path: str | os.PathLike[str]) -> AbstractContextManager[None]:
@@ -112,14 +115,14 @@ def as_reader(path: str | os.PathLike[str]) -> AbstractContextManager[None]:
 
     That is the caller, unless the node's user controls the path or alone can read it.
     """
-    if _parties is None:
-        return _as_user(None)
-    caller, node, sudo_user = _parties.caller, _parties.node, _parties.sudo_user
+    if _command_users is None:
+        return _running_as_user(None)
+    caller, node, sudo_user = _command_users.caller, _command_users.node, _command_users.sudo_user
     if belongs_to_node(path):
-        return _as_user(node)
+        return _running_as_user(node)
     # An NFS home directory is closed to root, but open to the user who invoked sudo.
     able = (user for user in (caller, sudo_user, node) if user and can_access(user, path, os.R_OK))
-    return _as_user(next(able, caller))
+    return _running_as_user(next(able, caller))
 
 
 def as_writer(path: str | os.PathLike[str]) -> AbstractContextManager[None]:
@@ -127,22 +130,22 @@ def as_writer(path: str | os.PathLike[str]) -> AbstractContextManager[None]:
 
     That is the node's user in its directories; elsewhere the sudo user if able, or the caller.
     """
-    if _parties is None:
-        return _as_user(None)
-    directory, sudo_user = Path(path).parent, _parties.sudo_user
+    if _command_users is None:
+        return _running_as_user(None)
+    directory, sudo_user = Path(path).parent, _command_users.sudo_user
     if belongs_to_node(directory):
-        return _as_user(_parties.node)
+        return _running_as_user(_command_users.node)
     if sudo_user and can_access(sudo_user, directory, os.W_OK | os.X_OK):
-        return _as_user(sudo_user)
-    return _as_user(_parties.caller)
+        return _running_as_user(sudo_user)
+    return _running_as_user(_command_users.caller)
 
 
 def belongs_to_node(path: str | os.PathLike[str]) -> bool:
     """Return whether *path* passes through a directory or link that the node's user owns."""
-    if _parties is None or _parties.node.uid == _parties.caller.uid:
+    if _command_users is None or _command_users.node.uid == _command_users.caller.uid:
         return False
     with as_caller(), suppress(OSError):
-        return _passes_through_owner(Path(path).absolute(), _parties.node.uid, _MAX_SYMLINKS)
+        return _passes_through_owner(Path(path).absolute(), _command_users.node.uid, _MAX_SYMLINKS)
     return False
 
 
@@ -162,24 +165,24 @@ def _passes_through_owner(path: Path, uid: int, links_left: int) -> bool:
 
 def can_access(user: User, path: str | os.PathLike[str], mode: int) -> bool:
     """Return whether *user* may access *path*, like :func:`os.access`."""
-    with _as_user(user):
+    with _running_as_user(user):
         return os.access(path, mode)
 
 
 @contextmanager
-def _as_user(user: User | None) -> Iterator[None]:
+def _running_as_user(user: User | None) -> Iterator[None]:
     if user is None or user.uid == os.geteuid():
         yield
         return
     before = current_user()
     try:
-        _set_ids(user)
+        _set_process_uid_and_gids(user)
         yield
     finally:
-        _set_ids(before)
+        _set_process_uid_and_gids(before)
 
 
-def _set_ids(user: User) -> None:
+def _set_process_uid_and_gids(user: User) -> None:
     os.setresuid(0, 0, 0)
     os.setgroups(user.groups)
     os.setresgid(user.gid, user.gid, user.gid)

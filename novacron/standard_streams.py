@@ -25,7 +25,7 @@ def ignore_stderr_failures() -> None:
     """Drop text that cannot be written to standard error, instead of failing the command."""
     stream = sys.stderr
     if isinstance(stream, TextIOWrapper):
-        sys.stderr = _LossyStream(
+        sys.stderr = _ErrorIgnoringStream(
             stream.buffer,
             stream.encoding,
             "backslashreplace",
@@ -34,7 +34,7 @@ def ignore_stderr_failures() -> None:
         )
 
 
-class _LossyStream(TextIOWrapper):
+class _ErrorIgnoringStream(TextIOWrapper):
     def write(self, text: str, /) -> int:
         try:
             return super().write(text)

@@ -26,7 +26,7 @@ _BOMS = (
 
 def decode(data: bytes) -> str:
     """Decode UTF-8, UTF-16 or UTF-32 without its byte order mark. Raises UnicodeDecodeError."""
-    return data.decode(_detect_encoding(data))
+    return data.decode(_detect_text_encoding(data))
 
 
 def as_utf8(data: bytes) -> bytes:
@@ -37,7 +37,7 @@ def as_utf8(data: bytes) -> bytes:
         return data
 
 
-def _detect_encoding(data: bytes) -> str:
+def _detect_text_encoding(data: bytes) -> str:
     for mark, encoding in _BOMS:
         if data.startswith(mark):
             return encoding

@@ -69,7 +69,7 @@ def _secrets_as_before() -> Iterator[None]:
     if redaction._forms != before:
         redaction._forms.clear()
         redaction._forms.update(before)
-        redaction._sort_forms()
+        redaction._sort_secrets_longest_first()
 
 
 @pytest.fixture(scope="session")

@@ -17,7 +17,7 @@ from novacron.security.storage import make_directories
 USES: dict[str, Callable[[Path], object]] = {
     "node.yaml": read_bytes,
     "password": lambda link: read_secret_file(link, key="cache.redis.password"),
-    "node.pem": lambda link: outside_material._read(link, "security.certificate"),
+    "node.pem": lambda link: outside_material._read_certificate_file(link, "security.certificate"),
     "secrets": lambda link: make_directories(DataDirectory(link.parent)),
     "pki": lambda link: make_directories(DataDirectory(link.parent)),
 }

@@ -106,7 +106,7 @@ def test_the_variables_rank_as_for_curl(
 )
 def test_downloads_keep_the_settings_that_earlier_releases_took(scheme, environ, expected) -> None:
     proxy = proxies.select_for_download(scheme, "a.test", 8080, environ)
-    assert (proxy and proxy.shown) == expected
+    assert (proxy and proxy.url_without_credentials) == expected
 
 
 def test_a_proxy_without_a_port_is_also_sought_on_the_earlier_default(

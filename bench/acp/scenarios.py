@@ -78,7 +78,11 @@ def run_one_transfer(bottleneck: Bottleneck, congestion: str, acp: str) -> dict[
         _sample_rtts(a, trips, _SETTLE_SECONDS)
         cleared = time.monotonic()
         path.relay.clear()
-        settled_at, received, began = trips.count_nodes, b.received_bytes(), time.monotonic()
+        settled_at, received, began = (
+            trips.count_nodes,
+            b.received_bytes(),
+            time.monotonic(),
+        )
         _sample_rtts(a, trips, bottleneck.seconds)
         seconds, received = time.monotonic() - began, b.received_bytes() - received
         stats = path.relay.statistics().ab

@@ -23,10 +23,10 @@ import trio
 from novacron._native import tcp
 from novacron.address import split_address
 from novacron.config.schema import AmstSettings
-from novacron.dwcp.amst.links.congestion import Congestion
+from novacron.dwcp.amst.links.congestion import CongestionControl
 from novacron.dwcp.amst.links.listener import open_data_listener
 from novacron.dwcp.amst.links.native import NativeEngine, NativeLink
-from novacron.dwcp.amst.links.supervisor import NativeSupervisor
+from novacron.dwcp.amst.links.supervisor import NativeLinkSupervisor
 from novacron.dwcp.amst.links.v1.link import V1Link
 from novacron.dwcp.amst.transfers.byte_streams import DEFAULT_WINDOW_BYTES
 from novacron.dwcp.link import Link, Source, Target, Transmission
@@ -82,7 +82,7 @@ class Content:
 
 
 async def dial(
-    link: NativeLink, congestion: Congestion, host: str, port: int, streams: int
+    link: NativeLink, congestion: CongestionControl, host: str, port: int, streams: int
 ) -> None:
     """Open *streams* connections for *link* and wait until all are authenticated.
 
@@ -116,13 +116,13 @@ class Worker:
         self._ready = trio.Event()
         self._link: Link | None = None
         self._transmission: Transmission | None = None
-        self._supervisor: NativeSupervisor | None = None
+        self._supervisor: NativeLinkSupervisor | None = None
 
     async def open(self, **request: Any) -> Response:
         """Open the file, engine and link; the receiver also listens and returns its port."""
         self._request = request
         self._sender: bool = request["role"] == "sender"
-        self._congestion = Congestion(request["congestion"])
+        self._congestion = CongestionControl(request["congestion"])
         self._content = Content(
             request["path"],
             request["size"],
@@ -181,7 +181,7 @@ class Worker:
         return {"congestion": "" if choice is None else choice.got}
 
     async def _start_supervisor(self, host: str, port: int, start: int) -> None:
-        supervisor = self._supervisor = NativeSupervisor(
+        supervisor = self._supervisor = NativeLinkSupervisor(
             self._native,
             host=host,
             port=port,

@@ -17,9 +17,9 @@ from h2 import events
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 
-from novacron.api.grpc.messages import POOL, message_class
+from novacron.api.grpc.messages import POOL, protobuf_class_for
 
-_Version = message_class(POOL.FindMessageTypeByName("novacron.v1.Version"))
+_Version = protobuf_class_for(POOL.FindMessageTypeByName("novacron.v1.Version"))
 
 
 def encode_grpc_frame(content: dict[str, Any]) -> bytes:

@@ -23,7 +23,7 @@ from bench.nodes.authority import Authority
 from bench.nodes.node import BootedNode
 from bench.servers.postgresql import DATABASE, USER, PostgreSQL
 from bench.servers.redis import RedisServer
-from novacron.boot.report import Report
+from novacron.boot.report import BootReport
 
 _WARM_UP_RUNS = 2
 _PEER_COUNT = 2
@@ -37,7 +37,7 @@ class _Series:
         self.components: dict[str, list[float]] = {}
         self.paths: list[list[str]] = []
 
-    def add(self, seconds: float, report: Report) -> None:
+    def add(self, seconds: float, report: BootReport) -> None:
         self.total.append(seconds)
         self.phases.append(
             sum(phase["end"] - phase["start"] for phase in report.phases if phase["end"])

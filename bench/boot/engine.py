@@ -18,10 +18,10 @@ import trio  # noqa: E402
 
 from bench.boot.graphs import Graph  # noqa: E402
 from novacron.boot import events  # noqa: E402
-from novacron.boot.engine import Engine  # noqa: E402
+from novacron.boot.engine import BootEngine  # noqa: E402
 from novacron.boot.node_view import EngineView  # noqa: E402
 from novacron.boot.options import EngineOptions  # noqa: E402
-from novacron.boot.registry import Definition  # noqa: E402
+from novacron.boot.registry import ComponentDefinition  # noqa: E402
 from novacron.component import Component, Criticality, Phase  # noqa: E402
 
 _TIMEOUT_SECONDS = 3600.0
@@ -47,9 +47,9 @@ class Sleeper(Component):
         return
 
 
-def build_definitions(graph: Graph) -> list[Definition]:
+def build_definitions(graph: Graph) -> list[ComponentDefinition]:
     return [
-        Definition(
+        ComponentDefinition(
             name=node.name,
             phase=Phase(node.phase),
             criticality=Criticality.CRITICAL,
@@ -61,7 +61,7 @@ def build_definitions(graph: Graph) -> list[Definition]:
     ]
 
 
-def run_engine(parts: Sequence[Definition], options: EngineOptions) -> dict[str, float]:
+def run_engine(parts: Sequence[ComponentDefinition], options: EngineOptions) -> dict[str, float]:
     """Boot *parts* to READY, stop them, and return both durations in seconds.
 
     Raises RuntimeError if the engine does not become READY or does not stop cleanly.
@@ -76,7 +76,7 @@ def run_engine(parts: Sequence[Definition], options: EngineOptions) -> dict[str,
 
     view = EngineView("bench", 0, time.time())
     began = time.perf_counter()
-    engine = Engine(parts, options, view, publish=publish)
+    engine = BootEngine(parts, options, view, publish=publish)
     stop = engine.request_stop
     code = trio.run(engine.run)
     ended = time.perf_counter()

@@ -6,7 +6,7 @@ import random
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from novacron.boot.report import PHASES, Report, finish_time
+from novacron.boot.report import PHASES, BootReport, finish_time
 
 
 class Node(NamedTuple):
@@ -116,7 +116,7 @@ def random_graph(components: int, seed: int) -> Graph:
     return Graph(f"random {components} (seed {seed})", tuple(nodes))
 
 
-def node_graph(report: Report) -> Graph:
+def node_graph(report: BootReport) -> Graph:
     """Build the dependency graph of a real boot, with its measured component times."""
     nodes = []
     for record in report.components:

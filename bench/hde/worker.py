@@ -17,7 +17,7 @@ from bench.amst.pair import CHUNK_BYTES, WINDOW_BYTES
 from bench.amst.worker import cpu_seconds, dial, serve
 from novacron._native import hde
 from novacron.config.schema import HdeSettings
-from novacron.dwcp.amst.links.congestion import Congestion
+from novacron.dwcp.amst.links.congestion import CongestionControl
 from novacron.dwcp.amst.links.listener import open_data_listener
 from novacron.dwcp.amst.links.native import NativeEngine, NativeLink
 from novacron.dwcp.amst.links.registry import SAME_HOST_BYTES_PER_SECOND
@@ -47,7 +47,7 @@ class Worker:
         self._sender = role == "sender"
         self._host = host
         self._same_host = same_host
-        self._congestion = Congestion("auto")
+        self._congestion = CongestionControl("auto")
         self._codecs = (*hde.available(), "delta")
         self._engine = await NativeEngine.open(self._nursery, threads=threads)
         if self._sender:

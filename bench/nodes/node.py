@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.harness import ROOT, BenchError, child_environment, python_command
-from novacron.boot.report import Report
+from novacron.boot.report import BootReport
 from novacron.boot.report_store import ReportStore
 from novacron.data_directory import DataDirectory
 from novacron.system_calls import pidfd_open
@@ -105,7 +105,7 @@ class BootedNode:
         """Return the ``host:port`` of the node's *kind* listener: ``rest``, ``peer``, …"""
         return str(self.ready["addresses"][kind])
 
-    def report(self) -> Report:
+    def report(self) -> BootReport:
         """Wait for the report of this boot and return it; raise BenchError on timeout."""
         store = ReportStore(DataDirectory(self.data_dir))
         deadline = time.monotonic() + _TIMEOUT_SECONDS

@@ -20,8 +20,8 @@ from bench.pba import peers as pba_peers
 from bench.pba.peers import HORIZON_SAMPLES
 from novacron.dwcp.pba import bands
 from novacron.dwcp.pba.experts import WINDOW_SECONDS, Array
-from novacron.dwcp.pba.model import Model
-from novacron.dwcp.pba.predictor import Predictor
+from novacron.dwcp.pba.model import LstmModel
+from novacron.dwcp.pba.predictor import BandwidthPredictor
 from novacron.dwcp.pba.traces import Trace, read_traces
 
 BASELINES = ("last", "ewma", "harmonic", "ar10", "rls")
@@ -81,7 +81,7 @@ def measure(args: argparse.Namespace) -> Figures:
 
 
 def evaluate(
-    traces: Sequence[Trace], models: Sequence[Model], entries: Sequence[Mapping[str, Any]]
+    traces: Sequence[Trace], models: Sequence[LstmModel], entries: Sequence[Mapping[str, Any]]
 ) -> Figures:
     sets, skipped = defaultdict(list), []
     for trace in traces:
@@ -131,7 +131,7 @@ def evaluate(
     }
 
 
-def _evaluate_model(cases: Sequence[Case], model: Model) -> None:
+def _evaluate_model(cases: Sequence[Case], model: LstmModel) -> None:
     series = [case.trace.rates[max(case.start - WARM_UP_SAMPLES, 0) :] for case in cases]
     found = bands.replay(series, lambda links, rates: bands.advance(links, rates, model))
     for case, forecasts in zip(cases, found, strict=True):
@@ -207,9 +207,13 @@ def _average_sets(sets: Sequence[Figures]) -> Figures | None:
     }
 
 
-def _forecast_microseconds(model: Model, links: int) -> int:
+def _forecast_microseconds(model: LstmModel, links: int) -> int:
     """Return the median CPU microseconds to forecast *links* links from one new sample each."""
-    predictor, traces, times = Predictor(model), pba_model.generate_traces(2, links, 100), []
+    predictor, traces, times = (
+        BandwidthPredictor(model),
+        pba_model.generate_traces(2, links, 100),
+        [],
+    )
     for second in range(100):
         rates = {trace.name: float(trace.rates[second]) for trace in traces}
         began = time.thread_time()

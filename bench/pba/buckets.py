@@ -8,7 +8,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any, NamedTuple
 
-from novacron.dwcp.pba.buckets import Bucket
+from novacron.dwcp.pba.buckets import TokenBucketEstimator
 from novacron.dwcp.pba.traces import list_files, read_lines
 
 _NUMBER = r"(\d{1,5}(?:\.\d*)?)"
@@ -46,7 +46,7 @@ def measure(drops: list[Drop]) -> dict[str, Any]:
             for other in drops[:at] + drops[at + 1 :]
             if abs(other.low_gbit - drop.low_gbit) < 0.05 * drop.low_gbit
         ]
-        bucket = Bucket()
+        bucket = TokenBucketEstimator()
         for other in others:
             for gbit in [other.high_gbit] * round(other.seconds) + [other.low_gbit] * 10:
                 bucket.observe(gbit * _BYTES_PER_GBIT)

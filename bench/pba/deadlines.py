@@ -14,10 +14,10 @@ from dataclasses import replace
 from typing import Any
 
 from bench.pba.model import count_trained_samples
-from novacron.dwcp.pba.allocation import Allocator, Claim
+from novacron.dwcp.pba.allocation import Allocator, BandwidthClaim
 from novacron.dwcp.pba.forecasts import Prediction
-from novacron.dwcp.pba.model import Model
-from novacron.dwcp.pba.predictor import Predictor
+from novacron.dwcp.pba.model import LstmModel
+from novacron.dwcp.pba.predictor import BandwidthPredictor
 from novacron.dwcp.pba.traces import Trace
 
 WARM_UP_SECONDS = 30
@@ -47,8 +47,10 @@ class Replay:
 
     def step(self, second: int, known: Prediction) -> None:
         """Simulate one second, given the prediction made from the earlier ones."""
-        claims = [Claim(weight) for weight in self.weights]
-        claims[0] = Claim(self.weights[0], self.left, WARM_UP_SECONDS + self.seconds - second)
+        claims = [BandwidthClaim(weight) for weight in self.weights]
+        claims[0] = BandwidthClaim(
+            self.weights[0], self.left, WARM_UP_SECONDS + self.seconds - second
+        )
         limits = self._allocator.limits(
             claims, *known.planning_rates, used=self.rates[second - 1], loaded=True
         )
@@ -70,7 +72,7 @@ def _share_by_weight(rate: float, weights: Sequence[int], limits: Sequence[int])
 
 
 def measure_worst_model(
-    traces: Sequence[Trace], models: Sequence[Model], learned: Sequence[Mapping[str, Any]]
+    traces: Sequence[Trace], models: Sequence[LstmModel], learned: Sequence[Mapping[str, Any]]
 ) -> dict[str, Any] | None:
     """Return the deadline results of the worst of *models*, on samples not used in training."""
     unseen = [
@@ -82,7 +84,7 @@ def measure_worst_model(
 
 
 def measure(
-    traces: Sequence[Trace], model: Model | None, *, seed: int = 0, replays: int = 300
+    traces: Sequence[Trace], model: LstmModel | None, *, seed: int = 0, replays: int = 300
 ) -> dict[str, Any] | None:
     """Return the share of deadlines met in random replays, or None if no replay is feasible."""
     rng = random.Random(seed)
@@ -93,7 +95,7 @@ def measure(
     possible = [one for one in drawn if 0 < one.size <= one.capacity]
     if not possible:
         return None
-    predictor = Predictor(model)
+    predictor = BandwidthPredictor(model)
     for second in range(1, WARM_UP_SECONDS + MAX_DEADLINE_SECONDS):
         active = {
             str(n): one

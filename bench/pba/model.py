@@ -14,7 +14,7 @@ import numpy
 import novacron
 from bench.harness import print_progress
 from novacron.dwcp.pba.experts import Array
-from novacron.dwcp.pba.model import Model
+from novacron.dwcp.pba.model import LstmModel
 from novacron.dwcp.pba.traces import Trace, digest, read_traces
 from novacron.dwcp.pba.training import train, training_length
 
@@ -53,9 +53,9 @@ def generate_traces(seed: int, count: int, seconds: int) -> list[Trace]:
     return traces
 
 
-def load(path: Path) -> Model:
+def load(path: Path) -> LstmModel:
     with numpy.load(path) as arrays:
-        return Model.from_arrays(dict(arrays))
+        return LstmModel.from_arrays(dict(arrays))
 
 
 def card_entry(trace: Trace) -> dict[str, Any]:
@@ -104,7 +104,7 @@ def main() -> None:
     figures = []
     for seed, path in enumerate(WEIGHTS):
         model, judged = train([trace.rates for trace in traces.values()], seed=seed)
-        arrays: dict[str, Any] = model.arrays()
+        arrays: dict[str, Any] = model.copy_weights()
         numpy.savez(path, **arrays)
         print_progress(f"seed {seed}: {judged}")
         figures.append(judged)

@@ -13,9 +13,9 @@ from novacron.cluster.state.gossip.core import (
     GOSSIP_INTERVAL_SECONDS,
     PUSH_INTERVAL_SECONDS,
     Changes,
+    GossipReplica,
     Members,
     Message,
-    Replica,
 )
 
 DELAY_SECONDS = (0.005, 0.05)
@@ -32,10 +32,10 @@ class _Cluster:
         self._order = itertools.count()
         self._reached = 0
         self._push_from: dict[str, float] = {}
-        self._replicas: dict[str, Replica] = {}
+        self._replicas: dict[str, GossipReplica] = {}
         members = Members(map(str, range(count)))
         for id in members.ordered:
-            self._replicas[id] = Replica(id, 1, self._random, partial(self._on_change, id))
+            self._replicas[id] = GossipReplica(id, 1, self._random, partial(self._on_change, id))
             self._replicas[id].set_members(members)
             self._schedule(
                 self._random.uniform(0, GOSSIP_INTERVAL_SECONDS),
@@ -67,7 +67,7 @@ class _Cluster:
 
     def _run_gossip_round(self, id: str) -> None:
         for peer in self._replicas[id].choose_partners():
-            self._send(self._on_request, id, peer, self._replicas[id].digest_message())
+            self._send(self._on_request, id, peer, self._replicas[id].build_digest_message())
         self._schedule(GOSSIP_INTERVAL_SECONDS, partial(self._run_gossip_round, id))
 
     def _send(

@@ -22,11 +22,11 @@ import numpy
 
 from bench.harness import BenchError, percentile, print_progress
 from bench.vm.trace import INCLUDED, Vm, read, sample
-from novacron.ml.registry import Registry, digest
+from novacron.ml.registry import ModelRegistry, weights_sha256
 from novacron.ml.weights import pack, unpack
 from novacron.placement.core import Column, Fleet
 from novacron.placement.hosts import CPUS, MEMORY, Host, Need
-from novacron.placement.lifetimes import Curves, Lives, Outlook, kind_of
+from novacron.placement.lifetimes import HostEmptyForecast, SurvivalCurves, VmLifetimes, kind_of
 
 HOST_CPUS, HOST_MEMORY_GB = 40.0, 256.0
 STEP_SECONDS = 300.0
@@ -97,10 +97,10 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
             others = [vm for batch in batches for vm in batch if id(vm) not in judging]
             began, end = vms[0].created, vms[-1].created
             lives = observed_lifetimes(others or vms, began + WARM_UP_FRACTION * (end - began))
-            curves = Curves.fit(lives)
+            curves = SurvivalCurves.fit(lives)
         else:
             lives = observed_lifetimes(everything, everything[-1].created)
-            curves = unpack("lifetimes", Registry(Path(), "lifetimes").weights("shipped"))
+            curves = unpack("lifetimes", ModelRegistry(Path(), "lifetimes").weights("shipped"))
         rows.append(_compare_placers(vms, args.hosts, seed, curves, lives))
 
     def ratio(one: str, other: str) -> float:
@@ -127,9 +127,9 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
     }
 
 
-def observed_lifetimes(vms: Sequence[Vm], now: float) -> Lives:
+def observed_lifetimes(vms: Sequence[Vm], now: float) -> VmLifetimes:
     """Return the lifetimes of *vms* as observed at *now*, censored for VMs still running."""
-    return Lives.of(
+    return VmLifetimes.from_rows(
         [
             (
                 _vm_kind(vm.cpus, vm.memory_gb, vm.rank),
@@ -148,21 +148,21 @@ def _vm_kind(cpus: float, memory_gb: float, rank: int) -> int:
 
 
 def _write_model(directory: Path, vms: Sequence[Vm], figures: dict[str, float]) -> None:
-    weights = pack(Curves.fit(observed_lifetimes(vms, vms[-1].created)))
+    weights = pack(SurvivalCurves.fit(observed_lifetimes(vms, vms[-1].created)))
     card = {
         "data": f"{len(vms)} machines of 3.5 days of the Azure Public Dataset V1 (Cortez et al., SOSP 2017)",
         "licence": "the data: CC BY 4.0, https://github.com/Azure/AzurePublicDataset",
         "date": time.strftime("%Y-%m-%d"),
         "method": "python -m bench place: hosts in use, on machines and days held out from the curves",
         "figures": figures,
-        "sha256": digest(weights),
+        "sha256": weights_sha256(weights),
     }
     (directory / "lifetimes.npz").write_bytes(weights)
     (directory / "lifetimes.json").write_text(json.dumps(card, indent=2) + "\n")
 
 
 def _compare_placers(
-    vms: Sequence[Vm], hosts: int, seed: int, curves: Curves, learned: Lives
+    vms: Sequence[Vm], hosts: int, seed: int, curves: SurvivalCurves, learned: VmLifetimes
 ) -> dict[str, Any]:
     """Replay the same VMs with every placer."""
     lives = [vm.ended - vm.created for vm in vms]
@@ -174,8 +174,8 @@ def _compare_placers(
     noisy = learned._replace(seconds=learned.seconds * errors)
     placers: dict[str, Callable[[], Placer]] = {
         "default": lambda: LearnedPlacer(vms, hosts, curves),
-        "shuffled_labels": lambda: LearnedPlacer(vms, hosts, Curves.fit(mixed)),
-        "noisy": lambda: LearnedPlacer(vms, hosts, Curves.fit(noisy)),
+        "shuffled_labels": lambda: LearnedPlacer(vms, hosts, SurvivalCurves.fit(mixed)),
+        "noisy": lambda: LearnedPlacer(vms, hosts, SurvivalCurves.fit(noisy)),
         "unlearned": lambda: DefaultPlacer(vms, hosts),
         "first_fit": lambda: Baseline(vms, hosts, _first_fit),
         "best_fit": lambda: Baseline(vms, hosts, _best_fit),
@@ -256,7 +256,7 @@ class DefaultPlacer(Placer):
 class LearnedPlacer(DefaultPlacer):
     """NovaCron's placement with survival curves."""
 
-    def __init__(self, vms: Sequence[Vm], hosts: int, curves: Curves) -> None:
+    def __init__(self, vms: Sequence[Vm], hosts: int, curves: SurvivalCurves) -> None:
         super().__init__(vms, hosts)
         kinds = [_vm_kind(vm.cpus, vm.memory_gb, vm.rank) for vm in vms]
         self._needs = [
@@ -280,7 +280,7 @@ class LearnedPlacer(DefaultPlacer):
 
     def advance_to(self, now: float) -> None:
         on = numpy.flatnonzero(self._places >= 0)
-        self.fleet.outlook = Outlook(
+        self.fleet.outlook = HostEmptyForecast(
             self._curves,
             len(self.fleet.hosts),
             self._kinds[on],

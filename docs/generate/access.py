@@ -47,7 +47,7 @@ def _format_routes(action: str) -> str:
     ]
     streams = [
         f"stream `{PREFIX}{row.path}`"
-        for row in Streams(cast(Services, None)).list_operations()
+        for row in Streams(cast(Services, None)).list_stream_operations()
         if row.action == action
     ]
     return ", ".join(routes + streams) or "a peer"

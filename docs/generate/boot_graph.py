@@ -9,7 +9,7 @@ import tempfile
 from pathlib import Path
 
 from novacron.boot.diagram import boot_sequence, dependency_graph
-from novacron.boot.registry import Definition
+from novacron.boot.registry import ComponentDefinition
 from novacron.config import load
 from novacron.data_directory import DataDirectory
 from novacron.node.composition import resolve
@@ -17,7 +17,7 @@ from novacron.node.composition import resolve
 PAGE = Path(__file__).resolve().parents[2] / "docs/internals/boot-graph.md"
 
 
-def definitions() -> list[Definition]:
+def definitions() -> list[ComponentDefinition]:
     with tempfile.TemporaryDirectory() as directory:
         return resolve(load((), (), {}), DataDirectory(Path(directory)))
 

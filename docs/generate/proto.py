@@ -25,9 +25,9 @@ from novacron.api.grpc.methods import (
     EXTRA_FIELD,
     PACKAGE,
     WRAPPER_FIELD,
-    Method,
-    camel_case,
-    list_methods,
+    GrpcMethod,
+    list_grpc_methods,
+    to_camel_case,
 )
 from novacron.api.operations import Operation, responses
 from novacron.api.rest.router import Router
@@ -116,8 +116,10 @@ class Messages:
                 if is_request or nullable:
                     kind = f"optional {kind}"
             elif is_request and _is_collection(kind) and (nullable or schema.get("default")):
-                wrappers.append(f"  message {camel_case(field)} {{ {kind} {WRAPPER_FIELD} = 1; }}")
-                kind = camel_case(field)
+                wrappers.append(
+                    f"  message {to_camel_case(field)} {{ {kind} {WRAPPER_FIELD} = 1; }}"
+                )
+                kind = to_camel_case(field)
             required = is_request and field in record.get("required", ())
             fields[f"{kind} {field}"] = _describe_field(schema, required, is_request)
         if self._shapes.setdefault(name, list(fields)) != list(fields):
@@ -202,7 +204,7 @@ def _format_comment(text: str, indent: str) -> list[str]:
     return [f"{indent}// {line}" for line in textwrap.wrap(" ".join(text.split()), 95)]
 
 
-def _render_rpc(method: Method, messages: Messages) -> list[str]:
+def _render_rpc(method: GrpcMethod, messages: Messages) -> list[str]:
     row = method.row
     request = row.request_record().model_json_schema()
     request.pop("description", None)
@@ -232,7 +234,9 @@ def rendered(before: str) -> str:
     messages = Messages(before)
     nothing = cast(Any, None)
     lines = [HEAD, "service NovaCron {"]
-    for method in list_methods(Router(nothing).operations, Streams(nothing).list_operations()):
+    for method in list_grpc_methods(
+        Router(nothing).operations, Streams(nothing).list_stream_operations()
+    ):
         lines += _render_rpc(method, messages)
     lines.append("}")
     for _, text in sorted(messages.texts.items()):

@@ -169,22 +169,22 @@ def native() -> Native:
         try:
             module = importlib.import_module(MODULE)
         except ImportError as exc:
-            raise _unavailable_error(str(exc)) from exc
-        _native = _check_abi(module)
+            raise _extension_load_error(str(exc)) from exc
+        _native = _check_extension_abi(module)
     return _native
 
 
-def _check_abi(module: ModuleType) -> Native:
+def _check_extension_abi(module: ModuleType) -> Native:
     lib = module.lib
     found = lib.nc_abi() if hasattr(lib, "nc_abi") else None
     if found != ABI_VERSION:
-        raise _unavailable_error(
+        raise _extension_load_error(
             f"the extension was built from other sources (ABI {found}, expected {ABI_VERSION})"
         )
     return Native(module.ffi, lib)
 
 
-def _unavailable_error(why: str) -> NativeUnavailableError:
+def _extension_load_error(why: str) -> NativeUnavailableError:
     return NativeUnavailableError(
         "cannot load NovaCron's C extension (novacron._native._nc)",
         why=why,

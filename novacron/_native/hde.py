@@ -22,13 +22,13 @@ def available() -> tuple[str, ...]:
 def version(codec: str) -> str:
     """Return a codec's library version, if installed. Raises NativeInvalidError if unknown."""
     loaded = native()
-    return loaded.text(loaded.lib.nc_codec_version(_codec_id(codec)))
+    return loaded.text(loaded.lib.nc_codec_version(_codec_id_for_name(codec)))
 
 
 def unavailable_reason(codec: str) -> str:
     """Return why a codec's library is unusable, or "". Raises NativeInvalidError if unknown."""
     loaded = native()
-    return loaded.text(loaded.lib.nc_codec_missing(_codec_id(codec)))
+    return loaded.text(loaded.lib.nc_codec_missing(_codec_id_for_name(codec)))
 
 
 class BlockSizes(Record):
@@ -60,7 +60,7 @@ def block_ends(sizes: BlockSizes, data: Bytes, *, last: bool = True) -> list[int
     return list(loaded.ffi.unpack(ends, count))
 
 
-def _codec_id(codec: str) -> int:
+def _codec_id_for_name(codec: str) -> int:
     try:
         return CODECS.index(codec)
     except ValueError:

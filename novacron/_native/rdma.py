@@ -33,11 +33,11 @@ class Peer(Record):
     lid: int
 
 
-class Device:
+class OpenRdmaDevice:
     def __init__(self, loaded: Native, pointer: Pointer) -> None:
         self._native = loaded
         self._pointer = pointer
-        self._channels: set[Channel] = set()
+        self._channels: set[RdmaChannel] = set()
 
     @property
     def name(self) -> str:
@@ -50,7 +50,7 @@ class Device:
         self._check_open()
         return bool(self._native.lib.nc_rdma_lost(self._pointer))
 
-    def open_channel(self, slots: int, slot_bytes: int) -> Channel:
+    def open_channel(self, slots: int, slot_bytes: int) -> RdmaChannel:
         """Open an RDMA channel, which the caller closes. Blocks while its pages are pinned.
 
         Each direction gets *slots* (2 to 1024) slots of *slot_bytes* (a multiple of 4096).
@@ -71,7 +71,7 @@ class Device:
             slot_bytes,
             handle,
         )
-        channel = Channel(self._native, self, handle[0])
+        channel = RdmaChannel(self._native, self, handle[0])
         self._channels.add(channel)
         return channel
 
@@ -88,7 +88,7 @@ class Device:
         if pointer is not None:
             self._native.lib.nc_rdma_close(pointer)
 
-    def forget(self, channel: Channel) -> None:
+    def unregister_channel(self, channel: RdmaChannel) -> None:
         self._channels.discard(channel)
 
     def _check_open(self) -> None:
@@ -96,10 +96,10 @@ class Device:
             raise NativeInvalidError("the RDMA device is closed")
 
 
-class Channel:
+class RdmaChannel:
     """A queue pair with its slabs. Used by one thread at a time."""
 
-    def __init__(self, loaded: Native, device: Device, pointer: Pointer) -> None:
+    def __init__(self, loaded: Native, device: OpenRdmaDevice, pointer: Pointer) -> None:
         self._native = loaded
         self.device = device
         self._open_pointer = pointer
@@ -140,20 +140,20 @@ class Channel:
         """Transfer ownership of the C channel to the caller, who closes it."""
         pointer = self._pointer
         self._open_pointer = None
-        self.device.forget(self)
+        self.device.unregister_channel(self)
         return pointer
 
     def close(self) -> None:
         """Close the channel, unless it is already closed or detached."""
         pointer, self._open_pointer = self._open_pointer, None
         if pointer is not None:
-            self.device.forget(self)
+            self.device.unregister_channel(self)
             self._native.lib.nc_rdma_channel_close(pointer)
 
 
 def open_device(
     name: str = "", *, port: int = 0, gid_index: int = -1, library: str | None = None
-) -> Device:
+) -> OpenRdmaDevice:
     """Open an RDMA device, which the caller closes. Blocks, for seconds on a faulty device.
 
     Args:
@@ -173,10 +173,10 @@ def open_device(
     loaded = native()
     handle = loaded.ffi.new("struct nc_rdma **")
     soname = loaded.ffi.NULL if library is None else loaded.ffi.new("char[]", library.encode())
-    wanted = loaded.ffi.new("char[]", name.encode())
+    device_name = loaded.ffi.new("char[]", name.encode())
     options = loaded.ffi.new(
         "struct nc_rdma_options *",
-        {"library": soname, "device": wanted, "port": port, "gid_index": gid_index},
+        {"library": soname, "device": device_name, "port": port, "gid_index": gid_index},
     )
     loaded.call(
         f"cannot use RDMA device {name}" if name else "cannot use RDMA",
@@ -184,4 +184,4 @@ def open_device(
         options,
         handle,
     )
-    return Device(loaded, handle[0])
+    return OpenRdmaDevice(loaded, handle[0])

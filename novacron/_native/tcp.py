@@ -42,19 +42,19 @@ class TcpInfo(Record):
 def available() -> tuple[str, ...]:
     """Return the congestion control algorithms that the kernel has loaded."""
     loaded = native()
-    return tuple(_read_algorithms(loaded, loaded.lib.NC_TCP_AVAILABLE).split())
+    return tuple(_read_congestion_algorithms(loaded, loaded.lib.NC_TCP_AVAILABLE).split())
 
 
 def allowed() -> tuple[str, ...]:
     """Return the congestion control algorithms that may be used without CAP_NET_ADMIN."""
     loaded = native()
-    return tuple(_read_algorithms(loaded, loaded.lib.NC_TCP_ALLOWED).split())
+    return tuple(_read_congestion_algorithms(loaded, loaded.lib.NC_TCP_ALLOWED).split())
 
 
 def default() -> str:
     """Return the default congestion control algorithm for new sockets."""
     loaded = native()
-    return _read_algorithms(loaded, loaded.lib.NC_TCP_DEFAULT)
+    return _read_congestion_algorithms(loaded, loaded.lib.NC_TCP_DEFAULT)
 
 
 def is_permitted(name: str) -> bool:
@@ -62,7 +62,9 @@ def is_permitted(name: str) -> bool:
     loaded = native()
     try:
         loaded.call(
-            f"cannot try congestion control {name!r}", loaded.lib.nc_tcp_probe, _encode_name(name)
+            f"cannot try congestion control {name!r}",
+            loaded.lib.nc_tcp_probe,
+            _encode_algorithm_name(name),
         )
     except (NativeDeniedError, NativeNotFoundError):
         return False
@@ -79,7 +81,10 @@ def set_algorithm(fd: int, name: str) -> None:
     """
     loaded = native()
     loaded.call(
-        f"cannot use congestion control {name!r}", loaded.lib.nc_tcp_set, fd, _encode_name(name)
+        f"cannot use congestion control {name!r}",
+        loaded.lib.nc_tcp_set,
+        fd,
+        _encode_algorithm_name(name),
     )
 
 
@@ -102,7 +107,7 @@ def info(fd: int) -> TcpInfo:
     )
 
 
-def _read_algorithms(loaded: Native, which: int) -> str:
+def _read_congestion_algorithms(loaded: Native, which: int) -> str:
     text = loaded.ffi.new("char[]", LIST_BYTES)
     loaded.call(
         "cannot list TCP congestion control algorithms",
@@ -114,7 +119,7 @@ def _read_algorithms(loaded: Native, which: int) -> str:
     return loaded.text(text)
 
 
-def _encode_name(name: str) -> bytes:
+def _encode_algorithm_name(name: str) -> bytes:
     # A zero byte would silently cut the name on the C side, and choose another algorithm.
     if not name.isascii() or not name.isprintable():
         raise NativeInvalidError(f"{name!r} is not the name of a congestion control algorithm")

@@ -49,19 +49,19 @@ def devices(library: str | None = None) -> tuple[RdmaDevice, ...]:
     verbs = handle[0]
     try:
         return tuple(
-            _query_device(loaded, verbs, i) for i in range(loaded.lib.nc_verbs_count(verbs))
+            _query_rdma_device(loaded, verbs, i) for i in range(loaded.lib.nc_verbs_count(verbs))
         )
     finally:
         loaded.lib.nc_verbs_close(verbs)
 
 
-def _query_device(loaded: Native, verbs: Pointer, index: int) -> RdmaDevice:
+def _query_rdma_device(loaded: Native, verbs: Pointer, index: int) -> RdmaDevice:
     device = loaded.ffi.new("struct nc_verbs_device *")
     loaded.call(
         f"cannot describe RDMA device {index}", loaded.lib.nc_verbs_device, verbs, index, device
     )
     try:
-        ports, reason = _query_ports(loaded, verbs, index), ""
+        ports, reason = _query_rdma_ports(loaded, verbs, index), ""
     except NativeError as exc:
         # Still list the device: /dev/infiniband may be inaccessible.
         ports, reason = (), str(exc)
@@ -76,7 +76,7 @@ def _query_device(loaded: Native, verbs: Pointer, index: int) -> RdmaDevice:
     )
 
 
-def _query_ports(loaded: Native, verbs: Pointer, index: int) -> tuple[RdmaPort, ...]:
+def _query_rdma_ports(loaded: Native, verbs: Pointer, index: int) -> tuple[RdmaPort, ...]:
     ports = loaded.ffi.new("struct nc_verbs_port[]", MAX_PORTS)
     count = loaded.ffi.new("size_t *")
     loaded.call(

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import trio
 
 from novacron.address import is_loopback, split_address
-from novacron.api.gate import Gate
+from novacron.api.gate import ApiGate
 from novacron.api.operations.operation import Services
 from novacron.api.rest.probes import Frontend
 from novacron.api.rest.router import Router
 from novacron.cache import Cache
-from novacron.cluster.state.component import State
-from novacron.cluster.trust.component import Trust
+from novacron.cluster.state.component import StateComponent
+from novacron.cluster.trust.component import ClusterTrust
 from novacron.component import (
     Criticality,
     Health,
@@ -34,7 +34,7 @@ from novacron.dwcp import Dwcp
 from novacron.environment import Environment, Identity
 from novacron.environment.ports import Listener, open_listening
 from novacron.errors import DatabaseError
-from novacron.http import HttpServer, Limits
+from novacron.http import HttpLimits, HttpServer
 from novacron.monitoring import Monitoring
 from novacron.network import Network
 from novacron.orchestration.component import Orchestration
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 
 ORCHESTRATION_RETRY_SECONDS = 1.0
 
-MAX_HTTP2_STREAMS = 100
+MAX_STREAMS_PER_CONNECTION = 100
 
 PROBE_TIMEOUT_SECONDS = 0.5
 """For the deep health check's connection to this node; half of the check's time limit."""
@@ -75,7 +75,7 @@ class Api(ReloadableComponent, ObservableComponent):
         database: Database,
         cache: Cache | None,
         network: Network | None,
-        trust: Trust | None,
+        trust: ClusterTrust | None,
         dwcp: Dwcp | None,
         environment: Environment,
         identity: Identity,
@@ -84,7 +84,7 @@ class Api(ReloadableComponent, ObservableComponent):
         directory: DataDirectory,
         node: NodeView,
         orchestration: Orchestration | None,
-        state: State | None,
+        state: StateComponent | None,
         monitoring: Monitoring | None,
     ) -> None:
         self._security = security
@@ -103,7 +103,7 @@ class Api(ReloadableComponent, ObservableComponent):
             configuration=configuration,
             directory=directory,
             api=self,
-            cluster_tokens=_build_cluster_tokens(database, cache, configuration),
+            cluster_tokens=_build_cluster_token_store(database, cache, configuration),
             orchestration=orchestration,
             state=state,
             monitoring=monitoring,
@@ -123,13 +123,13 @@ class Api(ReloadableComponent, ObservableComponent):
           PolicyError: an operation declares no role; the release is broken.
         """
         settings = self._settings
-        tls = self._tls_context()
+        tls = self._server_tls_context()
         listener = await open_listening(
             Listener("api", settings.listen_address, settings.port), previous_port=self._port
         )
         self._port = listener.port
         self._address = listener.address
-        gate = Gate(
+        gate = ApiGate(
             Router(self._services),
             self._services,
             self._buckets,
@@ -139,13 +139,15 @@ class Api(ReloadableComponent, ObservableComponent):
         if self._services.orchestration is not None:
             nursery.start_soon(self._serve_forwarded_calls, gate)
         front = self._front = Frontend(self._node, gate)
-        front.reverse_proxy = build_reverse_proxy(self._settings)
-        limits = Limits(max_connections=settings.max_connections, max_streams=MAX_HTTP2_STREAMS)
+        front.reverse_proxy = reverse_proxy_from_settings(self._settings)
+        limits = HttpLimits(
+            max_connections=settings.max_connections, max_streams=MAX_STREAMS_PER_CONNECTION
+        )
         self._server = HttpServer("api", front, limits, tls)
         await nursery.start(self._server.serve, listener)
         self._node.publish_address("rest", self._address)
 
-    async def _serve_forwarded_calls(self, gate: Gate) -> None:
+    async def _serve_forwarded_calls(self, gate: ApiGate) -> None:
         """Accept calls forwarded by peers, once the orchestration database is open."""
         orchestration = self._services.orchestration
         assert orchestration is not None
@@ -167,7 +169,7 @@ class Api(ReloadableComponent, ObservableComponent):
         self._settings = settings
         self._buckets.set_limits(settings.rate_limit, settings.rate_burst)
         if self._front is not None:
-            self._front.reverse_proxy = build_reverse_proxy(settings)
+            self._front.reverse_proxy = reverse_proxy_from_settings(settings)
 
     async def health_check(self, depth: HealthDepth) -> Health:
         """Check that the API is listening; a deep check also connects to its port."""
@@ -176,15 +178,15 @@ class Api(ReloadableComponent, ObservableComponent):
         return (
             Health(HealthState.HEALTHY)
             if depth is HealthDepth.SHALLOW
-            else await self._probe_listener()
+            else await self._check_listener_accepts_connections()
         )
 
     def statistics(self) -> Mapping[str, Any]:
         """Return the listen address, TLS status, and counts of connections and callers."""
         return {
             "address": self._address,
-            "tls": self._encrypted,
-            "connections": self._server.connections if self._server else 0,
+            "tls": self._uses_tls,
+            "connections": self._server.connection_count if self._server else 0,
             "callers": len(self._buckets),
         }
 
@@ -203,20 +205,20 @@ class Api(ReloadableComponent, ObservableComponent):
         self._server = self._front = None
 
     @property
-    def _encrypted(self) -> bool:
+    def _uses_tls(self) -> bool:
         if self._settings.tls == "auto":
             return not is_loopback(self._settings.listen_address)
         return self._settings.tls == "on"
 
-    def _tls_context(self) -> ssl.SSLContext | None:
-        if not self._encrypted:
+    def _server_tls_context(self) -> ssl.SSLContext | None:
+        if not self._uses_tls:
             return None
         # Use the certificates' own context, so that a renewal takes effect without a restart.
         context = self._security.certificates.api_context()
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         return context
 
-    async def _probe_listener(self) -> Health:
+    async def _check_listener_accepts_connections(self) -> Health:
         with trio.move_on_after(PROBE_TIMEOUT_SECONDS):
             try:
                 stream = await trio.open_tcp_stream(*split_address(self._address))
@@ -228,7 +230,7 @@ class Api(ReloadableComponent, ObservableComponent):
         return Health(HealthState.DEGRADED, f"connections to {self._address} are slow")
 
 
-def build_reverse_proxy(settings: ApiSettings) -> ReverseProxy | None:
+def reverse_proxy_from_settings(settings: ApiSettings) -> ReverseProxy | None:
     if not (settings.trusted_proxies or settings.path_prefix):
         return None
     from novacron.http.reverse_proxy import ReverseProxy
@@ -236,7 +238,7 @@ def build_reverse_proxy(settings: ApiSettings) -> ReverseProxy | None:
     return ReverseProxy(settings.trusted_proxies, settings.path_prefix)
 
 
-def _build_cluster_tokens(
+def _build_cluster_token_store(
     database: Database, cache: Cache | None, configuration: Configuration
 ) -> ClusterTokens | None:
     settings = configuration.loaded.settings

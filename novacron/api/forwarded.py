@@ -14,8 +14,8 @@ from novacron.api.errors import ForbiddenError, StreamInvalidError
 from novacron.api.operations.caller import Caller
 from novacron.api.operations.operation import audit_action
 from novacron.api.rest.call import PREFIX
-from novacron.api.rest.problems import status_of
-from novacron.api.websocket.remote import RemoteStream, error_to_json
+from novacron.api.rest.problems import http_status_of
+from novacron.api.websocket.remote import ForwardedClientStream, error_to_json
 from novacron.component import JsonObject
 from novacron.errors import DeniedError, NovaCronError
 from novacron.http.websocket import unwrap_group
@@ -50,16 +50,18 @@ class ForwardedCalls:
         self, operations: Iterable[Operation], streams: Streams, audit: AuditLog, peers: Peers
     ) -> None:
         self._operations = {one.name: one for one in operations if one.forwardable}
-        self._stream_rows = {row.name: row for row in streams.list_operations()}
+        self._stream_rows = {row.name: row for row in streams.list_stream_operations()}
         self._streams = streams
         self._audit = audit
         self._peers = peers
         self._unopened: list[str] = []
-        CALL.serve(peers, self._handle_call)
+        CALL.serve(peers, self._run_forwarded_operation)
         STREAM.serve(peers, self._open_stream)
 
-    async def _handle_call(self, node: str, body: ForwardedRequest) -> ForwardedResponse:
-        async def answer() -> JsonObject:
+    async def _run_forwarded_operation(
+        self, node: str, body: ForwardedRequest
+    ) -> ForwardedResponse:
+        async def authorize_and_run_operation() -> JsonObject:
             operation, caller, request = _parse_request(self._operations, node, body)
             work = partial(operation.handler, caller, request)
             target = _audit_target(operation, request)
@@ -69,26 +71,26 @@ class ForwardedCalls:
             )
             return result
 
-        return await _respond(answer)
+        return await _respond(authorize_and_run_operation)
 
     async def _open_stream(self, node: str, body: ForwardedRequest) -> ForwardedResponse:
         """Authorise a forwarded stream and return a single-use service name for opening it."""
 
-        async def answer() -> JsonObject:
+        async def register_single_use_stream() -> JsonObject:
             row, caller, request = _parse_request(self._stream_rows, node, body)
-            await self._authorize(row.action, caller, _audit_target(row, request))
+            await self._require_permission(row.action, caller, _audit_target(row, request))
             service = f"operation.{secrets.token_hex(16)}"
             self._peers.serve_streams(
-                service, partial(self._serve_stream, service, row, caller, request)
+                service, partial(self._serve_forwarded_stream, service, row, caller, request)
             )
             self._unopened.append(service)
             while len(self._unopened) > MAX_PENDING_STREAMS:
-                self._peers.stop_streams(self._unopened.pop(0))
+                self._peers.stop_serving_streams(self._unopened.pop(0))
             return {"service": service}
 
-        return await _respond(answer)
+        return await _respond(register_single_use_stream)
 
-    async def _serve_stream(
+    async def _serve_forwarded_stream(
         self,
         service: str,
         row: StreamOperation,
@@ -96,10 +98,10 @@ class ForwardedCalls:
         request: BaseModel,
         stream: trio.abc.HalfCloseableStream,
     ) -> None:
-        self._peers.stop_streams(service)
+        self._peers.stop_serving_streams(service)
         if service in self._unopened:
             self._unopened.remove(service)
-        remote = RemoteStream(stream)
+        remote = ForwardedClientStream(stream)
         work = partial(self._streams.run, row, caller, request, remote)
         problem: JsonObject | None = None
         try:
@@ -118,13 +120,13 @@ class ForwardedCalls:
         dry_run: bool = False,
     ) -> Any:
         """Run *work* if *caller* may perform *action*. A change is audited before it starts."""
-        await self._authorize(action, caller, target, dry_run=dry_run)
+        await self._require_permission(action, caller, target, dry_run=dry_run)
         if not RULES[action].changes:
             return await work()
         await self._write_audit_record(action, caller, target, "started", dry_run=dry_run)
         outcome = "failure"
         try:
-            answer = await work()
+            result = await work()
             outcome = "success"
         except DeniedError:
             outcome = "denied"
@@ -137,9 +139,9 @@ class ForwardedCalls:
                     await self._write_audit_record(action, caller, target, outcome, dry_run=dry_run)
                 except NovaCronError as exc:
                     log.error("cannot write the outcome of a call to the audit log: %s", exc)
-        return answer
+        return result
 
-    async def _authorize(
+    async def _require_permission(
         self, action: str, caller: Caller, target: str, *, dry_run: bool = False
     ) -> None:
         decision = decide(caller.principal, action)
@@ -207,18 +209,18 @@ def _parse_request(
     return row, Caller(principal, via=node), request
 
 
-async def _respond(answer: Callable[[], Awaitable[JsonObject]]) -> ForwardedResponse:
+async def _respond(handler: Callable[[], Awaitable[JsonObject]]) -> ForwardedResponse:
     """Run *handler* and wrap its result or its error in a response."""
     try:
-        return ForwardedResponse(answer=await answer())
+        return ForwardedResponse(answer=await handler())
     except Exception as exc:
         return ForwardedResponse(problem=_encode_error(exc))
 
 
 def _encode_error(error: Exception) -> JsonObject:
     """Encode *error* so that the forwarding node can raise it as its own."""
-    if isinstance(error, NovaCronError) and status_of(error) != 500:
-        return error_to_json(error, status_of(error))
+    if isinstance(error, NovaCronError) and http_status_of(error) != 500:
+        return error_to_json(error, http_status_of(error))
     incident = secrets.token_hex(8)
     log.error("incident %s: a forwarded call failed unexpectedly", incident, exc_info=error)
     return {

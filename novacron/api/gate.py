@@ -34,12 +34,12 @@ from novacron.api.operations.operation import (
 from novacron.api.rest.call import (
     PREFIX,
     SESSION_PATH,
-    Call,
+    ApiCall,
     Disconnected,
     linger_on_close,
     replay_body,
 )
-from novacron.api.rest.problems import incident_problem, problem_of, status_of
+from novacron.api.rest.problems import http_status_of, incident_problem, problem_of
 from novacron.api.rest.router import Router
 from novacron.component import JsonObject
 from novacron.errors import DeniedError, NovaCronError, RateLimitedError
@@ -61,9 +61,9 @@ from novacron.security.access.policy import RULES, decide
 from novacron.security.access.token_policy import STATE_PREFIX
 
 if TYPE_CHECKING:
-    from novacron.api.web.sessions import Sessions
+    from novacron.api.web.sessions import BrowserSessions
     from novacron.api.websocket.streams import Streams
-    from novacron.cluster.tokens.state_tokens import StateTokens
+    from novacron.cluster.tokens.state_tokens import ClusterStateTokens
 
 log = logging.getLogger("novacron.api")
 
@@ -82,7 +82,7 @@ _incidents = observe.Counter(
 )
 
 
-class Gate:
+class ApiGate:
     """The API as an ASGI application. *request_timeout* (seconds) includes body and response."""
 
     def __init__(
@@ -112,24 +112,24 @@ class Gate:
         return Streams(self._services)
 
     @cached_property
-    def _sessions(self) -> Sessions:
-        from novacron.api.web.sessions import Sessions
+    def _browser_sessions(self) -> BrowserSessions:
+        from novacron.api.web.sessions import BrowserSessions
 
-        return Sessions(self._services.identity.node_id, self._security.audit)
+        return BrowserSessions(self._services.identity.node_id, self._security.audit)
 
     @cached_property
-    def _state_tokens(self) -> StateTokens | None:
-        from novacron.cluster.tokens.state_tokens import StateTokens
+    def _etcd_token_store(self) -> ClusterStateTokens | None:
+        from novacron.cluster.tokens.state_tokens import ClusterStateTokens
 
-        return None if self._services.state is None else StateTokens(self._services.state)
+        return None if self._services.state is None else ClusterStateTokens(self._services.state)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        call = Call(scope, send)
+        call = ApiCall(scope, send)
         with call.span or spans.UNTRACED:
-            await self._handle_call(call, receive)
-            call.annotate_span()
+            await self._serve_call_with_timeout(call, receive)
+            call.annotate_trace_span()
 
-    async def _handle_call(self, call: Call, receive: Receive) -> None:
+    async def _serve_call_with_timeout(self, call: ApiCall, receive: Receive) -> None:
         try:
             with trio.move_on_after(self.request_timeout) as deadline:
                 # Long-running calls extend the deadline.
@@ -137,40 +137,40 @@ class Gate:
                 if not await self._serve_public(call):
                     await self._authorize_and_dispatch(call, receive)
             if deadline.cancelled_caught:
-                raise self._timeout_error(call)
+                raise self._request_timeout_error(call)
         except Disconnected:
             return
         except NovaCronError as exc:
-            await self._send_error(call, exc, receive)
+            await self._send_error_response(call, exc, receive)
         except Exception as exc:
-            await self._report_incident(call, exc)
+            await self._report_internal_error(call, exc)
 
-    async def _serve_public(self, call: Call) -> bool:
+    async def _serve_public(self, call: ApiCall) -> bool:
         """Serve the web page and session status, which need no login; return whether it did."""
         path = call.scope["path"]
         if call.method == "GET" and path == SESSION_PATH:
-            await self._sessions.send_status(call.scope, call.send)
+            await self._browser_sessions.send_status(call.scope, call.send)
         elif call.method == "GET" and (path == "/" or path.startswith("/web/")):
             from novacron.api.web.files import serve_file
 
             await serve_file(call.scope, call.send)
         return call.status is not None
 
-    async def _authorize_and_dispatch(self, call: Call, receive: Receive) -> None:
+    async def _authorize_and_dispatch(self, call: ApiCall, receive: Receive) -> None:
         try:
-            call.principal = await self._authenticate(call)
+            call.principal = await self._authenticate_caller(call)
         except UnauthenticatedError as exc:
             if call.by_cookie:
-                self._sessions.end(call.scope)
+                self._browser_sessions.end_session(call.scope)
             # Audit before rate limiting: the attempt was made either way, and the audit log has its
             # own limit for repeated denials.
-            await self._record_denial(call, "api.call", exc.code, exc.why)
+            await self._audit_denied_call(call, "api.call", exc.code, exc.why)
             self._apply_rate_limit(call)
             _denied.inc("unauthenticated")
             raise
         except RateLimitedError as exc:
             # This address has caused too many lookups of unknown tokens.
-            await self._record_denial(call, "api.call", exc.code, exc.why)
+            await self._audit_denied_call(call, "api.call", exc.code, exc.why)
             _denied.inc("rate")
             raise
         self._apply_rate_limit(call)
@@ -183,14 +183,16 @@ class Gate:
         call.scope["state"]["node"] = node
         stream = self._route_stream(call, path)
         # A gRPC call supplies its own routing function.
-        route = call.scope["state"].pop("route", self._route)
+        route = call.scope["state"].pop("route", self._route_rest_call)
         template, action, app = stream or route(call, path)
         decision = decide(call.principal, action)
         call.route = template
         why, remedy = decision.why, decision.remedy
         if decision.allowed:
             why = ""
-            if (stream or call.by_cookie) and (site := self._cross_site_origin(call, bool(stream))):
+            if (stream or call.by_cookie) and (
+                site := self._find_cross_site_origin(call, bool(stream))
+            ):
                 # Browsers let any page open a WebSocket with the user's cookies, and SameSite
                 # treats another port of this host as the same site.
                 why, remedy = f"cross-site request from {site}", FOREIGN_SITE_REMEDY
@@ -199,7 +201,7 @@ class Gate:
             error = ForbiddenError(
                 f"{call.method} {template} is not allowed", why=why, remedy=remedy
             )
-            await self._record_denial(call, action, error.code, why)
+            await self._audit_denied_call(call, action, error.code, why)
             raise error
         if call.method == "PUT" and stream:
             receive = self._stream_body(call, receive)
@@ -214,20 +216,20 @@ class Gate:
         call.scope["state"]["caller"] = call.caller
         if stream or call.scope["state"].get("lasts"):
             # Only for streams: this creates a reference cycle that needs the garbage collector.
-            call.scope["state"]["authenticate"] = partial(self._authenticate, call)
+            call.scope["state"]["authenticate"] = partial(self._authenticate_caller, call)
         if RULES[action].changes:
-            await self._run_audited(call, action, app, receive)
+            await self._run_with_audit_records(call, action, app, receive)
         else:
             await app(call.scope, receive, call.send)
             if call.status == 403:
                 # The handler denied access to a specific resource.
                 _denied.inc("resource")
-                await self._record_denial(call, action, ForbiddenError.code, "")
+                await self._audit_denied_call(call, action, ForbiddenError.code, "")
 
-    async def _authenticate(self, call: Call) -> Principal:
+    async def _authenticate_caller(self, call: ApiCall) -> Principal:
         header = find_header(call.scope["headers"], b"authorization")
         if header is None and find_header(call.scope["headers"], b"cookie"):
-            header = self._sessions.authorization(call.scope)
+            header = self._browser_sessions.authorization(call.scope)
             call.by_cookie = header is not None
         if header is not None:
             scheme, _, secret = header.decode("latin-1").partition(" ")
@@ -242,7 +244,7 @@ class Gate:
             principal = self._security.tokens.authenticate(secret.strip())
             if principal is None:
                 in_state = secret.lstrip().startswith(STATE_PREFIX)
-                if shared := self._state_tokens if in_state else self._cluster_tokens:
+                if shared := self._etcd_token_store if in_state else self._cluster_tokens:
                     principal = await shared.authenticate(secret.strip(), call.source)
             if principal is None:
                 raise UnauthenticatedError(
@@ -285,13 +287,13 @@ class Gate:
         except DeniedError as exc:
             raise UnauthenticatedError(exc.what, why=exc.why, remedy=exc.remedy) from exc
 
-    def _cross_site_origin(self, call: Call, is_stream: bool) -> str:
+    def _find_cross_site_origin(self, call: ApiCall, is_stream: bool) -> str:
         scope = call.scope
-        login_origin = self._sessions.origin(scope) if call.by_cookie else ""
+        login_origin = self._browser_sessions.origin(scope) if call.by_cookie else ""
         is_download = is_stream and call.method == "GET" and not wants_websocket(scope["headers"])
         return cross_site_origin(scope, login_origin, is_download=is_download)
 
-    def _apply_rate_limit(self, call: Call) -> None:
+    def _apply_rate_limit(self, call: ApiCall) -> None:
         """Charge the caller's token bucket, or raise RateLimitedError if it is empty."""
         now = trio.current_time()
         if call.principal is None:
@@ -309,7 +311,7 @@ class Gate:
                 retry_after=wait,
             )
 
-    def _route_stream(self, call: Call, path: str) -> tuple[str, str, AsgiApp] | None:
+    def _route_stream(self, call: ApiCall, path: str) -> tuple[str, str, AsgiApp] | None:
         """Route a WebSocket, upload or download request; return None for any other request."""
         opens = call.method == "GET" and wants_websocket(call.scope["headers"])
         # Check the suffix first, so other GETs skip the lookup. A HEAD must not start an export.
@@ -322,9 +324,9 @@ class Gate:
         row, in_path = found
         return PREFIX + row.path, row.action, partial(self.streams.serve, row, in_path)
 
-    def _route(self, call: Call, path: str) -> tuple[str, str, AsgiApp]:
+    def _route_rest_call(self, call: ApiCall, path: str) -> tuple[str, str, AsgiApp]:
         if path == SESSION_PATH:
-            return SESSION_PATH, "access.read", self._sessions.handle_request
+            return SESSION_PATH, "access.read", self._browser_sessions.handle_request
         try:
             operation, in_path = self.router.find(call.method, path)
         except RouteNotFoundError:
@@ -335,10 +337,12 @@ class Gate:
                 ) from None
             raise
         call.operation, call.dry_run = operation, operation.dry_run == "always"
-        answer = partial(self.router.handle_request, operation, in_path)
-        return PREFIX + operation.path, operation.action, answer
+        handler = partial(self.router.handle_request, operation, in_path)
+        return PREFIX + operation.path, operation.action, handler
 
-    async def _run_audited(self, call: Call, action: str, app: AsgiApp, receive: Receive) -> None:
+    async def _run_with_audit_records(
+        self, call: ApiCall, action: str, app: AsgiApp, receive: Receive
+    ) -> None:
         # Audit first, so no change goes unrecorded; with audit_on_failure: stop, a failure here
         # prevents the change.
         await self._write_audit_record(call, action, "started")
@@ -360,12 +364,12 @@ class Gate:
                     # The change has been made and its start audited, so do not report a failure.
                     log.error("cannot write the outcome of a call to the audit log: %s", exc)
 
-    async def _record_denial(self, call: Call, action: str, reason: str, why: str) -> None:
+    async def _audit_denied_call(self, call: ApiCall, action: str, reason: str, why: str) -> None:
         try:
             await self._security.audit.append_denied(
                 audit_action(action, dry_run=call.dry_run),
-                _audit_actor(call),
-                _audit_target(call),
+                _caller_name_for_audit(call),
+                _target_name_for_audit(call),
                 call.source,
                 {
                     "request": call.id,
@@ -379,11 +383,11 @@ class Gate:
             # The call is denied regardless.
             log.error("cannot write a denied call to the audit log: %s", exc)
 
-    async def _write_audit_record(self, call: Call, action: str, outcome: str) -> None:
+    async def _write_audit_record(self, call: ApiCall, action: str, outcome: str) -> None:
         await self._security.audit.append(
             action=audit_action(action, dry_run=call.dry_run),
-            actor=_audit_actor(call),
-            target=_audit_target(call),
+            actor=_caller_name_for_audit(call),
+            target=_target_name_for_audit(call),
             outcome=outcome,
             source=call.source,
             details={
@@ -396,18 +400,18 @@ class Gate:
             },
         )
 
-    def _token_name(self, call: Call) -> dict[str, str]:
+    def _token_name(self, call: ApiCall) -> dict[str, str]:
         """Return a node token's name for the audit log, since other nodes cannot look it up."""
-        token = self._security.tokens.find(call.principal.name) if call.principal else None
+        token = self._security.tokens.find_by_id(call.principal.name) if call.principal else None
         return {"token_name": token.name} if token else {}
 
-    async def _read_body(self, call: Call, receive: Receive) -> bytes:
+    async def _read_body(self, call: ApiCall, receive: Receive) -> bytes:
         """Read the whole request body, failing as soon as it exceeds the size limit."""
         limit = self.max_request_bytes
         length = find_header(call.scope["headers"], b"content-length")
         # h11 has checked that it is a number.
         if length is not None and int(length) > limit:
-            raise self._too_large_error()
+            raise self._body_too_large_error()
         received = bytearray()
         call.reading = True
         while True:
@@ -416,50 +420,52 @@ class Gate:
                 raise Disconnected
             received += message.get("body", b"")
             if len(received) > limit:
-                raise self._too_large_error()
+                raise self._body_too_large_error()
             if not message.get("more_body", False):
                 call.reading = False
                 return bytes(received)
 
-    def _stream_body(self, call: Call, receive: Receive) -> Receive:
+    def _stream_body(self, call: ApiCall, receive: Receive) -> Receive:
         """Return a ``receive`` for a body of any size, with a timeout on each chunk."""
         call.reading = True
 
-        async def received() -> Message:
+        async def receive_chunk_with_timeout() -> Message:
             with trio.move_on_after(self.request_timeout) as late:
                 message = await receive()
                 call.reading = message["type"] == "http.request" and message.get("more_body", False)
             if late.cancelled_caught:
-                raise self._timeout_error(call)
+                raise self._request_timeout_error(call)
             return message
 
-        return received
+        return receive_chunk_with_timeout
 
-    def _too_large_error(self) -> BodyTooLargeError:
+    def _body_too_large_error(self) -> BodyTooLargeError:
         return BodyTooLargeError(
             "the request is too large",
             why=f"the body is limited to {self.max_request_bytes} bytes",
             key="api.max_request_bytes",
         )
 
-    def _timeout_error(self, call: Call) -> NovaCronError:
+    def _request_timeout_error(self, call: ApiCall) -> NovaCronError:
         why = f"the time limit is {self.request_timeout:g} s"
         if call.reading:
             return SlowBodyError("timed out reading the request body", why=why)
         return DeadlineError("the request timed out", why=why, key="api.request_timeout")
 
-    async def _send_error(self, call: Call, error: NovaCronError, receive: Receive) -> None:
-        if status_of(error) == 500:
-            await self._report_incident(call, error)
+    async def _send_error_response(
+        self, call: ApiCall, error: NovaCronError, receive: Receive
+    ) -> None:
+        if http_status_of(error) == 500:
+            await self._report_internal_error(call, error)
             return
         if call.status is not None:
             return
         send: Send = call.send
         if isinstance(error, BodyTooLargeError) or call.reading:
             send = linger_on_close(call.send, receive)
-        await problem_of(error).respond(send, call.id)
+        await problem_of(error).send_http_response(send, call.id)
 
-    async def _report_incident(self, call: Call, error: Exception) -> None:
+    async def _report_internal_error(self, call: ApiCall, error: Exception) -> None:
         _incidents.inc()
         log.error(
             "incident %s: %s %s failed unexpectedly",
@@ -470,7 +476,7 @@ class Gate:
             extra={"request": call.id},
         )
         if call.status is None:
-            await incident_problem(call.id).respond(call.send, call.id)
+            await incident_problem(call.id).send_http_response(call.send, call.id)
 
 
 def _parse_json_fields(body: bytes) -> JsonObject:
@@ -482,16 +488,16 @@ def _parse_json_fields(body: bytes) -> JsonObject:
     return fields if isinstance(fields, dict) else {}
 
 
-def _audit_actor(call: Call) -> str:
+def _caller_name_for_audit(call: ApiCall) -> str:
     return str(Caller(call.principal)) if call.principal else "anonymous"
 
 
-def _audit_user(call: Call) -> dict[str, str]:
+def _audit_user(call: ApiCall) -> dict[str, str]:
     """Return the user name from the ``Novacron-User`` header, as audit details."""
     named = find_header(call.scope["headers"], b"novacron-user")
     return {"user": unquote(named.decode("latin-1"))[:100]} if named else {}
 
 
-def _audit_target(call: Call) -> str:
+def _target_name_for_audit(call: ApiCall) -> str:
     target = call.caller.target if call.caller else ""
     return target or call.scope["path"][:200]

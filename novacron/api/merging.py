@@ -45,7 +45,7 @@ class MergedPage(Record):
 def merge(pages: Mapping[str, NodePage], limit: int, *, newest_first: bool) -> MergedPage:
     """Merge *pages*, keyed by node id, into at most *limit* rows and each node's new position."""
 
-    def entries(node_id: str) -> Iterator[tuple[float, str, Row | None]]:
+    def iter_node_rows_with_time(node_id: str) -> Iterator[tuple[float, str, Row | None]]:
         page = pages[node_id]
         yield from ((row.time, node_id, row) for row in page.rows)
         if page.continues_at is not None:
@@ -55,7 +55,7 @@ def merge(pages: Mapping[str, NodePage], limit: int, *, newest_first: bool) -> M
     rows: list[JsonObject] = []
     taken = dict.fromkeys(pages, 0)
     size_bytes, more = 0, False
-    streams = map(entries, sorted(pages))
+    streams = map(iter_node_rows_with_time, sorted(pages))
     for _, node_id, row in heapq.merge(*streams, key=lambda one: one[0], reverse=newest_first):
         if row is None or len(rows) == limit or size_bytes >= MAX_PAGE_BYTES:
             more = True
@@ -70,7 +70,7 @@ def merge(pages: Mapping[str, NodePage], limit: int, *, newest_first: bool) -> M
     return MergedPage(rows, positions, more)
 
 
-class Cursor:
+class PageCursor:
     """A position for each node. As text: its kind's letter, then ``.NODE-POSITION`` for each node."""
 
     def __init__(self, kind: str, text: str | None) -> None:
@@ -79,18 +79,20 @@ class Cursor:
         pairs = (part.split("-") for part in (text or "").split(".")[1:])
         self._positions = {key: int(position) for key, position in pairs}
 
-    def position(self, node_id: str) -> int | None:
-        return self._positions.get(_key(node_id))
+    def position_of_node(self, node_id: str) -> int | None:
+        return self._positions.get(_short_node_id_hash(node_id))
 
     def advance(self, positions: Mapping[str, int]) -> None:
         """Update the given nodes' positions and keep the rest, since those nodes may return."""
-        self._positions |= {_key(node_id): position for node_id, position in positions.items()}
+        self._positions |= {
+            _short_node_id_hash(node_id): position for node_id, position in positions.items()
+        }
 
     def __str__(self) -> str:
         pairs = sorted(self._positions.items())
         return self._kind + "".join(f".{key}-{position}" for key, position in pairs)
 
 
-def _key(node_id: str) -> str:
+def _short_node_id_hash(node_id: str) -> str:
     # Short, so that hundreds of nodes fit in a URL. Not a prefix: configured ids may share one.
     return hashlib.blake2b(node_id.encode(), digest_size=6).hexdigest()

@@ -56,10 +56,12 @@ def main(arguments: list[str] | None = None) -> int:
         except OSError:
             discard_stdout()  # Lost output does not affect the exit status.
         return status
-    from novacron.node.inspect import analyze, check, show_plan
+    from novacron.node.inspect import analyze_earlier_boot, check, show_boot_plan
 
     return run_with_output(
-        lambda: (analyze if args.analyze else show_plan if args.plan else check)(args)
+        lambda: (analyze_earlier_boot if args.analyze else show_boot_plan if args.plan else check)(
+            args
+        )
     )
 
 

@@ -76,9 +76,11 @@ class BootState:
         self._known_good_lock = threading.Lock()
         self.lock = trio.Semaphore(1, max_value=1)  # no journal change may overlap a checkpoint
         self.quarantined: list[str] = []
-        self.previous = self._read(self._checkpoint_path, _check_checkpoint)
-        self._known_good = self._read(self._known_good_path, _check_known_good)
-        self.journal = self._open_journal()
+        self.previous = self._read_or_quarantine(self._checkpoint_path, _validate_checkpoint_file)
+        self._known_good = self._read_or_quarantine(
+            self._known_good_path, _validate_known_good_config
+        )
+        self.journal = self._open_undo_journal()
         for directory in (data.root, data.boot, data.boot / "reports", data.run):
             remove_leftovers(directory)
 
@@ -147,7 +149,9 @@ class BootState:
         """Close the undo journal's file."""
         self.journal.close()
 
-    def _read(self, path: Path, check: Callable[[JsonObject], object]) -> JsonObject | None:
+    def _read_or_quarantine(
+        self, path: Path, check: Callable[[JsonObject], object]
+    ) -> JsonObject | None:
         try:
             try:
                 body = read_sealed(path)
@@ -155,12 +159,12 @@ class BootState:
                     check(body)
                 return body
             except CorruptFileError as exc:
-                self._warn_corrupt(path, str(exc), self._data.quarantine(path))
+                self._add_corrupt_file_warning(path, str(exc), self._data.quarantine(path))
                 return None
         except OSError as exc:
-            raise _state_error(path, exc) from exc
+            raise _unusable_boot_state_error(path, exc) from exc
 
-    def _open_journal(self) -> UndoJournal:
+    def _open_undo_journal(self) -> UndoJournal:
         previous = self.previous
         mark = (
             None
@@ -175,10 +179,10 @@ class BootState:
             if journal.damage is not None:
                 # Quarantine a copy: the original must survive a crash before the repair.
                 copy = self._data.quarantine_copy(self._journal_path)
-                self._warn_corrupt(self._journal_path, journal.damage, copy)
+                self._add_corrupt_file_warning(self._journal_path, journal.damage, copy)
                 journal.repair()
         except OSError as exc:
-            raise _state_error(self._journal_path, exc) from exc
+            raise _unusable_boot_state_error(self._journal_path, exc) from exc
         before = _recorded_data_dir(previous)
         if before is not None and before != self._data.root:
             # The directory was moved, or copied from a node that may still be running.
@@ -188,7 +192,7 @@ class BootState:
                 )
         return journal
 
-    def _warn_corrupt(self, path: Path, why: str, target: Path) -> None:
+    def _add_corrupt_file_warning(self, path: Path, why: str, target: Path) -> None:
         self.quarantined.append(
             f"{path.name} was corrupt ({why}) and has been moved to {target}. {_LOSS_CONSEQUENCES[path.name]}"
         )
@@ -210,7 +214,7 @@ def _recorded_data_dir(checkpoint: JsonObject | None) -> Path | None:
     return Path(found).expanduser().absolute() if isinstance(found, str) and found else None
 
 
-def _check_checkpoint(body: JsonObject) -> None:
+def _validate_checkpoint_file(body: JsonObject) -> None:
     if not isinstance(body.get("boot_id"), str) or not isinstance(body.get("checkpoint"), str):
         raise CorruptFileError("the boot id or checkpoint name is missing")
     pending = body.get("owed")
@@ -220,12 +224,12 @@ def _check_checkpoint(body: JsonObject) -> None:
         UndoStep.from_json(step)
 
 
-def _check_known_good(body: JsonObject) -> None:
+def _validate_known_good_config(body: JsonObject) -> None:
     if not isinstance(body.get("digest"), str) or not isinstance(body.get("configuration"), dict):
         raise CorruptFileError("the configuration is missing")
 
 
-def _state_error(path: Path, exc: OSError) -> StateWriteError:
+def _unusable_boot_state_error(path: Path, exc: OSError) -> StateWriteError:
     # The failing path may be the quarantine directory rather than the file.
     place = os.fsdecode(exc.filename) if exc.filename else str(path)
     remedy = "make the file readable and writable by this user"

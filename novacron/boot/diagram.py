@@ -6,10 +6,10 @@ from collections.abc import Sequence
 
 from novacron.boot.checkpoint import AFTER_PHASE, INIT_START
 from novacron.boot.graph import levels
-from novacron.boot.registry import PHASES, Definition, phase_edges
+from novacron.boot.registry import PHASES, ComponentDefinition, phase_edges
 
 
-def dependency_graph(definitions: Sequence[Definition]) -> str:
+def dependency_graph(definitions: Sequence[ComponentDefinition]) -> str:
     """Return a Mermaid flowchart of component dependencies by phase; optional ones are dotted."""
     lines = ["flowchart LR"]
     for phase in PHASES:
@@ -27,7 +27,7 @@ def dependency_graph(definitions: Sequence[Definition]) -> str:
     return "\n".join(lines) + "\n"
 
 
-def boot_sequence(definitions: Sequence[Definition]) -> str:
+def boot_sequence(definitions: Sequence[ComponentDefinition]) -> str:
     """Return a Mermaid sequence diagram of the boot's phases, components and checkpoints."""
     lines = ["sequenceDiagram", "  participant E as engine", "  participant D as disk"]
     lines.append(f"  E->>D: checkpoint {INIT_START}")

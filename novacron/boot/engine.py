@@ -26,7 +26,7 @@ from novacron.boot.health import HealthMonitor
 from novacron.boot.node_view import EngineView
 from novacron.boot.options import EngineOptions, HealthOptions
 from novacron.boot.phase import PhaseRun
-from novacron.boot.registry import PHASES, Definition
+from novacron.boot.registry import PHASES, ComponentDefinition
 from novacron.boot.runtime import Runtime
 from novacron.boot.stop import OrderedStop, drain
 from novacron.boot.supervisor import Supervisor
@@ -49,7 +49,7 @@ SAVE_TIMEOUT_SECONDS = 5.0  # how long a stop waits for the boot report, in case
 SaveReport = Callable[[JsonObject], str | None]  # saves durably and returns the path; blocks
 
 
-class Engine:
+class BootEngine:
     """Boots, supervises and stops one node.
 
     Args:
@@ -63,7 +63,7 @@ class Engine:
 
     def __init__(
         self,
-        definitions: Sequence[Definition],
+        definitions: Sequence[ComponentDefinition],
         options: EngineOptions,
         view: EngineView,
         *,
@@ -85,7 +85,9 @@ class Engine:
         self._data_dir = data_dir
         self._log_file = log_file
         self._publish = publish
-        self.supervisor = Supervisor(self.runtime, self._stop_with_failure, self._after_restore)
+        self.supervisor = Supervisor(
+            self.runtime, self._request_stop_with_failure_code, self._after_restore
+        )
         self.monitor = HealthMonitor(self.runtime, options.health or HealthOptions())
         self.runtime.on_lost = self._on_lost_during_boot
         view.bind(self.runtime, self.monitor)
@@ -116,38 +118,38 @@ class Engine:
         """Run the node and return its exit status. Cancellation stops it cleanly."""
         self.runtime.origin = trio.current_time() - self._elapsed()
         async with trio.open_nursery() as outer:
-            outer.start_soon(self._stop_when_cancelled)
+            outer.start_soon(self._stop_node_on_cancellation)
             # Shield components from outside cancellation, so that they stop in order.
             with trio.CancelScope(shield=True):
                 async with trio.open_nursery() as root:
                     self.runtime.root = root
-                    self._code = await self._run_node(root)
+                    self._code = await self._boot_serve_and_stop(root)
                     root.cancel_scope.cancel()
             outer.cancel_scope.cancel()
         self._publish(events.NodeStopped(self.runtime.uptime(), self._code))
         return self._code
 
-    async def _stop_when_cancelled(self) -> None:
+    async def _stop_node_on_cancellation(self) -> None:
         try:
             await trio.sleep_forever()
         finally:
             self.request_stop("cancelled")
 
-    async def _run_node(self, root: trio.Nursery) -> int:
-        await self._boot()
+    async def _boot_serve_and_stop(self, root: trio.Nursery) -> int:
+        await self._run_all_boot_phases()
         if self.view.failure is None and self._stop_reason is None:
             # From here on, the supervisor handles a failed component.
-            await root.start(self._supervise)
+            await root.start(self._run_supervisor_and_health_checks)
             if self.view.failure is None:
-                await self._announce_ready()
+                await self._announce_node_ready()
         if self.view.failure is not None or self.view.ready_seconds is None:
             self._supervision_scope.cancel()
             return await self._roll_back()
         root.start_soon(self._save_boot, self.view.report())
         await self._stop_requested.wait()
-        return await self._stop()
+        return await self._drain_and_stop_node()
 
-    async def _boot(self) -> None:
+    async def _run_all_boot_phases(self) -> None:
         components: dict[str, list[str]] = {str(phase): [] for phase in PHASES}
         for unit in self.runtime.units.values():
             components[str(unit.phase)].append(unit.name)
@@ -205,9 +207,9 @@ class Engine:
         """
         if self._state is not None:
             await self._state.lock.acquire()
-            self.runtime.spawn(self._write_behind, self._state, name)
+            self.runtime.spawn(self._write_checkpoint_and_unlock, self._state, name)
 
-    async def _write_behind(self, state: BootState, name: str) -> None:
+    async def _write_checkpoint_and_unlock(self, state: BootState, name: str) -> None:
         try:
             await self._write_checkpoint(state, name)
         except Exception as exc:
@@ -283,7 +285,7 @@ class Engine:
             deadline = trio.current_time() + self.runtime.start_timeout(unit)
             self.runtime.launch_fallback(unit, deadline, lambda _: None)
 
-    async def _announce_ready(self) -> None:
+    async def _announce_node_ready(self) -> None:
         self.view.seconds = round(self.runtime.uptime(), 6)
         self.view.stage = NodeState.READY
         for unit in self.runtime.units.values():
@@ -315,7 +317,7 @@ class Engine:
             )
         )
 
-    async def _supervise(self, task_status: trio.TaskStatus[None]) -> None:
+    async def _run_supervisor_and_health_checks(self, task_status: trio.TaskStatus[None]) -> None:
         with self._supervision_scope:
             async with trio.open_nursery() as nursery:
                 await nursery.start(self.supervisor.run)
@@ -326,7 +328,7 @@ class Engine:
     async def _save_boot(self, report: JsonObject) -> None:
         """Save the boot report and known good configuration; only shutdown waits for this."""
         try:
-            await self._try_save_report(report)
+            await self._try_save_boot_report(report)
             if self._state is not None:
                 await trio.to_thread.run_sync(self._state.save_known_good)
         except StateWriteError as exc:
@@ -348,7 +350,7 @@ class Engine:
                         extra={"component": announcer.name},
                     )
 
-    async def _try_save_report(self, report: JsonObject) -> str | None:
+    async def _try_save_boot_report(self, report: JsonObject) -> str | None:
         if self._save_report is None:
             return None
         try:
@@ -357,11 +359,11 @@ class Engine:
             self.view.warn(f"cannot save the boot report: {exc}")
             return None
 
-    def _stop_with_failure(self, reason: str) -> None:
+    def _request_stop_with_failure_code(self, reason: str) -> None:
         self._code = exits.FAILED
         self.request_stop(reason)
 
-    async def _stop(self) -> int:
+    async def _drain_and_stop_node(self) -> int:
         assert self._stop_reason is not None
         self.view.stage = NodeState.STOPPING
         self._publish(events.NodeStopping(self._stop_reason, self.runtime.uptime()))
@@ -400,12 +402,12 @@ class Engine:
         self.view.seconds = round(self.runtime.uptime(), 6)
         if failure is None:
             self.view.stage = NodeState.STOPPED
-            await self._try_save_report(self.view.report())
+            await self._try_save_boot_report(self.view.report())
             return self._code
         if self._state is not None and self._state.differs_from_known_good():
             hint = "the configuration has changed since the last successful boot; if that is the cause, boot with --last-known-good"
             failure["remedy"] = f"{failure['remedy']}; {hint}" if failure["remedy"] else hint
-        path = await self._try_save_report(self.view.report())
+        path = await self._try_save_boot_report(self.view.report())
         _log.error("boot failed: %s", failure["what"], extra={"failure": failure, "shown": True})
         self._publish(events.BootFailed(self.runtime.uptime(), failure, self.view.rollback, path))
         return exits.FAILED
@@ -438,7 +440,7 @@ class Engine:
         """Exit the process, because tasks that ignore cancellation would block Trio forever."""
         _log.critical("components failed to stop: %s", ", ".join(unit.name for unit in left))
         await self._undo_pending(ROLLED_BACK if self.view.ready_seconds is None else STOPPED)
-        await self._try_save_report(self.view.report())
+        await self._try_save_boot_report(self.view.report())
         self._publish(events.NodeStopped(self.runtime.uptime(), self._code))
         self._hard_exit(self._code)
 

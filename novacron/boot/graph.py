@@ -60,7 +60,7 @@ def topological_order(edges: Edges) -> list[str]:
     Raises UnknownDependencyError if a dependency is not in the graph, and CycleError for a cycle.
     """
     check_dependencies_exist(edges)
-    flow = Dataflow(edges)
+    flow = DataflowSchedule(edges)
     order = flow.begin()
     for name in order:  # Kahn's algorithm: the list grows during iteration.
         order += flow.settle(name)
@@ -71,13 +71,13 @@ def topological_order(edges: Edges) -> list[str]:
 
 def shortest_cycle(edges: Edges) -> list[str]:
     """Return a shortest dependency cycle (deterministic), with its first member repeated last."""
-    cycles = [cycle for name in edges if (cycle := _cycle_through(name, edges))]
+    cycles = [cycle for name in edges if (cycle := _find_cycle_through_node(name, edges))]
     if not cycles:
         raise ValueError("the graph has no cycle")
     return min(cycles, key=len)
 
 
-def _cycle_through(start: str, edges: Edges) -> list[str] | None:
+def _find_cycle_through_node(start: str, edges: Edges) -> list[str] | None:
     paths, seen = deque([[start]]), set[str]()
     while paths:
         path = paths.popleft()
@@ -123,7 +123,7 @@ def critical_path(edges: Edges, durations: Mapping[str, float]) -> tuple[list[st
     return path[::-1], max(finish.values(), default=0.0)
 
 
-class Dataflow:
+class DataflowSchedule:
     """The schedule that starts each component the moment its last dependency is settled."""
 
     def __init__(self, edges: Edges) -> None:
@@ -147,7 +147,7 @@ class Dataflow:
         return startable
 
 
-class Stages:
+class StagedSchedule:
     """A schedule that starts group after group, with a barrier between them."""
 
     def __init__(self, groups: Iterable[list[str]]) -> None:
@@ -165,8 +165,10 @@ class Stages:
         return [] if self._open else self.begin()
 
 
-SCHEDULES: dict[str, Callable[[Edges], Dataflow | Stages]] = {  # by ``boot.schedule``; per phase
-    "dataflow": Dataflow,
-    "level": lambda edges: Stages(levels(edges)),
-    "sequential": lambda edges: Stages([name] for name in topological_order(edges)),
+SCHEDULES: dict[
+    str, Callable[[Edges], DataflowSchedule | StagedSchedule]
+] = {  # by ``boot.schedule``; per phase
+    "dataflow": DataflowSchedule,
+    "level": lambda edges: StagedSchedule(levels(edges)),
+    "sequential": lambda edges: StagedSchedule([name] for name in topological_order(edges)),
 }

@@ -43,9 +43,9 @@ class HealthMonitor:
         """Check the health of every component periodically, until cancelled."""
         async with trio.open_nursery() as nursery:
             for unit in self._runtime.units.values():
-                nursery.start_soon(self._watch, unit)
+                nursery.start_soon(self._check_unit_periodically, unit)
 
-    async def _watch(self, unit: Unit) -> None:
+    async def _check_unit_periodically(self, unit: Unit) -> None:
         options = self.options
         next_deep = trio.current_time() + options.deep_interval
         while True:
@@ -96,18 +96,18 @@ class HealthMonitor:
         key = (unit, depth)
         now = trio.current_time()
         if not fresh and key in self._cached:
-            asked, health = self._cached[key]
-            if now - asked <= self.options.cache:
+            checked_at, health = self._cached[key]
+            if now - checked_at <= self.options.cache:
                 return health
-        health = await self._run_check(unit, depth)
+        health = await self._run_check_with_deadline(unit, depth)
         self._cached[key] = (trio.current_time(), health)
         unit.record_health(depth, health)
         return health
 
-    async def _run_check(self, unit: Unit, depth: HealthDepth) -> Health:
+    async def _run_check_with_deadline(self, unit: Unit, depth: HealthDepth) -> Health:
         ticks = 0
 
-        async def count_ticks() -> None:
+        async def count_event_loop_wakeups() -> None:
             nonlocal ticks
             while True:
                 await trio.sleep(depth.deadline / TICKS_PER_DEADLINE)
@@ -116,7 +116,7 @@ class HealthMonitor:
         health: Health | None = None
         with trio.move_on_after(depth.deadline):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(count_ticks)
+                nursery.start_soon(count_event_loop_wakeups)
                 try:
                     health = await unit.component.health_check(depth)
                 except Exception as exc:
@@ -135,12 +135,12 @@ class HealthMonitor:
 
     async def check_all(self, depth: HealthDepth) -> dict[str, Health]:
         """Check all units concurrently, and return their health by name."""
-        answers: dict[str, Health] = {}
+        results: dict[str, Health] = {}
 
-        async def check_one(unit: Unit) -> None:
-            answers[unit.name] = await self.check(unit, depth)
+        async def check_unit_health(unit: Unit) -> None:
+            results[unit.name] = await self.check(unit, depth)
 
         async with trio.open_nursery() as nursery:
             for unit in self._runtime.units.values():
-                nursery.start_soon(check_one, unit)
-        return {name: answers[name] for name in self._runtime.units}
+                nursery.start_soon(check_unit_health, unit)
+        return {name: results[name] for name in self._runtime.units}

@@ -96,13 +96,13 @@ class UndoJournal:
         self._exists = True
         *lines, end = data.splitlines(keepends=True) or [b""]
         for line in lines:
-            self._read(line, checkpoint)
+            self._replay_line(line, checkpoint)
         self._checksum = zlib.crc32(data[: len(data) - len(end)])
         self._size = len(data) - len(end)
-        if end != _trailer(self._checksum):
+        if end != _checksum_trailer_line(self._checksum):
             self.damage = self.damage or "the file is truncated"
             if lines or end:
-                self._read(end, checkpoint, last=True)
+                self._replay_line(end, checkpoint, last=True)
 
     @property
     def pending(self) -> list[UndoStep]:
@@ -123,7 +123,7 @@ class UndoJournal:
                 dict(arguments),
                 until_stop,
             )
-            self._append({"op": "owe", "after": self._mark, "step": step._asdict()})
+            self._append_entry_durably({"op": "owe", "after": self._mark, "step": step._asdict()})
             self._steps[step.id] = step
         return step
 
@@ -131,7 +131,7 @@ class UndoJournal:
         """Remove a pending undo step; ignore an unknown id."""
         with self._lock:
             if step_id in self._steps:
-                self._append({"op": "clear", "id": step_id})
+                self._append_entry_durably({"op": "clear", "id": step_id})
                 del self._steps[step_id]
 
     def commit(self, checkpoint: str, pending: Sequence[UndoStep]) -> None:
@@ -156,12 +156,12 @@ class UndoJournal:
         """Rewrite the journal with only the pending steps."""
         with self._lock:
             if self._lines > len(self._steps):
-                self._rewrite()
+                self._rewrite_with_pending_steps()
 
     def repair(self) -> None:
         """Replace a corrupt journal file with a valid one."""
         with self._lock:
-            self._rewrite()
+            self._rewrite_with_pending_steps()
             self.damage = None
 
     def close(self) -> None:
@@ -169,15 +169,15 @@ class UndoJournal:
             os.close(self._descriptor)
             self._descriptor = None
 
-    def _read(self, line: bytes, checkpoint: str | None, *, last: bool = False) -> None:
+    def _replay_line(self, line: bytes, checkpoint: str | None, *, last: bool = False) -> None:
         try:
-            self._apply(_decode(line), checkpoint)
+            self._replay_entry(_decode_journal_line(line), checkpoint)
         except CorruptFileError as exc:
             # A corrupt last line is usually a torn append, already reported as truncation.
             if not last:
                 self.damage = self.damage or str(exc)
 
-    def _apply(self, entry: Any, checkpoint: str | None) -> None:
+    def _replay_entry(self, entry: Any, checkpoint: str | None) -> None:
         self._lines += 1
         try:
             match entry["op"]:
@@ -192,17 +192,17 @@ class UndoJournal:
         except (KeyError, TypeError) as exc:
             raise CorruptFileError("a journal entry is missing a field") from exc
 
-    def _append(self, entry: Mapping[str, Any]) -> None:
-        line = _encode(entry)
+    def _append_entry_durably(self, entry: Mapping[str, Any]) -> None:
+        line = _encode_journal_line(entry)
         checksum = zlib.crc32(line, self._checksum)
         if not self._exists:
             # Create the file atomically: an empty one would look truncated.
-            write_durably(self._path, line + _trailer(checksum))
+            write_durably(self._path, line + _checksum_trailer_line(checksum))
             self._exists = True
         else:
             if self._descriptor is None:
                 self._descriptor = os.open(self._path, os.O_WRONLY | os.O_CLOEXEC)
-            data = line + _trailer(checksum)
+            data = line + _checksum_trailer_line(checksum)
             try:
                 if os.pwrite(self._descriptor, data, self._size) != len(data):
                     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(self._path))
@@ -210,7 +210,7 @@ class UndoJournal:
             except OSError:
                 # Restore the trailer, so that no partial entry remains.
                 with contextlib.suppress(OSError):
-                    end = _trailer(self._checksum)
+                    end = _checksum_trailer_line(self._checksum)
                     os.pwrite(self._descriptor, end, self._size)
                     os.ftruncate(self._descriptor, self._size + len(end))
                 raise
@@ -218,29 +218,29 @@ class UndoJournal:
         self._size += len(line)
         self._lines += 1
 
-    def _rewrite(self) -> None:
+    def _rewrite_with_pending_steps(self) -> None:
         self.close()
         lines = [
-            _encode({"op": "owe", "after": self._mark, "step": step._asdict()})
+            _encode_journal_line({"op": "owe", "after": self._mark, "step": step._asdict()})
             for step in self._steps.values()
         ]
         data = b"".join(lines)
         checksum = zlib.crc32(data)
-        write_durably(self._path, data + _trailer(checksum))
+        write_durably(self._path, data + _checksum_trailer_line(checksum))
         self._exists = True
         self._lines, self._checksum, self._size = len(lines), checksum, len(data)
 
 
-def _encode(entry: Mapping[str, Any]) -> bytes:
+def _encode_journal_line(entry: Mapping[str, Any]) -> bytes:
     text = json.dumps(entry, separators=(",", ":"), sort_keys=True).encode()
     return b"%08x %s\n" % (zlib.crc32(text), text)
 
 
-def _trailer(checksum: int) -> bytes:
+def _checksum_trailer_line(checksum: int) -> bytes:
     return b"end %08x\n" % checksum
 
 
-def _decode(line: bytes) -> Any:
+def _decode_journal_line(line: bytes) -> Any:
     text = line[9:-1]
     if line[-1:] != b"\n" or line[:9] != b"%08x " % zlib.crc32(text):
         raise CorruptFileError("checksum mismatch")

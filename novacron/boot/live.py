@@ -11,7 +11,7 @@ import time
 from typing import TYPE_CHECKING, Final, TextIO
 
 from novacron.boot import events
-from novacron.boot.summary import Style, pluralize, sanitize
+from novacron.boot.summary import Style, count_with_noun, sanitize
 
 if TYPE_CHECKING:
     from rich.text import Text
@@ -32,7 +32,7 @@ _STATE_STYLES: Final = {
 """Style, glyph and ASCII glyph by state, in display priority for a short terminal."""
 
 
-class Row:
+class ComponentRow:
     """One component's row in the live view."""
 
     def __init__(self, name: str) -> None:
@@ -47,10 +47,10 @@ class BootProgress:
     """The boot's progress, built from its events. Uses no clock or I/O."""
 
     def __init__(self) -> None:
-        self.phases: dict[str, list[Row]] = {}
+        self.phases: dict[str, list[ComponentRow]] = {}
         self.outcomes: dict[str, tuple[str, float]] = {}
         self.started: dict[str, float] = {}
-        self.rows: dict[str, Row] = {}
+        self.rows: dict[str, ComponentRow] = {}
         self.headline = "Booting"
 
     def apply(self, event: events.Event) -> None:
@@ -58,7 +58,7 @@ class BootProgress:
         match event:
             case events.BootStarted():
                 for phase, names in event.components.items():
-                    rows = [Row(name) for name in names]
+                    rows = [ComponentRow(name) for name in names]
                     self.phases[str(phase)] = rows
                     self.rows.update((row.name, row) for row in rows)
             case events.PhaseStarted():
@@ -67,7 +67,7 @@ class BootProgress:
                 took = event.at - self.started.get(str(event.phase), event.at)
                 self.outcomes[str(event.phase)] = (event.outcome, took)
             case events.ComponentEntered():
-                self._update_row(event.name, "starting", event.at)
+                self._update_component_row(event.name, "starting", event.at)
                 if event.attempt > 1:
                     self.rows[event.name].note = f"attempt {event.attempt}"
             case events.ComponentProgress():
@@ -76,23 +76,23 @@ class BootProgress:
             case events.ComponentRetry():
                 what = sanitize(events.as_novacron_error(event.error).what)
                 note = f"attempt {event.attempt} failed: {what}"
-                self._update_row(event.name, "retrying", event.at, note, event.delay)
+                self._update_component_row(event.name, "retrying", event.at, note, event.delay)
             case events.ComponentReady():
                 state, note = (
                     ("degraded", "using its fallback") if event.fallback else ("ready", "")
                 )
-                self._update_row(event.name, state, event.at, note, event.seconds)
+                self._update_component_row(event.name, state, event.at, note, event.seconds)
             case events.ComponentFailed():
                 what = sanitize(events.as_novacron_error(event.error).what)
-                self._update_row(event.name, "failed", event.at, what)
+                self._update_component_row(event.name, "failed", event.at, what)
             case events.ComponentSkipped():
-                self._update_row(event.name, "skipped", event.at, sanitize(event.because))
+                self._update_component_row(event.name, "skipped", event.at, sanitize(event.because))
             case events.ComponentStopped():
-                self._update_row(event.name, "stopped", event.at)
+                self._update_component_row(event.name, "stopped", event.at)
             case events.RollbackStarted():
                 self.headline = f"Rolling back: {sanitize(event.reason)}"
 
-    def _update_row(
+    def _update_component_row(
         self, name: str, state: str, at: float, note: str = "", seconds: float | None = None
     ) -> None:
         row = self.rows.get(name)
@@ -114,26 +114,28 @@ class BootProgress:
                 words = f"{phase}: {done} of {len(rows)} ready, {took:.1f} s"
                 lines.append((_STATE_STYLES[state][0], state, words))
             elif phase not in self.started:
-                lines.append(("dim", "pending", f"{phase}: {pluralize(len(rows), 'component')}"))
+                lines.append(
+                    ("dim", "pending", f"{phase}: {count_with_noun(len(rows), 'component')}")
+                )
             else:
                 took = now - self.started[phase]
                 words = f"{phase}: {done} of {len(rows)} ready, {took:.1f} s"
                 lines.append(("bold", "starting", words))
-                lines += self._component_lines(rows, now, room)
+                lines += self._format_component_lines(rows, now, room)
         return lines
 
-    def _component_lines(
-        self, rows: list[Row], now: float, room: int
+    def _format_component_lines(
+        self, rows: list[ComponentRow], now: float, room: int
     ) -> list[tuple[str, str, str]]:
         shown = rows
         if len(rows) > room:
             shown = sorted(rows, key=lambda row: list(_STATE_STYLES).index(row.state))[: room - 1]
-        lines = [self._component_line(row, now) for row in shown]
+        lines = [self._format_component_line(row, now) for row in shown]
         if len(shown) < len(rows):
             lines.append(("dim", "", f"    and {len(rows) - len(shown)} more"))
         return lines
 
-    def _component_line(self, row: Row, now: float) -> tuple[str, str, str]:
+    def _format_component_line(self, row: ComponentRow, now: float) -> tuple[str, str, str]:
         words = f"  {row.name}"
         if row.state == "starting":
             words += f"  {max(0.0, now - row.since):.1f} s"
@@ -155,7 +157,9 @@ class LiveView:
         self._delay: Final = delay_seconds
         self._events: list[events.Event] = []
         self._stopped: Final = threading.Event()
-        self._thread: Final = threading.Thread(target=self._run, name="boot view", daemon=True)
+        self._thread: Final = threading.Thread(
+            target=self._draw_after_delay, name="boot view", daemon=True
+        )
         self._offset = 0.0
 
     def start(self) -> None:
@@ -173,16 +177,16 @@ class LiveView:
         self._stopped.set()
         self._thread.join(_STOP_TIMEOUT_SECONDS)
 
-    def _run(self) -> None:
+    def _draw_after_delay(self) -> None:
         if self._stopped.wait(self._delay):
             return
         try:
-            self._draw()
+            self._redraw_until_stopped()
         except (OSError, ValueError):
             # The terminal is gone; the view in the Trio thread detects that itself.
             return
 
-    def _draw(self) -> None:
+    def _redraw_until_stopped(self) -> None:
         from rich.console import Console
         from rich.live import Live
 
@@ -191,24 +195,24 @@ class LiveView:
         )
         if self._stopped.is_set():
             return
-        picture = BootProgress()
+        progress = BootProgress()
         seen = 0
         with Live(
             console=console, auto_refresh=False, transient=True, vertical_overflow="crop"
         ) as live:
             while True:
                 for event in self._events[seen:]:
-                    picture.apply(event)
+                    progress.apply(event)
                     seen += 1
-                live.update(self._frame(picture, console.height), refresh=True)
+                live.update(self._render_frame(progress, console.height), refresh=True)
                 if self._stopped.wait(_FRAME_SECONDS):
                     return
 
-    def _frame(self, picture: BootProgress, height: int) -> Text:
+    def _render_frame(self, progress: BootProgress, height: int) -> Text:
         from rich.text import Text
 
         text = Text(no_wrap=True, overflow="ellipsis" if self._style.unicode else "crop")
-        lines = picture.lines(time.monotonic() - self._offset, max(6, height - 1))
+        lines = progress.lines(time.monotonic() - self._offset, max(6, height - 1))
         for index, (style, state, words) in enumerate(lines):
             glyph = _STATE_STYLES[state][1 if self._style.unicode else 2] + " " if state else ""
             indent = "  " if words.startswith("  ") else ""

@@ -25,7 +25,7 @@ _EXTEND_FACTOR: Final = 2  # safety margin: a late timeout extension would get t
 _FULL: Final = (BlockingIOError, InterruptedError)
 
 
-class Notifier:
+class SystemdNotifier:
     """An sd_notify client; a no-op without a service manager. Call :meth:`close` when done."""
 
     def __init__(self, address: str | None, *, watchdog_seconds: float | None = None) -> None:
@@ -48,7 +48,9 @@ class Notifier:
         self._error_logged = False
 
     @classmethod
-    def from_environment(cls, environment: MutableMapping[str, str] | None = None) -> Notifier:
+    def from_environment(
+        cls, environment: MutableMapping[str, str] | None = None
+    ) -> SystemdNotifier:
         """Create a notifier from ``NOTIFY_SOCKET``, ``WATCHDOG_USEC`` and ``WATCHDOG_PID``.
 
         The variables are **removed**, so that child processes cannot notify on the node's behalf.
@@ -71,24 +73,24 @@ class Notifier:
 
     def ready(self, status: str = "") -> None:
         """Tell systemd that the node has finished starting or reloading."""
-        self._send("READY=1", status=status, keep=True)
+        self._send_notification("READY=1", status=status, keep=True)
 
     def status(self, status: str) -> None:
         """Send the status line shown by ``systemctl status``."""
-        self._send(status=status)
+        self._send_notification(status=status)
 
     def stopping(self, status: str = "") -> None:
         """Tell systemd that the node is shutting down."""
-        self._send("STOPPING=1", status=status, keep=True)
+        self._send_notification("STOPPING=1", status=status, keep=True)
 
     def reloading(self) -> None:
         """Notify systemd that a reload has begun; :meth:`ready` ends it."""
         microseconds = time.clock_gettime_ns(time.CLOCK_MONOTONIC) // 1000
-        self._send("RELOADING=1", f"MONOTONIC_USEC={microseconds}", keep=True)
+        self._send_notification("RELOADING=1", f"MONOTONIC_USEC={microseconds}", keep=True)
 
     def extend_timeout(self, seconds: float) -> None:
         """Extend systemd's current start or stop timeout to *seconds* from now."""
-        self._send(f"EXTEND_TIMEOUT_USEC={math.ceil(seconds * 1e6)}")
+        self._send_notification(f"EXTEND_TIMEOUT_USEC={math.ceil(seconds * 1e6)}")
 
     async def run(self, alive: Callable[[], bool]) -> None:
         """Ping the systemd watchdog while *alive* returns true, and resend queued messages.
@@ -105,9 +107,9 @@ class Notifier:
             interval = self.ping_interval
             if interval is not None and trio.current_time() >= next_ping:
                 if alive():
-                    self._send("WATCHDOG=1")
+                    self._send_notification("WATCHDOG=1")
                 next_ping = trio.current_time() + interval
-            self._flush()
+            self._resend_queued_messages()
             wake = math.inf if interval is None else next_ping
             # Wake up even with nothing pending: an event may queue a message at any time.
             pause = _RESEND_SECONDS if self._pending else 1.0
@@ -119,21 +121,21 @@ class Notifier:
             return
         match event:
             case events.PhaseStarted():
-                self._send(
+                self._send_notification(
                     f"EXTEND_TIMEOUT_USEC={math.ceil(max(0.0, event.deadline - event.at) * 1e6)}",
                     status=f"Booting: {event.phase}",
                 )
             case events.ComponentProgress():
-                self._send(
+                self._send_notification(
                     f"EXTEND_TIMEOUT_USEC={math.ceil(_EXTEND_FACTOR * event.extend * 1e6)}",
-                    status=f"{self._activity}: {event.name}: {event.message}",
+                    status=f"{self._status_line_prefix}: {event.name}: {event.message}",
                 )
             case events.ComponentRetry():
                 self.status(
-                    f"{self._activity}: {event.name} failed, next attempt in {event.delay:.1f} s"
+                    f"{self._status_line_prefix}: {event.name} failed, next attempt in {event.delay:.1f} s"
                 )
             case events.NodeReady():
-                self._ready_status = _ready_status(event)
+                self._ready_status = _format_ready_status_line(event)
                 self.ready(self._ready_status)
             case events.ComponentLost():
                 self.status(f"Degraded: {event.name} is down")
@@ -147,27 +149,27 @@ class Notifier:
                 self.status(f"Stopped with exit code {event.code}")
 
     @property
-    def _activity(self) -> str:
+    def _status_line_prefix(self) -> str:
         return "Restoring" if self._ready_status else "Booting"
 
     def close(self) -> None:
         if self._socket is not None:
-            self._flush()
+            self._resend_queued_messages()
             self._socket.close()
             self._socket = None
 
-    def _send(self, *lines: str, status: str = "", keep: bool = False) -> None:
+    def _send_notification(self, *lines: str, status: str = "", keep: bool = False) -> None:
         if self._address is None:
             return
         if status:
             lines = (*lines, "STATUS=" + " ".join(status.split()))
-        self._flush()
+        self._resend_queued_messages()
         datagram = "\n".join(lines).encode(errors="replace")
         # Preserve order: STOPPING must not overtake a queued READY.
         if (self._pending or not self._try_send(datagram)) and keep:
             self._pending = [*self._pending, datagram][-_MAX_PENDING:]
 
-    def _flush(self) -> None:
+    def _resend_queued_messages(self) -> None:
         while self._pending and self._try_send(self._pending[0]):
             del self._pending[0]
 
@@ -197,7 +199,7 @@ def watchdog_seconds(usec: str | None, owner: str | None, pid: int) -> float | N
     return int(usec) / 1e6
 
 
-def _ready_status(event: events.NodeReady) -> str:
+def _format_ready_status_line(event: events.NodeReady) -> str:
     words = f"Ready in {event.seconds:.3f} s"
     if event.degraded:
         words += f", degraded: {', '.join(str(entry['name']) for entry in event.degraded)}"

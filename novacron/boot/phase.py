@@ -105,7 +105,11 @@ class PhaseRun:
         """Handle the end of a unit's startup, and launch the units that it unblocks."""
         self._starting.discard(unit)
         self._unsettled -= 1
-        if not unit.serving and unit.criticality is Criticality.CRITICAL and not unit.stop_asked:
+        if (
+            not unit.serving
+            and unit.criticality is Criticality.CRITICAL
+            and not unit.stop_requested
+        ):
             self._aborted = True
             assert unit.failure_error is not None
             self._abort(unit, unit.failure_error)
@@ -123,7 +127,7 @@ class PhaseRun:
         self._aborted = True
         for unit in self._units.values():
             if unit in self._starting or unit.state is ComponentState.PENDING:
-                error = self._timeout_error(unit)
+                error = self._build_phase_timeout_error(unit)
                 if unit.failure_error is None:
                     unit.record_failure(error, self._runtime.uptime())
                 if unit.state is ComponentState.PENDING:
@@ -136,7 +140,7 @@ class PhaseRun:
                 if unit.criticality is Criticality.CRITICAL:
                     self._abort(unit, unit.failure_error or error)
 
-    def _timeout_error(self, unit: Unit) -> PhaseTimeoutError:
+    def _build_phase_timeout_error(self, unit: Unit) -> PhaseTimeoutError:
         entered = unit in self._starting
         why = (
             "the component was still starting and ignored cancellation"

@@ -6,12 +6,12 @@ from collections.abc import Mapping, Sequence
 
 from novacron.boot.graph import critical_path, finish_times, levels
 from novacron.boot.options import EngineOptions
-from novacron.boot.registry import PHASES, Definition, phase_edges
+from novacron.boot.registry import PHASES, ComponentDefinition, phase_edges
 from novacron.component import JsonObject
 
 
 def plan(
-    definitions: Sequence[Definition],
+    definitions: Sequence[ComponentDefinition],
     options: EngineOptions,
     durations: Mapping[str, float] | None = None,
 ) -> JsonObject:

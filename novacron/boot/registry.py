@@ -28,7 +28,7 @@ class InjectionError(GraphError):
     code = "boot.graph.injection"
 
 
-class Definition(Record):
+class ComponentDefinition(Record):
     """A constructed component and its place in the graph."""
 
     name: str
@@ -44,7 +44,7 @@ class Definition(Record):
         return self.requires + self.wants
 
 
-def phase_edges(definitions: Iterable[Definition], phase: Phase) -> Edges:
+def phase_edges(definitions: Iterable[ComponentDefinition], phase: Phase) -> Edges:
     """Return the dependencies among the components of one phase."""
     return internal_edges({one.name: one.dependencies for one in definitions if one.phase is phase})
 
@@ -53,7 +53,7 @@ def construct(
     components: Iterable[type[Component]],
     values: Mapping[Any, object],
     criticality: Mapping[str, Criticality | str] | None = None,
-) -> list[Definition]:
+) -> list[ComponentDefinition]:
     """Validate the component graph, then construct each component, dependencies first.
 
     *values* maps a type to the object injected for parameters of exactly that type. *criticality*
@@ -64,7 +64,7 @@ def construct(
         if cls.name in classes:
             raise DuplicateComponentError(
                 f"component {cls.name} is registered twice",
-                why=f"by {_qualified_name(classes[cls.name])} and by {_qualified_name(cls)}",
+                why=f"by {_qualified_class_name(classes[cls.name])} and by {_qualified_class_name(cls)}",
                 remedy="rename one of the components",
             )
         classes[cls.name] = cls
@@ -85,7 +85,7 @@ def construct(
         requires[name] = tuple(kind.name for kind, optional in needed if not optional)
         wants[name] = tuple(kind.name for kind, optional in needed if optional)
         for kind, _ in needed:
-            _check_phases(classes[name], kind)
+            _reject_later_phase_dependency(classes[name], kind)
 
     objects = dict(values)
     found = {}
@@ -94,7 +94,9 @@ def construct(
         arguments = {key: objects.get(kind) for key, (kind, _) in parameters[name].items()}
         objects[cls] = component = cls(**arguments)
         rank = overrides.get(name, cls.criticality)
-        found[name] = Definition(name, cls.phase, rank, requires[name], wants[name], component)
+        found[name] = ComponentDefinition(
+            name, cls.phase, rank, requires[name], wants[name], component
+        )
     return [found[name] for name in classes]
 
 
@@ -118,14 +120,14 @@ def _injected_parameters(cls: type[Component], known: set[Any]) -> dict[str, tup
         if kind not in known and not optional:
             raise InjectionError(
                 f"cannot construct component {cls.name}",
-                why=f"no provider of {_type_name(kind)} for parameter {name}",
+                why=f"no provider of {_format_type_hint(kind)} for parameter {name}",
                 remedy="register that component, provide that value, or make it `| None`",
             )
         found[name] = kind, optional
     return found
 
 
-def _check_phases(cls: type[Component], dependency: type[Component]) -> None:
+def _reject_later_phase_dependency(cls: type[Component], dependency: type[Component]) -> None:
     if PHASES.index(dependency.phase) > PHASES.index(cls.phase):
         raise GraphError(
             f"component {cls.name} (phase {cls.phase}) depends on {dependency.name}",
@@ -143,9 +145,9 @@ def _strip_none(hint: Any) -> tuple[Any, bool]:
     return hint, False
 
 
-def _qualified_name(component_class: type) -> str:
+def _qualified_class_name(component_class: type) -> str:
     return f"{component_class.__module__}.{component_class.__qualname__}"
 
 
-def _type_name(hint: Any) -> str:
+def _format_type_hint(hint: Any) -> str:
     return getattr(hint, "__qualname__", None) or str(hint)

@@ -110,7 +110,7 @@ class ReportError(BootError, InvalidError):
     code = "boot.report"
 
 
-class Report:
+class BootReport:
     """A boot report. ``data`` is the JSON object; the other attributes are its most used fields."""
 
     def __init__(self, data: dict[str, Any]) -> None:

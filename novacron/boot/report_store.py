@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from novacron import rights
-from novacron.boot.report import Report, ReportError
+from novacron.boot.report import BootReport, ReportError
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory, write_durably
 from novacron.errors import NotFoundError
@@ -32,14 +32,16 @@ class ReportStore:
         self.directory: Final = data_directory.boot / "reports"
         self.keep: Final = keep
 
-    def write(self, report: Report) -> Path:
+    def write(self, report: BootReport) -> Path:
         """Durably save or replace a boot's report, and delete reports beyond the retention limit.
 
         Raises OSError if the disk is full or read-only; nothing is removed then.
         """
         make_directory(self.directory)
         paths = self.paths()
-        path = next((path for path in paths if _boot_id(path) == report.boot_id), None)
+        path = next(
+            (path for path in paths if _boot_id_from_file_name(path) == report.boot_id), None
+        )
         if path is None:
             path = self.directory / f"{self._stamp(report, paths)}-{report.boot_id}.json"
         write_durably(path, encode(report))
@@ -55,7 +57,7 @@ class ReportStore:
             return []
         return sorted(found, key=lambda path: path.name, reverse=True)
 
-    def read(self, path: Path) -> Report:
+    def read(self, path: Path) -> BootReport:
         """Read one boot report, or raise ReportNotFoundError.
 
         A corrupt file is quarantined, and the ReportError says where it was moved.
@@ -73,9 +75,9 @@ class ReportStore:
                 exc.remedy = f"no action is needed; the file was moved to {moved}"
             raise
 
-    def newest(self, count: int | None = None) -> tuple[list[Report], list[ReportError]]:
+    def newest(self, count: int | None = None) -> tuple[list[BootReport], list[ReportError]]:
         """Return the latest *count* readable reports, newest first, and any read errors."""
-        reports: list[Report] = []
+        reports: list[BootReport] = []
         problems: list[ReportError] = []
         for path in self.paths():
             if count is not None and len(reports) >= count:
@@ -86,7 +88,7 @@ class ReportStore:
                 problems.append(exc)
         return reports, problems
 
-    def find(self, selector: str) -> Report:
+    def find(self, selector: str) -> BootReport:
         """Find a boot report by position (``-1`` is the latest), boot id prefix, or file path.
 
         Raises ReportNotFoundError unless exactly one matches, and ReportError if it is corrupt.
@@ -97,7 +99,7 @@ class ReportStore:
             if position > len(paths):
                 raise ReportNotFoundError(
                     f"no boot report {selector}",
-                    why=f"{_describe_count(len(paths))} stored in {self.directory}",
+                    why=f"{_describe_report_count(len(paths))} stored in {self.directory}",
                     remedy="boot once, or choose another data directory with --data-dir"
                     if not paths
                     else f"choose one of -1 to -{len(paths)}",
@@ -107,9 +109,13 @@ class ReportStore:
         if "/" in selector or selector.endswith(".json"):
             with rights.as_reader(selector):
                 return read_report(Path(selector))
-        matches = [path for path in paths if selector and _boot_id(path).startswith(selector)]
+        matches = [
+            path
+            for path in paths
+            if selector and _boot_id_from_file_name(path).startswith(selector)
+        ]
         if len(matches) != 1:
-            known = ", ".join(_boot_id(path)[:8] for path in (matches or paths)[:10])
+            known = ", ".join(_boot_id_from_file_name(path)[:8] for path in (matches or paths)[:10])
             raise ReportNotFoundError(
                 f"no unique boot report matches {selector!r}",
                 why=f"{len(matches)} boot ids have this prefix",
@@ -118,22 +124,22 @@ class ReportStore:
             )
         return self.read(matches[0])
 
-    def _stamp(self, report: Report, paths: list[Path]) -> str:
+    def _stamp(self, report: BootReport, paths: list[Path]) -> str:
         """Return a file name timestamp that sorts last, even if the clock went back."""
-        stamp = _format_stamp(report.started)
+        stamp = _format_file_timestamp(report.started)
         if paths and (newest := paths[0].name.rpartition("Z-")[0]) >= stamp[:-1]:
             stamp = _next_stamp(newest) or stamp
         return stamp
 
 
-def encode(report: Report) -> bytes:
+def encode(report: BootReport) -> bytes:
     """Serialize a boot report as one JSON object with a trailing checksum field."""
     body = report.dumps()
     crc = f"{zlib.crc32(body.encode()):08x}"
     return f'{body[:-1]}, "{_CHECKSUM}": "crc32:{crc}"}}\n'.encode()
 
 
-def read_report(path: Path, *, checksum_needed: bool = False) -> Report:
+def read_report(path: Path, *, checksum_needed: bool = False) -> BootReport:
     """Read a boot report from any path; one written by ``--report`` has no checksum.
 
     Raises ReportNotFoundError if missing or unreadable, and ReportError if corrupt or not a report.
@@ -145,18 +151,18 @@ def read_report(path: Path, *, checksum_needed: bool = False) -> Report:
             f"cannot read the boot report {path}", why=exc.strerror or str(exc)
         ) from exc
     try:
-        return _decode(content, checksum_needed)
+        return _parse_checksummed_report(content, checksum_needed)
     except ReportError as exc:
         exc.what = f"cannot read the boot report {path}"
         raise
 
 
-def _decode(content: bytes, checksum_needed: bool) -> Report:
+def _parse_checksummed_report(content: bytes, checksum_needed: bool) -> BootReport:
     try:
         text = content.decode()
     except UnicodeDecodeError as exc:
         raise ReportError("cannot read the boot report", why="invalid UTF-8") from exc
-    report = Report.loads(text)
+    report = BootReport.loads(text)
     stored = report.data.pop(_CHECKSUM, None)
     if stored is None and not checksum_needed:
         return report
@@ -166,7 +172,7 @@ def _decode(content: bytes, checksum_needed: bool) -> Report:
     return report
 
 
-def _format_stamp(epoch: float) -> str:
+def _format_file_timestamp(epoch: float) -> str:
     whole, milliseconds = divmod(round(epoch * 1000), 1000)
     return time.strftime(_STAMP_FORMAT, time.gmtime(whole)) + f".{milliseconds:03d}Z"
 
@@ -178,14 +184,14 @@ def _next_stamp(stamp: str) -> str | None:
     try:
         seconds, _, milliseconds = stamp.partition(".")
         epoch = calendar.timegm(time.strptime(seconds, _STAMP_FORMAT))
-        return _format_stamp(epoch + (int(milliseconds) + 1) / 1000)
+        return _format_file_timestamp(epoch + (int(milliseconds) + 1) / 1000)
     except ValueError:
         return None
 
 
-def _boot_id(path: Path) -> str:
+def _boot_id_from_file_name(path: Path) -> str:
     return path.name.partition("Z-")[2].removesuffix(".json")
 
 
-def _describe_count(number: int) -> str:
+def _describe_report_count(number: int) -> str:
     return "one report is" if number == 1 else f"{number} reports are"

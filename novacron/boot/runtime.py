@@ -15,7 +15,7 @@ import trio
 from novacron.boot import events
 from novacron.boot.events import Event, describe_error
 from novacron.boot.options import EngineOptions
-from novacron.boot.registry import Definition
+from novacron.boot.registry import ComponentDefinition
 from novacron.boot.unit import Invocation, StartTimeoutError, Unit, build_units
 from novacron.component import ComponentState, Criticality, DegradableComponent
 from novacron.errors import BootError, UnavailableError
@@ -43,7 +43,7 @@ class Runtime:
 
     def __init__(
         self,
-        definitions: Sequence[Definition],
+        definitions: Sequence[ComponentDefinition],
         options: EngineOptions,
         publish: Callable[[Event], None],
     ) -> None:
@@ -81,26 +81,28 @@ class Runtime:
     def launch(self, unit: Unit, deadline: float, attempts: int, settled: Settled) -> None:
         """Start *unit* in its own task, with up to *attempts* tries before the Trio *deadline*."""
         unit.tasks += 1
-        unit.stop_asked = False
+        unit.stop_requested = False
         unit.stop_error = None
-        self.spawn(self._run, unit, deadline, attempts, settled)
+        self.spawn(self._run_unit_until_stopped, unit, deadline, attempts, settled)
 
     def launch_fallback(self, unit: Unit, deadline: float, settled: Settled) -> None:
         """Start the fallback of *unit* in its own task."""
         unit.tasks += 1
-        self.spawn(self._run_fallback, unit, deadline, settled)
+        self.spawn(self._run_unit_fallback, unit, deadline, settled)
 
-    async def _run(self, unit: Unit, deadline: float, attempts: int, settled: Settled) -> None:
+    async def _run_unit_until_stopped(
+        self, unit: Unit, deadline: float, attempts: int, settled: Settled
+    ) -> None:
         try:
-            await self._start_with_retries(unit, deadline, attempts, settled)
+            await self._start_unit_with_retries(unit, deadline, attempts, settled)
         finally:
             invocation, unit.invocation = unit.invocation, None
             self._end_task(unit, invocation)
 
-    async def _start_with_retries(
+    async def _start_unit_with_retries(
         self, unit: Unit, deadline: float, attempts: int, settled: Settled
     ) -> None:
-        if unit.stop_asked:
+        if unit.stop_requested:
             settled(unit)
             return
         component = unit.component
@@ -122,19 +124,23 @@ class Runtime:
                 unit.name, component.initialize, component.shutdown, component.stop_timeout
             )
 
-            def ready(number: int = number, began: float = began) -> None:
-                self._record_attempt(unit, number, began, "ready", None)
-                self._become_ready(unit)
+            def on_component_ready(number: int = number, began: float = began) -> None:
+                self._record_start_attempt(unit, number, began, "ready", None)
+                self._mark_unit_ready_and_publish(unit)
                 settled(unit)
 
-            await invocation.run(min(trio.current_time() + self.start_timeout(unit), latest), ready)
+            await invocation.run(
+                min(trio.current_time() + self.start_timeout(unit), latest), on_component_ready
+            )
             if invocation.was_ready:
                 if invocation.error is not None:
-                    self._handle_runtime_failure(unit, invocation)
+                    self._handle_ready_unit_failure(unit, invocation)
                 return
             error = invocation.error or StoppedError(f"{unit.name} was stopped during startup")
             unit.record_failure(error, self.uptime())
-            self._record_attempt(unit, number, began, _attempt_outcome(invocation), error)
+            self._record_start_attempt(
+                unit, number, began, _failed_start_outcome(invocation), error
+            )
             if invocation.cancel_reason is not None:
                 break
             if number < attempts and await self._sleep_before_retry(unit, error, latest):
@@ -160,7 +166,7 @@ class Runtime:
         unit.retry_sleep += self.uptime() - began
         return not cancelled
 
-    def _become_ready(self, unit: Unit) -> None:
+    def _mark_unit_ready_and_publish(self, unit: Unit) -> None:
         unit.backoff.note_ready(trio.current_time())
         now = self.uptime()
         unit.start_seconds = now - unit.entered
@@ -177,7 +183,7 @@ class Runtime:
             settled(unit)
             return
         unit.set_state(ComponentState.FAILED)
-        if unit.stop_asked:
+        if unit.stop_requested:
             settled(unit)
             return
         self.publish(events.ComponentFailed(unit.name, self.uptime(), unit.failure_error))
@@ -188,9 +194,9 @@ class Runtime:
                 unit.lost_at = self.uptime()
             settled(unit)
 
-    def _handle_runtime_failure(self, unit: Unit, invocation: Invocation) -> None:
+    def _handle_ready_unit_failure(self, unit: Unit, invocation: Invocation) -> None:
         assert invocation.error is not None
-        if unit.stop_asked:
+        if unit.stop_requested:
             # A failure during shutdown is a stop error, not a run-time failure.
             invocation.stop_error = invocation.stop_error or invocation.error
             return
@@ -201,7 +207,7 @@ class Runtime:
         self.publish(events.ComponentLost(unit.name, self.uptime(), invocation.error))
         self.on_lost(unit, invocation.error)
 
-    async def _run_fallback(self, unit: Unit, deadline: float, settled: Settled) -> None:
+    async def _run_unit_fallback(self, unit: Unit, deadline: float, settled: Settled) -> None:
         component = unit.component
         assert isinstance(component, DegradableComponent)
         invocation = unit.fallback = Invocation(
@@ -212,7 +218,7 @@ class Runtime:
         )
         began = self.uptime()
 
-        def ready() -> None:
+        def on_fallback_ready() -> None:
             if unit.lost_at is None:
                 unit.lost_at = began
             unit.start_seconds = None
@@ -225,10 +231,10 @@ class Runtime:
 
         try:
             limit = min(trio.current_time() + self.start_timeout(unit), deadline)
-            await invocation.run(limit, ready)
+            await invocation.run(limit, on_fallback_ready)
             unit.fallback = None
             if invocation.was_ready:
-                if invocation.error is not None and not unit.stop_asked:
+                if invocation.error is not None and not unit.stop_requested:
                     unit.record_failure(invocation.error, self.uptime())
                     unit.set_state(ComponentState.FAILED)
                     self.publish(events.ComponentLost(unit.name, self.uptime(), invocation.error))
@@ -251,7 +257,7 @@ class Runtime:
             unit.component, DegradableComponent
         )
 
-    def _record_attempt(
+    def _record_start_attempt(
         self, unit: Unit, number: int, began: float, outcome: str, error: BaseException | None
     ) -> None:
         if self.booting:
@@ -271,7 +277,7 @@ class Runtime:
         if invocation is not None and invocation.stop_error is not None:
             unit.stop_error = invocation.stop_error
         if unit.tasks == 0:
-            if unit.stop_asked:
+            if unit.stop_requested:
                 unit.stopped = self.uptime()
                 if unit.state is not ComponentState.FAILED:
                     unit.set_state(ComponentState.STOPPED)
@@ -280,7 +286,7 @@ class Runtime:
                 self.on_ended(unit)
 
 
-def _attempt_outcome(invocation: Invocation) -> str:
+def _failed_start_outcome(invocation: Invocation) -> str:
     if invocation.cancel_reason is not None:
         return "cancelled"
     return "timeout" if isinstance(invocation.error, StartTimeoutError) else "failed"

@@ -48,10 +48,10 @@ class OrderedStop:
 
     async def run(self) -> None:
         """Stop the components phase by phase, last phase first."""
-        previous, self._runtime.on_ended = self._runtime.on_ended, self._on_ended
+        previous, self._runtime.on_ended = self._runtime.on_ended, self._on_unit_ended
         try:
             for phase in reversed(PHASES):
-                await self._stop_phase(phase)
+                await self._stop_units_of_phase(phase)
         finally:
             self._runtime.on_ended = previous
 
@@ -64,10 +64,10 @@ class OrderedStop:
         self._deadlines = [(min(at, cut), n, unit) for at, n, unit in self._deadlines]
         heapq.heapify(self._deadlines)
 
-    async def _stop_phase(self, phase: Phase) -> None:
+    async def _stop_units_of_phase(self, phase: Phase) -> None:
         group = [unit for unit in self._live if unit.phase is phase]
         if self._sequential:
-            await self._stop_one_by_one(group)
+            await self._stop_units_sequentially(group)
             return
         members = set(group)
         for unit in group:
@@ -77,21 +77,21 @@ class OrderedStop:
                 )
         for unit in group:
             if self._waiting[unit] == 0 and unit not in self._requested:
-                self._request_stop(unit)
-        await self._wait_stopped(members)
+                self._request_unit_stop(unit)
+        await self._wait_for_units_to_stop(members)
 
-    async def _stop_one_by_one(self, group: list[Unit]) -> None:
+    async def _stop_units_sequentially(self, group: list[Unit]) -> None:
         group.sort(key=lambda unit: unit.started or 0.0)
         while group:
             unit = group.pop()
             if unit in self._live:
                 self._waiting[unit] = 0
-                self._request_stop(unit)
-                await self._wait_stopped({unit})
+                self._request_unit_stop(unit)
+                await self._wait_for_units_to_stop({unit})
 
-    def _request_stop(self, unit: Unit) -> None:
+    def _request_unit_stop(self, unit: Unit) -> None:
         self._requested.add(unit)
-        if not unit.stop_asked:
+        if not unit.stop_requested:
             if unit.serving:
                 unit.set_state(ComponentState.STOPPING)
             self._runtime.publish(events.ComponentStopping(unit.name, self._runtime.uptime()))
@@ -105,21 +105,21 @@ class OrderedStop:
             self._deadlines, (trio.current_time() + allowed + GRACE_SECONDS, next(self._tie), unit)
         )
 
-    def _on_ended(self, unit: Unit) -> None:
+    def _on_unit_ended(self, unit: Unit) -> None:
         if unit in self._live:
-            self._release(unit)
+            self._mark_stopped_and_stop_dependencies(unit)
 
-    def _release(self, unit: Unit) -> None:
+    def _mark_stopped_and_stop_dependencies(self, unit: Unit) -> None:
         self._live.discard(unit)
         self.stopped.append(unit.name)
         for dependency in {*unit.requires, *unit.wants}:
             if dependency in self._live and dependency in self._waiting:
                 self._waiting[dependency] -= 1
                 if self._waiting[dependency] == 0 and not self._sequential:
-                    self._request_stop(dependency)
+                    self._request_unit_stop(dependency)
         self._progress.set()
 
-    async def _wait_stopped(self, members: set[Unit]) -> None:
+    async def _wait_for_units_to_stop(self, members: set[Unit]) -> None:
         while not members.isdisjoint(self._live):
             overdue = self._deadlines[0][0] if self._deadlines else trio.current_time() + 60
             with trio.CancelScope(deadline=overdue):
@@ -127,9 +127,9 @@ class OrderedStop:
                 if not self._progress.is_set():
                     await self._progress.wait()
             self._progress = trio.Event()
-            self._abandon_overdue()
+            self._abandon_units_past_deadline()
 
-    def _abandon_overdue(self) -> None:
+    def _abandon_units_past_deadline(self) -> None:
         now = trio.current_time()
         while self._deadlines and (
             self._deadlines[0][0] <= now or self._deadlines[0][2] not in self._live
@@ -147,7 +147,7 @@ class OrderedStop:
             self._runtime.publish(
                 events.ComponentStopped(unit.name, self._runtime.uptime(), unit.stop_error)
             )
-            self._release(unit)
+            self._mark_stopped_and_stop_dependencies(unit)
 
 
 async def drain(runtime: Runtime) -> None:  # the caller's cancel scope bounds the time
@@ -162,10 +162,10 @@ async def drain(runtime: Runtime) -> None:  # the caller's cancel scope bounds t
         ]
         async with trio.open_nursery() as nursery:
             for unit in units:
-                nursery.start_soon(_drain_one, unit)
+                nursery.start_soon(_drain_component, unit)
 
 
-async def _drain_one(unit: Unit) -> None:
+async def _drain_component(unit: Unit) -> None:
     try:
         await unit.component.drain()
     except Exception:

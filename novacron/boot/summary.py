@@ -30,7 +30,7 @@ class Style(Record):
         return f"\x1b[{codes}m{words}\x1b[0m"
 
     @property
-    def arrow(self) -> str:
+    def arrow_glyph(self) -> str:
         return "→" if self.unicode else "->"
 
 
@@ -46,7 +46,9 @@ def format_ready(event: events.NodeReady, style: Style) -> str:
         how = " (using its fallback)" if entry.get("fallback") else ""
         words = f"{entry['name']}{how}: {entry['why']}"
         lines += _format_entry("degraded", words, style, "yellow")
-        lines += _format_remedy(str(entry.get("remedy", "")), str(entry.get("key", "")), style)
+        lines += _format_remedy_lines(
+            str(entry.get("remedy", "")), str(entry.get("key", "")), style
+        )
     for words in event.warnings:
         lines += _format_entry("warning", words, style, "yellow")
     # Sort by importance, not by bind order.
@@ -76,30 +78,32 @@ def format_failure(event: events.BootFailed, style: Style) -> str:
     lines += _format_entry("what", str(failure.get("what", "unknown")), style, "red")
     for label, field in (("why", "why"), ("what to do", "remedy"), ("key", "key")):
         words = str(failure.get(field) or "")
-        lines += _format_entry(label, _capitalize(words) if field == "remedy" else words, style)
-    lines += _format_rollback(event.rollback, style)
+        lines += _format_entry(
+            label, _capitalize_first_letter(words) if field == "remedy" else words, style
+        )
+    lines += _format_rollback_summary(event.rollback, style)
     if event.report_path:
         lines += _format_entry("report", event.report_path, style)
     return "\n".join(lines)
 
 
-def _format_rollback(rollback: Mapping[str, Any] | None, style: Style) -> list[str]:
+def _format_rollback_summary(rollback: Mapping[str, Any] | None, style: Style) -> list[str]:
     if rollback is None:
         return []
     stopped, undone = rollback.get("stopped") or (), rollback.get("undone") or ()
-    words = f"{pluralize(len(stopped), 'component')} stopped"
+    words = f"{count_with_noun(len(stopped), 'component')} stopped"
     if undone:
-        words += f", {pluralize(len(undone), 'undo step')} ran"
+        words += f", {count_with_noun(len(undone), 'undo step')} ran"
     took = rollback.get("took")
     if isinstance(took, int | float):
         words += f", in {took:.3f} s"
     lines = _format_entry("rolled back", words, style)
-    for trouble in rollback.get("failures") or ():
-        if isinstance(trouble, Mapping):
-            name = trouble.get("component") or trouble.get("name") or ""
-            words = f"{name}: {trouble.get('what', '')}" if name else str(trouble.get("what", ""))
+    for failure in rollback.get("failures") or ():
+        if isinstance(failure, Mapping):
+            name = failure.get("component") or failure.get("name") or ""
+            words = f"{name}: {failure.get('what', '')}" if name else str(failure.get("what", ""))
         else:
-            words = str(trouble)
+            words = str(failure)
         lines += _format_entry("not undone", words, style, "red")
     return lines
 
@@ -142,16 +146,16 @@ def _format_entry(label: str, words: str, style: Style, colour: str = "dim") -> 
     return [head + lines[0], *(" " * indent + line for line in lines[1:])]
 
 
-def _format_remedy(remedy: str, key: str, style: Style) -> list[str]:
-    words = _capitalize(remedy)
+def _format_remedy_lines(remedy: str, key: str, style: Style) -> list[str]:
+    words = _capitalize_first_letter(remedy)
     if key:
         words = f"{words} [{key}]" if words else f"[{key}]"
-    return _format_entry("", f"{style.arrow} {words}", style) if words else []
+    return _format_entry("", f"{style.arrow_glyph} {words}", style) if words else []
 
 
-def _capitalize(words: str) -> str:
+def _capitalize_first_letter(words: str) -> str:
     return words[:1].upper() + words[1:]
 
 
-def pluralize(number: int, noun: str) -> str:
+def count_with_noun(number: int, noun: str) -> str:
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"

@@ -54,10 +54,12 @@ class Supervisor:
             task_status.started()
             for unit in self._runtime.units.values():
                 if unit.state in (ComponentState.DEGRADED, ComponentState.FAILED):
-                    self._restore_later(unit)
+                    self._schedule_background_restart(unit)
             await trio.sleep_forever()
 
-    def _spawn(self, task: Callable[..., Awaitable[object]], *arguments: object) -> None:
+    def _spawn_unless_stopping(
+        self, task: Callable[..., Awaitable[object]], *arguments: object
+    ) -> None:
         # Ignore a fallback that reports after the stop has begun.
         if self._nursery is not None and not self._nursery.cancel_scope.cancel_called:
             self._nursery.start_soon(task, *arguments)
@@ -71,19 +73,19 @@ class Supervisor:
             exc_info=error,
         )
         if unit.criticality is Criticality.CRITICAL:
-            self._spawn(self._restart, unit)
+            self._spawn_unless_stopping(self._restart_critical_unit, unit)
             return
         if self._runtime.has_fallback(unit):
             deadline = trio.current_time() + self._runtime.start_timeout(unit)
-            self._runtime.launch_fallback(unit, deadline, self._notify_soon)
+            self._runtime.launch_fallback(unit, deadline, self._notify_dependents_soon)
         else:
-            self._notify_soon(unit)
-        self._restore_later(unit)
+            self._notify_dependents_soon(unit)
+        self._schedule_background_restart(unit)
 
-    def _notify_soon(self, unit: Unit) -> None:
-        self._spawn(self._notify_dependents, unit)
+    def _notify_dependents_soon(self, unit: Unit) -> None:
+        self._spawn_unless_stopping(self._notify_dependents, unit)
 
-    def _restore_later(self, unit: Unit, *, at_once: bool = False) -> None:
+    def _schedule_background_restart(self, unit: Unit, *, at_once: bool = False) -> None:
         if unit.restoring:
             return
         if isinstance(unit.failure_error, InvalidError):
@@ -93,9 +95,9 @@ class Supervisor:
             )
             return
         unit.restoring = True
-        self._spawn(self._restore, unit, at_once)
+        self._spawn_unless_stopping(self._retry_start_with_backoff, unit, at_once)
 
-    async def _restore(self, unit: Unit, at_once: bool) -> None:
+    async def _retry_start_with_backoff(self, unit: Unit, at_once: bool) -> None:
         try:
             while True:
                 if not at_once:
@@ -144,14 +146,14 @@ class Supervisor:
                 and dependent.criticality is not Criticality.CRITICAL
                 and all(dependency.serving for dependency in dependent.requires)
             ):
-                self._restore_later(dependent, at_once=True)
+                self._schedule_background_restart(dependent, at_once=True)
 
     async def _notify_dependents(self, unit: Unit) -> None:
         """Call ``dependency_changed`` on each running component that depends on *unit*."""
-        for neighbour in (*unit.required_by, *unit.wanted_by):
-            component = neighbour.component
+        for dependent in (*unit.required_by, *unit.wanted_by):
+            component = dependent.component
             if (
-                not neighbour.serving
+                not dependent.serving
                 or type(component).dependency_changed is Component.dependency_changed
             ):
                 continue
@@ -161,10 +163,10 @@ class Supervisor:
             except Exception:
                 _log.exception(
                     "component failed to handle a dependency change",
-                    extra={"component": neighbour.name, "dependency": unit.name},
+                    extra={"component": dependent.name, "dependency": unit.name},
                 )
 
-    async def _restart(self, unit: Unit) -> None:
+    async def _restart_critical_unit(self, unit: Unit) -> None:
         unit.restoring = True
         try:
             async with self._restart_lock:
@@ -178,23 +180,23 @@ class Supervisor:
         stop = OrderedStop(self._runtime, f"{unit.name} failed", affected)
         await stop.run()
         if stop.abandoned:
-            self._stop_node_after_loss(
+            self._stop_node_for_critical_failure(
                 unit, f"{stop.abandoned[0].name} could not be stopped for the restart"
             )
             return
         while True:
             delay = unit.backoff.next_delay(trio.current_time())
             if unit.backoff.exhausted:
-                self._stop_node_after_loss(unit, "retry budget exhausted")
+                self._stop_node_for_critical_failure(unit, "retry budget exhausted")
                 return
             await trio.sleep(delay)
             if await self._start(unit, attempts=1):
                 break
         await self._finish_restore(unit)
         for dependent in affected:
-            await self._restart_dependent(dependent)
+            await self._restart_dependent_unit(dependent)
 
-    async def _restart_dependent(self, unit: Unit) -> None:
+    async def _restart_dependent_unit(self, unit: Unit) -> None:
         if any(not dependency.serving for dependency in unit.requires):
             started = False
         else:
@@ -203,13 +205,13 @@ class Supervisor:
             await self._on_restored(unit)
             await self._notify_dependents(unit)
         elif unit.criticality is Criticality.CRITICAL:
-            self._stop_node_after_loss(
+            self._stop_node_for_critical_failure(
                 unit, "did not start again after its dependency was restarted"
             )
         else:
-            self._restore_later(unit)
+            self._schedule_background_restart(unit)
 
-    def _stop_node_after_loss(self, unit: Unit, why: str) -> None:
+    def _stop_node_for_critical_failure(self, unit: Unit, why: str) -> None:
         _log.critical("stopping the node: critical component %s failed: %s", unit.name, why)
         self._stop_node(f"critical component lost: {unit.name} ({why})")
 

@@ -38,13 +38,13 @@ class JournalledUndoLog:
     ) -> str:
         """Durably record an undo step and return its id. On StateWriteError, do not proceed."""
         add = partial(self._state.journal.add, component, kind, arguments, until_stop=until_stop)
-        return (await self._write(add)).id
+        return (await self._update_journal_in_thread(add)).id
 
     async def discharge(self, step: str) -> None:
         """Remove an undo step from the journal, because it no longer needs to run."""
-        await self._write(partial(self._state.journal.clear, step))
+        await self._update_journal_in_thread(partial(self._state.journal.clear, step))
 
-    async def _write(self, change: Callable[[], T]) -> T:
+    async def _update_journal_in_thread(self, change: Callable[[], T]) -> T:
         async with self._state.lock:
             remedy = "free some space in the data directory, or make it writable"
             with state_write_errors("cannot write the undo journal", remedy=remedy):

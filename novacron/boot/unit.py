@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from novacron.boot.events import describe_error
-from novacron.boot.registry import Definition
+from novacron.boot.registry import ComponentDefinition
 from novacron.component import (
     ComponentState,
     ComponentStatus,
@@ -147,7 +147,7 @@ class Unit:
 
     # Above 30 attributes, CPython gives each instance a full dictionary.
     __slots__ = (
-        "_deep_trouble",
+        "_deep_check_failed",
         "attempts",
         "backoff",
         "component",
@@ -173,8 +173,8 @@ class Unit:
         "start_seconds",
         "started",
         "state",
-        "stop_asked",
         "stop_error",
+        "stop_requested",
         "stopped",
         "tasks",
         "tries",
@@ -182,7 +182,7 @@ class Unit:
         "wants",
     )
 
-    def __init__(self, definition: Definition, backoff: Backoff) -> None:
+    def __init__(self, definition: ComponentDefinition, backoff: Backoff) -> None:
         self.name = definition.name
         self.phase = definition.phase
         self.criticality = definition.criticality
@@ -196,7 +196,7 @@ class Unit:
         self.invocation: Invocation | None = None
         self.fallback: Invocation | None = None
         self.tasks = 0  # how many tasks are running this component
-        self.stop_asked = False
+        self.stop_requested = False
         self.stop_error: BaseException | None = None
         self.sleep_scope: trio.CancelScope | None = None
         self.eligible: float | None = None
@@ -215,7 +215,7 @@ class Unit:
         self.failure: JsonObject | None = None
         self.failure_error: BaseException | None = None
         self.health = UNCHECKED  # the most significant result; see record_health
-        self._deep_trouble = False
+        self._deep_check_failed = False
 
     @property
     def serving(self) -> bool:
@@ -229,7 +229,7 @@ class Unit:
 
     def mark_ready(self) -> None:
         """Mark the unit as ready, and discard earlier health results."""
-        self._deep_trouble = False
+        self._deep_check_failed = False
         self.health = UNCHECKED
         self.set_state(ComponentState.READY)
 
@@ -238,8 +238,8 @@ class Unit:
         if not self.serving:
             return
         if depth is not HealthDepth.SHALLOW:
-            self._deep_trouble = health.state is not HealthState.HEALTHY
-        elif self._deep_trouble and health.state is HealthState.HEALTHY:
+            self._deep_check_failed = health.state is not HealthState.HEALTHY
+        elif self._deep_check_failed and health.state is HealthState.HEALTHY:
             return
         self.health = health
 
@@ -258,7 +258,7 @@ class Unit:
 
     def request_stop(self, reason: Exception) -> None:
         """Ask the component and its fallback to stop, without waiting."""
-        self.stop_asked = True
+        self.stop_requested = True
         if self.sleep_scope is not None:
             self.sleep_scope.cancel()
         for invocation in (self.invocation, self.fallback):
@@ -297,23 +297,23 @@ class Unit:
             "requires": [unit.name for unit in self.requires],
             "wants": [unit.name for unit in self.wants],
             "state": str(self.state),
-            "phase_started": _rounded(phase_started),
-            "eligible": _rounded(self.eligible),
-            "started": _rounded(self.started),
-            "ready": _rounded(self.ready),
+            "phase_started": _round_to_microseconds(phase_started),
+            "eligible": _round_to_microseconds(self.eligible),
+            "started": _round_to_microseconds(self.started),
+            "ready": _round_to_microseconds(self.ready),
             "attempts": self.attempts,
             "fallback": self.fell_back,
-            "retry_sleep": _rounded(self.retry_sleep),
-            "stopped": _rounded(self.stopped),
+            "retry_sleep": _round_to_microseconds(self.retry_sleep),
+            "stopped": _round_to_microseconds(self.stopped),
         }
 
 
-def _rounded(value: float | None) -> float | None:
+def _round_to_microseconds(value: float | None) -> float | None:
     return None if value is None else round(value, 6)
 
 
 def build_units(
-    definitions: list[Definition], make_backoff: Callable[[], Backoff]
+    definitions: list[ComponentDefinition], make_backoff: Callable[[], Backoff]
 ) -> dict[str, Unit]:
     """Create the units by name, in definition order, with their dependencies linked."""
     units = {d.name: Unit(d, make_backoff()) for d in definitions}

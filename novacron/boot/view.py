@@ -83,17 +83,21 @@ class TerminalView(View):
     """Shows the live display during the boot, and only important events afterwards."""
 
     def __init__(
-        self, stream: TextIO, style: Style, *, delay: float = 0.3, live: bool = True
+        self, stream: TextIO, style: Style, *, delay_seconds: float = 0.3, live: bool = True
     ) -> None:
         super().__init__(stream, style)
-        self._delay = delay
-        self._draws = live
+        self._delay = delay_seconds
+        self._live_enabled = live
         self._live: LiveView | None = None
         self._booting = True
 
     def listen(self, event: events.Event) -> None:
         """Pass a boot event to the live display, or print it once the display has ended."""
-        if isinstance(event, events.BootStarted) and self._draws and self._stream is not None:
+        if (
+            isinstance(event, events.BootStarted)
+            and self._live_enabled
+            and self._stream is not None
+        ):
             from novacron.boot.live import LiveView
 
             self._live = LiveView(self._stream, self.style, self._delay)
@@ -101,34 +105,34 @@ class TerminalView(View):
         if self._live is not None:
             self._live.listen(event)
         if isinstance(event, events.NodeReady):
-            self._end_live()
+            self._stop_live_display()
             self._booting = False
             self.write(summary.format_ready(event, self.style))
         elif isinstance(event, events.BootFailed):
-            self._end_live()
+            self._stop_live_display()
             self.write(summary.format_failure(event, self.style))
         elif isinstance(event, events.NodeStopping):
-            self._end_live()
+            self._stop_live_display()
             self._booting = False
             reason = sanitize(event.reason)
             self.write(f"Stopping ({reason}). Press Ctrl-C again to force the stop.")
         elif self._live is None or not self._booting:
-            self._after_boot(event)
+            self._print_event_line(event)
 
     def close(self) -> None:
         """Stop the live boot display, if it is showing."""
-        self._end_live()
+        self._stop_live_display()
 
-    def _after_boot(self, event: events.Event) -> None:
+    def _print_event_line(self, event: events.Event) -> None:
         # A quick boot needs only the summary; without cursor control, print each event.
         quiet = isinstance(event, events.BootStarted | events.ComponentStopping)
-        if quiet or (self._booting and self._draws):
+        if quiet or (self._booting and self._live_enabled):
             return
         words = describe(event, self.style)
         if words:
             self.write(f"  {words}")
 
-    def _end_live(self) -> None:
+    def _stop_live_display(self) -> None:
         live, self._live = self._live, None
         if live is not None:
             live.stop()
@@ -153,7 +157,7 @@ def open_view(
         return JsonView(output, style)
     if format == "console" or (format == "auto" and terminal):
         live = terminal and variables.get("TERM", "dumb") not in ("dumb", "unknown", "")
-        return TerminalView(output, style, delay=delay, live=live)
+        return TerminalView(output, style, delay_seconds=delay, live=live)
     return PlainView(output, style)
 
 
@@ -195,17 +199,21 @@ def describe(event: events.Event, style: Style) -> str:
         case events.ComponentRetry():
             return style.paint(
                 f"{event.name}: attempt {event.attempt} failed, next in {event.delay:.1f} s: "
-                f"{_format_error(event.error)}",
+                f"{_format_error_on_one_line(event.error)}",
                 "yellow",
             )
         case events.ComponentFailed():
-            return style.paint(f"{event.name} failed: {_format_error(event.error)}", "red")
+            return style.paint(
+                f"{event.name} failed: {_format_error_on_one_line(event.error)}", "red"
+            )
         case events.ComponentSkipped():
             return f"{event.name} not started: {sanitize(event.because)}"
         case events.ComponentProgress():
             return f"{event.name}: {sanitize(event.message)}"
         case events.ComponentLost():
-            return style.paint(f"{event.name} is down: {_format_error(event.error)}", "red")
+            return style.paint(
+                f"{event.name} is down: {_format_error_on_one_line(event.error)}", "red"
+            )
         case events.ComponentRestored():
             return style.paint(f"{event.name} recovered after {event.seconds:.1f} s", "green")
         case events.RollbackStarted():
@@ -214,7 +222,7 @@ def describe(event: events.Event, style: Style) -> str:
             if event.error is None:
                 return f"undone: {event.component} {event.step_kind}"
             return style.paint(
-                f"not undone: {event.component} {event.step_kind}: {_format_error(event.error)}",
+                f"not undone: {event.component} {event.step_kind}: {_format_error_on_one_line(event.error)}",
                 "red",
             )
         case events.NodeStopping():
@@ -225,7 +233,8 @@ def describe(event: events.Event, style: Style) -> str:
             if event.error is None:
                 return f"{event.name} stopped"
             return style.paint(
-                f"{event.name} did not stop cleanly: {_format_error(event.error)}", "red"
+                f"{event.name} did not stop cleanly: {_format_error_on_one_line(event.error)}",
+                "red",
             )
         case events.NodeStopped():
             return f"stopped, exit code {event.code}"
@@ -233,7 +242,7 @@ def describe(event: events.Event, style: Style) -> str:
             return ""
 
 
-def _format_error(error: BaseException) -> str:
+def _format_error_on_one_line(error: BaseException) -> str:
     return sanitize(str(events.as_novacron_error(error)))
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import trio
 
-from novacron.cache.invalidation import Invalidations
+from novacron.cache.invalidation import CacheInvalidations
 from novacron.cache.memory import MemoryCache
 from novacron.component import (
     HEALTHY,
@@ -47,7 +47,9 @@ class Cache(DegradableComponent, ObservableComponent):
     def __init__(self, security: Security, settings: CacheSettings, network: Network) -> None:
         self._security = security
         self._settings = settings
-        self._invalidations: Invalidations = Invalidations(network, self._forget)
+        self._invalidations: CacheInvalidations = CacheInvalidations(
+            network, self._drop_local_entry
+        )
         self._running = self._falls_back = False
         self._redis: RedisCache | None = None
         notify = self._invalidations.broadcast
@@ -74,7 +76,7 @@ class Cache(DegradableComponent, ObservableComponent):
                 _log.warning(
                     "the Redis password and all cached values are sent unencrypted (cache.redis.tls is off)"
                 )
-            await nursery.start(self._redis.run, redis.prefix or self._default_prefix())
+            await nursery.start(self._redis.run, redis.prefix or self._default_redis_key_prefix())
         self._running = True
         self._invalidations.start(nursery)
 
@@ -106,11 +108,11 @@ class Cache(DegradableComponent, ObservableComponent):
             return {}
         return {"engine": self._settings.engine, **self.store.statistics()}
 
-    def _default_prefix(self) -> str:
+    def _default_redis_key_prefix(self) -> str:
         # The first CA's hash survives a key rotation, so nodes share keys during one.
         return f"novacron:{self._security.certificates.cluster_hashes()[0][:PREFIX_DIGITS]}:"
 
-    def _forget(self, key: str | None) -> None:
+    def _drop_local_entry(self, key: str | None) -> None:
         self.store.forget(key)
 
     def _close_if_unused(self) -> None:

@@ -28,7 +28,7 @@ CHANGES = Counter("novacron_cache_changes_total", "Cache keys invalidated by oth
 _log = logging.getLogger("novacron.cache")
 
 
-class Invalidations:
+class CacheInvalidations:
     """Calls *forget* with each key that another node has deleted.
 
     Messages are sent once: a node that misses one or is too old sees the change at the expiry.
@@ -63,10 +63,10 @@ class Invalidations:
             pending = self._pending.get(node["node_id"])
             if pending is None:
                 pending = self._pending[node["node_id"]] = {}
-                self._nursery.start_soon(self._send, node["node_id"], pending)
+                self._nursery.start_soon(self._send_pending_keys, node["node_id"], pending)
             pending[key if len(pending) < MAX_KEYS else None] = None
 
-    async def _send(self, node_id: str, pending: dict[str | None, None]) -> None:
+    async def _send_pending_keys(self, node_id: str, pending: dict[str | None, None]) -> None:
         try:
             while pending:
                 body = encode_payload({} if None in pending else {"keys": [*pending]})

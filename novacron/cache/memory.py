@@ -141,11 +141,13 @@ class MemoryCache:
         while (value := self.get_nowait(key)) is None:
             load = self._loads.get(key)
             if load is None:
-                return await self._run_single_flight(key, loader, self._ttl if ttl is None else ttl)
-            asked = self._clock()
+                return await self._load_once_for_all_waiters(
+                    key, loader, self._ttl if ttl is None else ttl
+                )
+            requested_at = self._clock()
             await load.done.wait()
             # Only now is the expiry known: the load may have found a value that was about to expire.
-            fresh = asked < load.until
+            fresh = requested_at < load.until
             if fresh and load.failure is not None:
                 raise load.failure
             if fresh and load.value is not None:
@@ -185,11 +187,13 @@ class MemoryCache:
             "max_bytes": self._max_bytes,
         }
 
-    async def _run_single_flight(self, key: str, loader: Loader, ttl: float) -> bytes:
+    async def _load_once_for_all_waiters(self, key: str, loader: Loader, ttl: float) -> bytes:
         _require_valid_entry(isinstance(key, str) and ttl > 0)
         load = self._loads[key] = Load(self._clock() + self._max_ttl)
         try:
-            load.value = await self._load(key, loader, min(ttl, self._max_ttl), load)
+            load.value = await self._run_loader_and_store(
+                key, loader, min(ttl, self._max_ttl), load
+            )
             return load.value
         except Exception as error:
             self._counts["load_failures"] += 1
@@ -200,7 +204,9 @@ class MemoryCache:
                 del self._loads[key]
             load.done.set()
 
-    async def _load(self, key: str, loader: Loader, ttl: float, load: Load) -> bytes:
+    async def _run_loader_and_store(
+        self, key: str, loader: Loader, ttl: float, load: Load
+    ) -> bytes:
         self._counts["loads"] += 1
         LOADS.inc(self.engine)
         until = self._clock() + ttl

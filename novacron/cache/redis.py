@@ -142,16 +142,18 @@ class RedisCache(MemoryCache):
             "connections": connections,
         }
 
-    async def _load(self, key: str, loader: Loader, ttl: float, load: Load) -> bytes:
+    async def _run_loader_and_store(
+        self, key: str, loader: Loader, ttl: float, load: Load
+    ) -> bytes:
         claim = _CLAIM + os.urandom(12)
         try:
-            found, claimed = await self._find_or_claim(key, claim, _milliseconds(ttl))
+            found, claimed = await self._find_or_claim(key, claim, _to_milliseconds(ttl))
             if found is not None:
                 value, load.until = found
                 if self._loads.get(key) is load:
                     self._store_entry(key, *found)
                 return value
-            value = await super()._load(key, loader, ttl, load)
+            value = await super()._run_loader_and_store(key, loader, ttl, load)
         except BaseException:
             with trio.CancelScope(shield=True):  # bounded by the timeout of the call
                 await self._resolve_claim(key, claim)
@@ -185,7 +187,7 @@ class RedisCache(MemoryCache):
         if replies is None or replies[1] is None or not replies[1].startswith(_VALUE):
             return None
         left = replies[0]
-        if not 0 < left <= _milliseconds(self._max_ttl):
+        if not 0 < left <= _to_milliseconds(self._max_ttl):
             return None  # no expiry, or the server's clock was set back
         self._misses -= 1
         self._hits += 1
@@ -201,7 +203,7 @@ class RedisCache(MemoryCache):
         return self._prefix + kind + _encode_key(key)
 
 
-def _milliseconds(seconds: float) -> int:
+def _to_milliseconds(seconds: float) -> int:
     return max(1, math.ceil(seconds * 1000))
 
 

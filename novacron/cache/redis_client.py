@@ -27,7 +27,7 @@ from novacron.cache.errors import (
     CacheUnavailableError,
     CacheUnreachableError,
 )
-from novacron.cache.redis_errors import KEY, Refusal, to_cache_error
+from novacron.cache.redis_errors import CONFIG_KEY_PREFIX, Refusal, to_cache_error
 from novacron.config.schema import RedisSettings
 from novacron.errors import SecurityError
 from novacron.observe import Counter
@@ -58,12 +58,12 @@ Words = tuple[Word, ...]
 T = TypeVar("T")
 
 
-class _Connection:
+class _RedisConnection:
     def __init__(self, stream: trio.abc.Stream) -> None:
         self.stream = stream
         self._received = bytearray()
 
-    async def send(self, commands: Sequence[Words]) -> None:
+    async def send_commands(self, commands: Sequence[Words]) -> None:
         await self.stream.send_all(b"".join(map(encode_command, commands)))
 
     async def read_reply(self) -> Any:
@@ -74,7 +74,7 @@ class _Connection:
                 or len(self._received) > _MAX_LINE_BYTES
             ):
                 raise ValueError("invalid Redis reply")
-            await self._receive()
+            await self._receive_into_buffer()
         line = self._take(end)
         kind, rest = line[:1], line[1:]
         if kind == b"+":
@@ -89,7 +89,7 @@ class _Connection:
         if number < 0:
             return None
         while len(self._received) < number + 2:
-            await self._receive()
+            await self._receive_into_buffer()
         return self._take(number)
 
     def _take(self, length: int) -> bytes:
@@ -98,7 +98,7 @@ class _Connection:
         del self._received[: length + 2]
         return taken
 
-    async def _receive(self) -> None:
+    async def _receive_into_buffer(self) -> None:
         data = await self.stream.receive_some()
         if not data:
             raise trio.BrokenResourceError("the server closed the connection")
@@ -116,7 +116,7 @@ class RedisClient:
             (b"CLIENT", b"SETNAME", b"novacron"),
             *greeting,
         ]
-        self._give, self._take = trio.open_memory_channel[_Connection](POOL_SIZE)
+        self._give, self._take = trio.open_memory_channel[_RedisConnection](POOL_SIZE)
         self._open = 0
         """Number of open connections, idle or in use."""
         self._lost = trio.Event()
@@ -141,7 +141,7 @@ class RedisClient:
         self.running, self.error = True, None
         try:
             try:
-                await self._with_timeout(self._connect, "connect_timeout")
+                await self._with_timeout(self._add_pool_connection, "connect_timeout")
             except CacheUnavailableError as error:
                 self.error = error
                 raise
@@ -150,35 +150,37 @@ class RedisClient:
                 try:
                     await self._heartbeat(beat)
                 except CacheUnavailableError as error:
-                    await self._handle_failure(error)
+                    await self._record_failure_and_fall_back(error)
                 await trio.sleep(RECONNECT_SECONDS)
                 with trio.move_on_after(HEARTBEAT_SECONDS):
                     await self._lost.wait()
         finally:
             self.running = False
-            await self._close_idle()
+            await self._close_idle_connections()
 
     async def execute(self, *commands: Words) -> list[Any] | None:
         """Pipeline *commands* and return the replies; None if Redis is down or rejects one."""
         if not self.usable:
             return None
         try:
-            return await self._with_timeout(lambda: self._exchange(commands), "timeout")
+            return await self._with_timeout(
+                lambda: self._send_and_read_replies(commands), "timeout"
+            )
         except CacheUnavailableError as error:
-            await self._handle_failure(error)
+            await self._record_failure_and_fall_back(error)
             return None
 
     async def _heartbeat(self, beat: Words) -> None:
         """Refill the pool and send *beat*. Raises CacheUnavailableError."""
         self._lost = trio.Event()
         while self._open < POOL_SIZE:
-            await self._with_timeout(self._connect, "connect_timeout")
-        await self._with_timeout(lambda: self._exchange([beat]), "connect_timeout")
+            await self._with_timeout(self._add_pool_connection, "connect_timeout")
+        await self._with_timeout(lambda: self._send_and_read_replies([beat]), "connect_timeout")
         if not self.usable:
             _log.info("reconnected to Redis at %s", self._address)
         self.error = None
 
-    async def _handle_failure(self, error: CacheUnavailableError) -> None:
+    async def _record_failure_and_fall_back(self, error: CacheUnavailableError) -> None:
         FAILURES.inc(error.code.rpartition(".")[2])
         if isinstance(error, CacheRefusedError):
             return  # that command alone
@@ -186,42 +188,42 @@ class RedisClient:
         if was_usable and not self.usable:
             FALLBACKS.inc()
             _log.warning("cache falls back to memory: %s", error)
-            await self._close_idle()
+            await self._close_idle_connections()
 
     async def _with_timeout(self, work: Callable[[], Awaitable[T]], setting: str) -> T:
         """Run *work* within the timeout named *setting*. Raises CacheUnavailableError."""
-        within: float = getattr(self._settings, setting)
+        timeout_seconds: float = getattr(self._settings, setting)
         try:
-            with trio.move_on_after(within):
+            with trio.move_on_after(timeout_seconds):
                 return await work()
         except (OSError, ValueError, trio.BrokenResourceError, Refusal) as error:
             raise to_cache_error(error, self._address) from error
         raise CacheUnreachableError(
             f"cannot use Redis at {self._address}",
-            why=f"timed out after {within:g} s",
+            why=f"timed out after {timeout_seconds:g} s",
             remedy="check that Redis is running, that the TLS settings match, and its SLOWLOG",
-            key=f"{KEY}.{setting}",
+            key=f"{CONFIG_KEY_PREFIX}.{setting}",
         )
 
-    async def _exchange(self, commands: Sequence[Words]) -> list[Any]:
+    async def _send_and_read_replies(self, commands: Sequence[Words]) -> list[Any]:
         connection = await self._take.receive()
         reusable = False
         try:
-            await connection.send(commands)
-            answers = [await connection.read_reply() for _ in commands]
+            await connection.send_commands(commands)
+            replies = [await connection.read_reply() for _ in commands]
             reusable = self.running
         finally:
             # A connection with an unread reply is of no use to the next call.
             if reusable:
                 self._give.send_nowait(connection)
             else:
-                await self._close(connection)
-        for answer in answers:
-            if isinstance(answer, Refusal):
-                raise answer
-        return answers
+                await self._close_connection(connection)
+        for reply in replies:
+            if isinstance(reply, Refusal):
+                raise reply
+        return replies
 
-    async def _connect(self) -> None:
+    async def _add_pool_connection(self) -> None:
         password, context = await trio.to_thread.run_sync(
             read_credentials, self._settings, abandon_on_cancel=True
         )
@@ -232,17 +234,19 @@ class RedisClient:
                 stream = trio.SSLStream(
                     stream, context, server_hostname=host, https_compatible=True
                 )
-            connection = _Connection(stream)
+            connection = _RedisConnection(stream)
             login: list[Words] = []
             if self._settings.user is not None or password is not None:
                 login = [(b"AUTH", self._settings.user or "default", password or "")]
-            await connection.send([*login, (b"INFO", b"server", b"replication"), *self._greeting])
+            await connection.send_commands(
+                [*login, (b"INFO", b"server", b"replication"), *self._greeting]
+            )
             for number in range(len(login) + 1 + len(self._greeting)):
-                answer = await connection.read_reply()
-                if isinstance(answer, Refusal):
-                    raise answer
+                reply = await connection.read_reply()
+                if isinstance(reply, Refusal):
+                    raise reply
                 if number == len(login):
-                    self._check_server_role(answer)
+                    self._check_server_role(reply)
         except BaseException:
             await trio.aclose_forcefully(stream)
             raise
@@ -261,20 +265,20 @@ class RedisClient:
                 if b"redis_mode:sentinel" in information
                 else "the server is a Redis Cluster node, which holds only some of the keys",
                 remedy="use a standalone Redis, or an address that follows the primary",
-                key=f"{KEY}.address",
+                key=f"{CONFIG_KEY_PREFIX}.address",
             )
         if b"role:master" not in information:
             raise Refusal("READONLY")
 
-    async def _close(self, connection: _Connection) -> None:
+    async def _close_connection(self, connection: _RedisConnection) -> None:
         self._open -= 1
         self._lost.set()
         await trio.aclose_forcefully(connection.stream)
 
-    async def _close_idle(self) -> None:
+    async def _close_idle_connections(self) -> None:
         with trio.CancelScope(shield=True), contextlib.suppress(trio.WouldBlock):
             while True:
-                await self._close(self._take.receive_nowait())
+                await self._close_connection(self._take.receive_nowait())
 
 
 def encode_command(words: Words) -> bytes:
@@ -299,14 +303,14 @@ def read_credentials(settings: RedisSettings) -> tuple[str | None, ssl.SSLContex
                 "cannot use the password for Redis",
                 why="the password is not valid UTF-8",
                 remedy="set another password, here and in the Redis ACL",
-                key=f"{KEY}.password",
+                key=f"{CONFIG_KEY_PREFIX}.password",
             ) from error
     return password, None if settings.tls == "off" else _create_tls_context(settings)
 
 
 def _read_redis_secret(reference: str, key: str, failure: type[CacheUnavailableError]) -> bytes:
     try:
-        return read_secret(reference, key=f"{KEY}.{key}")
+        return read_secret(reference, key=f"{CONFIG_KEY_PREFIX}.{key}")
     except SecurityError as error:
         raise failure(error.what, why=error.why, remedy=error.remedy, key=error.key) from error
 
@@ -334,7 +338,7 @@ def _load_client_certificate(
             f"cannot use the certificate {certificate}",
             why="no private key is set",
             remedy="set both the certificate and the private key, or neither",
-            key=f"{KEY}.private_key",
+            key=f"{CONFIG_KEY_PREFIX}.private_key",
         )
     key = _read_redis_secret(reference, "private_key", CacheIdentityError)
     # OpenSSL takes keys from files alone. This one has no name and never touches a disk.
@@ -355,5 +359,5 @@ def _certificate_error(path: str, error: OSError, key: str) -> CacheIdentityErro
         f"cannot use the certificate {path}",
         why=str(why).replace("_", " ").lower(),
         remedy="correct the path, or provide a PEM file that matches its key",
-        key=f"{KEY}.{key}",
+        key=f"{CONFIG_KEY_PREFIX}.{key}",
     )

@@ -18,7 +18,7 @@ from novacron.cache.errors import (
     CacheUnreachableError,
 )
 
-KEY = "cache.redis"
+CONFIG_KEY_PREFIX = "cache.redis"
 
 RIGHTS: Final = (
     "+get +set +pttl +unlink +evalsha +script|load +publish +info +select +client|setname"
@@ -36,15 +36,15 @@ def to_cache_error(error: BaseException, address: str) -> CacheUnavailableError:
     why = "the connection was closed"
     for cause in _exception_chain(error):
         if isinstance(cause, Refusal):
-            return _error_from_reply(str(cause), address)
+            return _error_from_redis_reply(str(cause), address)
         if isinstance(cause, ssl.SSLError):
-            return _tls_failure(cause, what)
+            return _error_from_tls_failure(cause, what)
         if isinstance(cause, ValueError):
             return CacheProtocolError(
                 what,
                 why="the server does not speak the Redis protocol",
                 remedy="check what listens on that address, and whether it expects TLS",
-                key=f"{KEY}.address",
+                key=f"{CONFIG_KEY_PREFIX}.address",
             )
         if isinstance(cause, OSError) and cause.strerror:
             # Prefer the errno's text: Trio's message contains the address as a Python value.
@@ -54,11 +54,11 @@ def to_cache_error(error: BaseException, address: str) -> CacheUnavailableError:
         what,
         why=why,
         remedy="check that Redis is running and reachable, and that the TLS settings match",
-        key=f"{KEY}.address",
+        key=f"{CONFIG_KEY_PREFIX}.address",
     )
 
 
-def _error_from_reply(text: str, address: str) -> CacheUnavailableError:
+def _error_from_redis_reply(text: str, address: str) -> CacheUnavailableError:
     what = f"cannot use Redis at {address}"
     reply = text.partition(" script: ")[0].strip().rstrip(".")[:200]
     if reply.startswith(("NOAUTH", "WRONGPASS", "DENIED", "ERR AUTH")):
@@ -66,28 +66,28 @@ def _error_from_reply(text: str, address: str) -> CacheUnavailableError:
             what,
             why=f"the server rejected the credentials ({reply})",
             remedy="correct the user and password here, or protected-mode and the ACL users in Redis",
-            key=f"{KEY}.password",
+            key=f"{CONFIG_KEY_PREFIX}.password",
         )
     if reply.startswith("NOPERM"):
         return CacheDeniedError(
             what,
             why=f"the Redis user lacks a required permission ({reply})",
             remedy=f"grant the user these permissions on the prefix's keys and channels: {RIGHTS}",
-            key=f"{KEY}.user",
+            key=f"{CONFIG_KEY_PREFIX}.user",
         )
     if reply.startswith(("READONLY", "MASTERDOWN")):
         return CacheReadOnlyError(
             what,
             why="the server is a read-only replica and may lag behind",
             remedy="use the primary, or an address that follows it",
-            key=f"{KEY}.address",
+            key=f"{CONFIG_KEY_PREFIX}.address",
         )
     if reply.startswith(("BUSY ", "LOADING", "NOSCRIPT", "ERR max number")):
         return CacheUnreachableError(
             what,
             why=f"the server is temporarily unavailable ({reply})",
             remedy="see the runbook cache-away; the node reconnects automatically",
-            key=f"{KEY}.address",
+            key=f"{CONFIG_KEY_PREFIX}.address",
         )
     if reply.startswith(("ERR unknown", "ERR syntax")):
         command = reply.partition(",")[0]  # The rest holds values.
@@ -95,31 +95,31 @@ def _error_from_reply(text: str, address: str) -> CacheUnavailableError:
             what,
             why=f"the server does not support a required command ({command})",
             remedy="use Redis 7 or newer, with the required commands enabled",
-            key=f"{KEY}.address",
+            key=f"{CONFIG_KEY_PREFIX}.address",
         )
     if reply.startswith("OOM"):
         return CacheFullError(
             f"Redis at {address} is out of memory",
             why=reply,
             remedy="give Redis more memory, or a maxmemory-policy that evicts",
-            key=f"{KEY}.address",
+            key=f"{CONFIG_KEY_PREFIX}.address",
         )
     if reply.startswith(("MISCONF", "NOREPLICAS")):
         return CacheFrozenError(
             f"Redis at {address} rejects writes",
             why=reply,
             remedy="free or repair the disk that Redis saves to, or restore its replicas",
-            key=f"{KEY}.address",
+            key=f"{CONFIG_KEY_PREFIX}.address",
         )
     return CacheRefusedError(
         f"Redis at {address} refused a command",
         why=reply,
         remedy="check whether another application uses the same keys",
-        key=f"{KEY}.prefix",
+        key=f"{CONFIG_KEY_PREFIX}.prefix",
     )
 
 
-def _tls_failure(error: ssl.SSLError, what: str) -> CacheIdentityError:
+def _error_from_tls_failure(error: ssl.SSLError, what: str) -> CacheIdentityError:
     if isinstance(error, ssl.SSLCertVerificationError):
         message = error.verify_message
         key = "address" if "mismatch" in message else "ca_certificate"
@@ -127,13 +127,13 @@ def _tls_failure(error: ssl.SSLError, what: str) -> CacheIdentityError:
             what,
             why=f"the server's certificate is not trusted: {message.rstrip('.')}",
             remedy="renew the certificate, or correct the host name in the address or the trusted CA",
-            key=f"{KEY}.{key}",
+            key=f"{CONFIG_KEY_PREFIX}.{key}",
         )
     return CacheIdentityError(
         what,
         why=f"TLS failed: {(error.reason or str(error)).replace('_', ' ').lower()}",
         remedy="check whether the server expects TLS and a client certificate",
-        key=f"{KEY}.tls",
+        key=f"{CONFIG_KEY_PREFIX}.tls",
     )
 
 

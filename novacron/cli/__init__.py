@@ -81,13 +81,13 @@ def main(argv: Sequence[str] | None = None) -> int:
             arguments[1] = SYNONYMS.get(first, first)
     try:
         if arguments[:1] == ["boot"]:
-            args, leading = _parse_inspection([*leading, *arguments[1:]]), []
+            args, leading = _parse_boot_check_options([*leading, *arguments[1:]]), []
         else:
             args = build_parser(arguments).parse_args(arguments)
     except SystemExit as exit:  # argparse has printed its message already.
         return exit.code if isinstance(exit.code, int) else exits.USAGE
     try:
-        return run_with_output(lambda: _run_command(args, leading, typed), "novacron: ")
+        return run_with_output(lambda: _dispatch_cli_command(args, leading, typed), "novacron: ")
     except NovaCronError as error:
         from novacron.cli.output.failure import print_error
 
@@ -100,7 +100,9 @@ def main(argv: Sequence[str] | None = None) -> int:
         return EXIT_INTERRUPTED
 
 
-def _run_command(args: argparse.Namespace, leading: Sequence[str], typed: Sequence[str]) -> int:
+def _dispatch_cli_command(
+    args: argparse.Namespace, leading: Sequence[str], typed: Sequence[str]
+) -> int:
     from novacron import rights
     from novacron.cli.admin import dispatch
     from novacron.cli.context_file import check_local
@@ -120,12 +122,15 @@ def _inspects_boot(arguments: Sequence[str]) -> bool:
     return any(word.partition("=")[0] in ("--check", "--plan", "--analyze") for word in arguments)
 
 
-def _parse_inspection(options: Sequence[str]) -> argparse.Namespace:
+def _parse_boot_check_options(options: Sequence[str]) -> argparse.Namespace:
     from novacron.node.arguments import parse
-    from novacron.node.inspect import analyze, check, show_plan
+    from novacron.node.inspect import analyze_earlier_boot, check, show_boot_plan
 
     args = parse(list(options))
-    args.command, args.run = "boot", analyze if args.analyze else show_plan if args.plan else check
+    args.command, args.run = (
+        "boot",
+        analyze_earlier_boot if args.analyze else show_boot_plan if args.plan else check,
+    )
     return args
 
 

@@ -18,7 +18,7 @@ from novacron.cli.client_errors import NodeResponseError as NodeResponseError
 from novacron.cli.client_errors import NodeUnreachableError as NodeUnreachableError
 from novacron.cli.client_errors import ResourceMissingError as ResourceMissingError
 from novacron.cli.context_file import LOCAL, Context, Contexts, read_token, selected_context
-from novacron.cli.endpoint import Endpoint, parse_address, port_of
+from novacron.cli.endpoint import ApiEndpoint, parse_address, port_or_default
 from novacron.cli.endpoint import split_address as split_address
 from novacron.errors import ApiError
 
@@ -78,7 +78,7 @@ def add_address_options(parser: argparse.ArgumentParser) -> None:
     )
 
 
-class NodeClient(Endpoint):
+class NodeClient(ApiEndpoint):
     """A client for one node's REST API. Each call uses a new connection."""
 
     def __init__(self, address: str, token: str | None, ca_file: Path | None, *, tls: bool) -> None:
@@ -92,7 +92,7 @@ class NodeClient(Endpoint):
     ) -> Any:
         """Send ``GET /api/v1/<path>`` and return the JSON response, or raise ApiError."""
         action = f"serve {path}" if action is None else action
-        return self._call(
+        return self._call_api(
             "GET",
             path,
             None,
@@ -114,20 +114,20 @@ class NodeClient(Endpoint):
         own message. Raises OutcomeUnknownError if the request may have taken effect, else ApiError.
         """
         body = b"" if content is None else json.dumps(content).encode()
-        return self._call("POST", path, body, action, timeout_seconds)
+        return self._call_api("POST", path, body, action, timeout_seconds)
 
     def patch(self, path: str, content: Any, action: str = "") -> Any:
         """Send ``PATCH /api/v1/<path>`` and return the JSON response; see :meth:`post`."""
         body = json.dumps(content).encode()
-        return self._call("PATCH", path, body, action, WRITE_TIMEOUT_SECONDS)
+        return self._call_api("PATCH", path, body, action, WRITE_TIMEOUT_SECONDS)
 
     def put(self, path: str, blocks: Iterable[bytes], length: int) -> Any:
         """Upload *length* bytes with ``PUT /api/v1/<path>``; otherwise like :meth:`post`."""
-        return self._call("PUT", path, blocks, "", UPLOAD_TIMEOUT_SECONDS, length)
+        return self._call_api("PUT", path, blocks, "", UPLOAD_TIMEOUT_SECONDS, length)
 
     def delete(self, path: str, action: str = "") -> Any:
         """Send ``DELETE /api/v1/<path>`` and return the JSON response; see :meth:`post`."""
-        return self._call("DELETE", path, b"", action, WRITE_TIMEOUT_SECONDS)
+        return self._call_api("DELETE", path, b"", action, WRITE_TIMEOUT_SECONDS)
 
     def target(self, path: str) -> str:
         """Return the HTTP request target for the API path *path*."""
@@ -146,7 +146,7 @@ class NodeClient(Endpoint):
             headers["NovaCron-User"] = quote(self.user, safe=" ()@", errors="replace")
         return headers
 
-    def _call(
+    def _call_api(
         self,
         method: str,
         path: str,
@@ -158,7 +158,9 @@ class NodeClient(Endpoint):
         changes = method != "GET" and not (method == "POST" and path.endswith(_READ_ONLY_POSTS))
         connection = self.connect(timeout_seconds)
         try:
-            status, body = self._request(connection, method, path, content, timeout_seconds, length)
+            status, body = self._send_http_request(
+                connection, method, path, content, timeout_seconds, length
+            )
         except _UploadInterruptedError:
             raise
         except (NodeUnreachableError, NodeResponseError) as error:
@@ -167,11 +169,11 @@ class NodeClient(Endpoint):
             raise
         finally:
             connection.close()
-        answer = _parse_json(body)
-        if status < 400 and answer is not None:
-            return answer
+        document = _parse_json(body)
+        if status < 400 and document is not None:
+            return document
         failure = self.error_from_response(action and f"the node refused to {action}", status, body)
-        problem = answer if isinstance(answer, dict) else {}
+        problem = document if isinstance(document, dict) else {}
         code = str(problem.get("code"))
         if code.endswith(".outcome_unknown"):
             raise failure  # The node's own error has the more specific remedy.
@@ -225,7 +227,7 @@ class NodeClient(Endpoint):
             remedy = remedy or "see the node's log"
         return NodeRefusedError(what, why=why, remedy=remedy, key=key)
 
-    def _request(
+    def _send_http_request(
         self,
         connection: http.client.HTTPConnection,
         method: str,
@@ -250,18 +252,18 @@ class NodeClient(Endpoint):
             ):
                 connection.request(method, self.target(path), content, headers)
                 sent = True
-            answer = connection.getresponse()
-            body = answer.read(MAX_RESPONSE_BYTES + 1)
+            response = connection.getresponse()
+            body = response.read(MAX_RESPONSE_BYTES + 1)
             if len(body) > MAX_RESPONSE_BYTES:
                 raise NodeResponseError(
                     f"cannot read the response from {self.address}",
                     why=f"the response exceeds {MAX_RESPONSE_BYTES} bytes",
                     remedy="check that --address points to the REST API of a NovaCron node",
                 )
-            if answer.length:
+            if response.length:
                 # With a limit, read() returns a short body without complaint.
-                raise http.client.IncompleteRead(body, answer.length)
-            return answer.status, body
+                raise http.client.IncompleteRead(body, response.length)
+            return response.status, body
         except http.client.IncompleteRead as exc:
             raise NodeUnreachableError(
                 f"the response from {self.address} is incomplete",
@@ -317,11 +319,13 @@ def client_for(args: argparse.Namespace) -> NodeClient:
     # Resolve once, so that a concurrent `context use` cannot redirect a running command.
     args.context = selected_context(args)
     if args.context == LOCAL:
-        client = _local_client(args)
+        client = _client_from_local_config(args)
     else:
         context = Contexts().find(args.context)
-        given = {name: value for name in context._asdict() if (value := getattr(args, name, None))}
-        client = context_client(context._replace(**given))
+        overrides = {
+            name: value for name in context._asdict() if (value := getattr(args, name, None))
+        }
+        client = context_client(context._replace(**overrides))
     client.node = getattr(args, "at_node", None) or ""
     return client
 
@@ -332,7 +336,7 @@ def context_client(context: Context) -> NodeClient:
     tls = url.scheme == "https" if url.scheme else not is_loopback(url.host)
     token = read_token(Path(context.token_file).expanduser(), required=True)
     ca_file = Path(context.ca_file).expanduser() if context.ca_file else None
-    client = NodeClient(join_address(url.host, port_of(url)), token, ca_file, tls=tls)
+    client = NodeClient(join_address(url.host, port_or_default(url)), token, ca_file, tls=tls)
     client.prefix, client.proxy = url.path, context.proxy
     if not (url.scheme or tls) and client.has_proxy():
         # Loopback here means the proxy's host: the token would cross the network in the clear.
@@ -340,7 +344,7 @@ def context_client(context: Context) -> NodeClient:
     return client
 
 
-def _local_client(args: argparse.Namespace) -> NodeClient:
+def _client_from_local_config(args: argparse.Namespace) -> NodeClient:
     from novacron.cli.local_node import local_access
 
     access = local_access(args)
@@ -348,7 +352,9 @@ def _local_client(args: argparse.Namespace) -> NodeClient:
     expected = {"on": True, "off": False, "auto": not is_loopback(url.host)}[access.tls]
     tls = url.scheme == "https" if url.scheme else expected
     # No certificate names a wildcard address; all name loopback.
-    address = join_address(url.host if args.address else connectable_host(url.host), port_of(url))
+    address = join_address(
+        url.host if args.address else connectable_host(url.host), port_or_default(url)
+    )
     token = read_token(Path(args.token_file), required=True) if args.token_file else access.token
     client = NodeClient(address, token, Path(args.ca_file or access.ca_file), tls=tls)
     client.ca_pem = "" if args.ca_file else access.ca_pem

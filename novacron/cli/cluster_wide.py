@@ -14,7 +14,7 @@ from novacron.cli.output.tables import cell
 TIMEOUT_SECONDS = 20.0  # Covers a long poll on the node plus its wait for the other nodes.
 
 
-def add_cluster_option(parser: argparse._ActionsContainer, rows: str) -> None:
+def add_all_nodes_option(parser: argparse._ActionsContainer, rows: str) -> None:
     # Not `cluster`: a command with that set to false runs with the rights of the node's user.
     parser.add_argument(
         "--cluster",
@@ -26,12 +26,12 @@ def add_cluster_option(parser: argparse._ActionsContainer, rows: str) -> None:
 
 def read_cluster(client: NodeClient, subject: str, query: Mapping[str, Any]) -> Any:
     """Send ``GET /cluster/SUBJECT``, with ``--node`` as a filter; raise ApiError on failure."""
-    asked = {**query, "node": client.node}
-    given = {name: value for name, value in asked.items() if value not in (None, "")}
+    parameters = {**query, "node": client.node}
+    non_empty = {name: value for name, value in parameters.items() if value not in (None, "")}
     node, client.node = client.node, ""
     try:
         return client.get(
-            f"cluster/{subject}?{urlencode(given)}", "", timeout_seconds=TIMEOUT_SECONDS
+            f"cluster/{subject}?{urlencode(non_empty)}", "", timeout_seconds=TIMEOUT_SECONDS
         )
     except ResourceMissingError as exc:
         if not exc.what.startswith("there is nothing at"):
@@ -50,18 +50,18 @@ def warn(text: str) -> None:
     print(cell(text), file=sys.stderr)
 
 
-def missing_notes(answer: Mapping[str, Any], rows: str) -> list[str]:
+def missing_notes(response: Mapping[str, Any], rows: str) -> list[str]:
     """Return a warning for each node whose *rows* are missing; older releases report none."""
     return [
         cell(f"the {rows} of {node['name']} are missing: {node['why']}")
-        for node in answer.get("missing_nodes", ())
+        for node in response.get("missing_nodes", ())
     ]
 
 
-def warn_missing_nodes(answer: Mapping[str, Any], rows: str) -> None:
+def warn_missing_nodes(response: Mapping[str, Any], rows: str) -> None:
     """Warn on standard error about the nodes that are missing from a response.
 
     Not for commands that ``--watch`` redraws: those print the notes below their table.
     """
-    for note in missing_notes(answer, rows):
+    for note in missing_notes(response, rows):
         warn(note)

@@ -67,10 +67,10 @@ def register(subparsers: Subparsers) -> None:
         ),
     )
     parser.add_argument("shell", choices=SHELLS, help="shell to generate the script for")
-    parser.set_defaults(run=print_script)
+    parser.set_defaults(run=print_completion_script)
 
 
-def print_script(args: argparse.Namespace) -> int:
+def print_completion_script(args: argparse.Namespace) -> int:
     from argcomplete.shell_integration import shellcode
 
     # Omit the default options, which fall back to file names when nothing matches.
@@ -136,9 +136,9 @@ def _complete_argument(
 
             found += [key.name for key in all_keys().values()]
         elif parser.prog not in _CREATE_COMMANDS or kind != "NAME":
-            place = _NAME_SOURCES.get(" ".join([*parser.prog.split()[:2], kind]))
-            if place is not None:
-                names = fetch_names(typed, *place)
+            source = _NAME_SOURCES.get(" ".join([*parser.prog.split()[:2], kind]))
+            if source is not None:
+                names = fetch_names(typed, *source)
                 found += [f"{name}:" for name in names] if kind == "NODE:PATH" else names
     return found
 
@@ -154,17 +154,17 @@ def fetch_names(typed: list[str], path: str, member: str) -> list[str]:
     add_configuration_options(options)
     try:
         client = client_for(options.parse_known_args(typed)[0])
-        answer: Any
+        response: Any
         if path == "vms":
             # Include other nodes' VMs from the cache, so as not to wait for an unreachable node.
             with suppress(ResourceMissingError):
-                answer = client.get("cluster/vms?fresh=false", timeout_seconds=_TIMEOUT_SECONDS)
-                return [str(one[member]) for one in answer["vms"] + answer["elsewhere"]]
+                response = client.get("cluster/vms?fresh=false", timeout_seconds=_TIMEOUT_SECONDS)
+                return [str(one[member]) for one in response["vms"] + response["elsewhere"]]
         if path == "images" and not client.node:
             with suppress(NovaCronError):
-                answer = client.get("cluster/images", timeout_seconds=_TIMEOUT_SECONDS)
-                return [str(one["reference"]) for one in answer["images"]]
-        answer = client.get(path, timeout_seconds=_TIMEOUT_SECONDS)
-        return [str(one[member]) for one in answer[path]]
+                response = client.get("cluster/images", timeout_seconds=_TIMEOUT_SECONDS)
+                return [str(one["reference"]) for one in response["images"]]
+        response = client.get(path, timeout_seconds=_TIMEOUT_SECONDS)
+        return [str(one[member]) for one in response[path]]
     except (NovaCronError, argparse.ArgumentError, OSError, ValueError, KeyError, TypeError):
         return []

@@ -36,7 +36,7 @@ def register(subparsers: Subparsers) -> None:
     listing = add_node_action(
         actions,
         "list",
-        list_contexts,
+        list_cluster_contexts,
         "List contexts",
         "List contexts and mark the current one.",
         [("novacron context list", "")],
@@ -45,7 +45,7 @@ def register(subparsers: Subparsers) -> None:
     adding = add_node_action(
         actions,
         "add",
-        add_context,
+        add_cluster_context,
         "Add a context",
         "Check that the node accepts the token, and save the connection settings. The token and CA\nfiles are not copied; each command reads them.",
         [
@@ -56,24 +56,28 @@ def register(subparsers: Subparsers) -> None:
             ),
         ],
     )
-    adding.add_argument("name", type=_parse_name, metavar="NAME", help="context name")
+    adding.add_argument("name", type=_parse_context_name, metavar="NAME", help="context name")
     adding.add_argument(
         "address",
         metavar="HOST:PORT",
         help="REST API address of a cluster node (default port 7400), or a URL",
     )
     adding.add_argument(
-        "--token-file", required=True, type=_parse_file, metavar="FILE", help="API token file"
+        "--token-file",
+        required=True,
+        type=_parse_existing_file_path,
+        metavar="FILE",
+        help="API token file",
     )
     adding.add_argument(
         "--ca-file",
-        type=_parse_file,
+        type=_parse_existing_file_path,
         metavar="FILE",
         help="the cluster's pki/ca.pem (default: the system's CAs)",
     )
     adding.add_argument(
         "--proxy",
-        type=_parse_proxy,
+        type=_parse_proxy_option,
         metavar="URL|env",
         help="HTTP proxy to tunnel through, or env to use https_proxy, http_proxy or all_proxy as curl does; no_proxy applies to both (default: none)",
     )
@@ -82,7 +86,7 @@ def register(subparsers: Subparsers) -> None:
     using = add_node_action(
         actions,
         "use",
-        use_context,
+        switch_cluster_context,
         "Set the current context",
         "Set the context that commands use when no option or variable selects a node.",
         [("novacron context use local", "switch back to the local node")],
@@ -90,7 +94,7 @@ def register(subparsers: Subparsers) -> None:
     deleting = add_node_action(
         actions,
         "delete",
-        delete_context,
+        delete_cluster_context,
         "Delete a context",
         "Delete a context. Its files are kept, and its token stays valid.",
         [("novacron context delete prod", "switches to local if prod was current")],
@@ -99,7 +103,7 @@ def register(subparsers: Subparsers) -> None:
         parser.add_argument("name", metavar="CONTEXT", help="context name")
 
 
-def _parse_name(text: str) -> str:
+def _parse_context_name(text: str) -> str:
     if text == LOCAL or not re.fullmatch(r"\w[\w.-]{0,62}", text):
         raise argparse.ArgumentTypeError(
             "use up to 63 letters, digits, -, _ and dots; the name local is reserved"
@@ -107,14 +111,14 @@ def _parse_name(text: str) -> str:
     return text
 
 
-def _parse_file(text: str) -> str:
+def _parse_existing_file_path(text: str) -> str:
     path = os.path.abspath(os.path.expanduser(text))
     if not os.path.isfile(path):
         raise argparse.ArgumentTypeError(f"{path} is not a regular file")
     return path
 
 
-def _parse_proxy(text: str) -> str:
+def _parse_proxy_option(text: str) -> str:
     if text.strip().lower() == proxies.FROM_ENVIRONMENT:
         return proxies.FROM_ENVIRONMENT
     try:
@@ -130,12 +134,12 @@ def _redact_proxy(setting: str) -> str:
     if setting in ("", proxies.FROM_ENVIRONMENT):
         return setting
     try:
-        return proxies.parse(setting).shown
+        return proxies.parse(setting).url_without_credentials
     except proxies.ProxyError:
         return "invalid"
 
 
-def list_contexts(args: argparse.Namespace) -> int:
+def list_cluster_contexts(args: argparse.Namespace) -> int:
     current = default_context()
     known = {LOCAL: Context("", ""), **Contexts().known}
     rows = [
@@ -154,7 +158,7 @@ def list_contexts(args: argparse.Namespace) -> int:
     return 0
 
 
-def add_context(args: argparse.Namespace) -> int:
+def add_cluster_context(args: argparse.Namespace) -> int:
     context = Context(args.address.strip(), args.token_file, args.ca_file or "", args.proxy or "")
     client = context_client(context)
     role = "" if args.no_check else f" as {cell(client.get('whoami', 'accept the token')['role'])}"
@@ -171,7 +175,7 @@ def add_context(args: argparse.Namespace) -> int:
     return 0
 
 
-def use_context(args: argparse.Namespace) -> int:
+def switch_cluster_context(args: argparse.Namespace) -> int:
     contexts = Contexts()
     where = "the local node" if args.name == LOCAL else contexts.find(args.name).address
     contexts.current = args.name
@@ -184,7 +188,7 @@ def use_context(args: argparse.Namespace) -> int:
     return 0
 
 
-def delete_context(args: argparse.Namespace) -> int:
+def delete_cluster_context(args: argparse.Namespace) -> int:
     if args.name == LOCAL:
         raise ContextError("cannot delete the context local", why="the context is built in")
     contexts = Contexts()

@@ -47,9 +47,9 @@ class Contexts:
         self.current = LOCAL
         self.known: dict[str, Context] = {}
         with rights.as_caller():
-            self._read()
+            self._load_contexts_file()
 
-    def _read(self) -> None:
+    def _load_contexts_file(self) -> None:
         # Also false in the home of another user, which sudo may leave in HOME.
         if not os.path.exists(self.path):
             return

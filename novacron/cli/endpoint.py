@@ -61,11 +61,11 @@ def parse_address(text: str) -> urls.Url:
     return url._replace(path=url.prefix.removesuffix("/api/v1"))
 
 
-def port_of(url: urls.Url) -> int:
+def port_or_default(url: urls.Url) -> int:
     return url.port or urls.DEFAULT_PORTS.get(url.scheme, DEFAULT_PORT)
 
 
-class Endpoint:
+class ApiEndpoint:
     """A node's REST address and the settings for connecting to it."""
 
     def __init__(self, address: str, ca_file: Path | None, *, tls: bool) -> None:
@@ -94,7 +94,7 @@ class Endpoint:
         """Connect to the node, including TLS; if this raises ApiError, no request was sent."""
         context = self.tls_context()
         try:
-            return self._connect(context, timeout_seconds)
+            return self._open_http_connection(context, timeout_seconds)
         except (OSError, UnicodeError) as exc:
             raise self._connect_error(exc, context, timeout_seconds) from exc
 
@@ -141,7 +141,7 @@ class Endpoint:
 
         if isinstance(exc, http.client.RemoteDisconnected):
             return NodeUnreachableError(
-                f"the node at {self._describe_route()} closed the connection",
+                f"the node at {self._format_address_and_proxy()} closed the connection",
                 why="no response was sent" + ("" if self.tls else "; the node may require TLS"),
                 remedy="check the node's log"
                 if self.tls
@@ -150,18 +150,18 @@ class Endpoint:
             )
         if isinstance(exc, TimeoutError):
             return NodeUnreachableError(
-                f"the node at {self._describe_route()} is not responding",
+                f"the node at {self._format_address_and_proxy()} is not responding",
                 why=f"timed out after {timeout_seconds:g} s",
                 remedy="check the node's log, or connect to another node with `--address`",
             )
         if isinstance(exc, http.client.HTTPException):
             return NodeResponseError(
-                f"invalid response from {self._describe_route()}",
+                f"invalid response from {self._format_address_and_proxy()}",
                 why=f"the response is not HTTP ({type(exc).__name__})",
                 remedy="check that --address points to a NovaCron node's REST API, and whether that uses TLS",
             )
         return NodeUnreachableError(
-            f"lost the connection to the node at {self._describe_route()}",
+            f"lost the connection to the node at {self._format_address_and_proxy()}",
             why=getattr(exc, "strerror", "") or str(exc),
             remedy="check that the node is running, and read its log",
         )
@@ -204,11 +204,11 @@ class Endpoint:
 
         return proxies.select(self.proxy, self.scheme, split_address(self.address)[0])
 
-    def _describe_route(self) -> str:
+    def _format_address_and_proxy(self) -> str:
         proxy = self._proxy()
         return f"{self.address} behind {proxy}" if proxy else self.address
 
-    def _connect(
+    def _open_http_connection(
         self, context: ssl.SSLContext | None, timeout_seconds: float
     ) -> http.client.HTTPConnection:
         from novacron import outbound
@@ -232,7 +232,7 @@ class Endpoint:
         if isinstance(exc, ssl.SSLError) and context is not None:
             why, remedy = self._diagnose_tls(exc, context)
             return NodeUnreachableError(
-                f"cannot establish a TLS connection to {self._describe_route()}",
+                f"cannot establish a TLS connection to {self._format_address_and_proxy()}",
                 why=why,
                 remedy=remedy,
             )
@@ -247,7 +247,7 @@ class Endpoint:
         elif self.proxy and not self._proxy() and (note := proxies.bypass_note(self.scheme, host)):
             why += f"; {note}"
         return NodeUnreachableError(
-            f"cannot reach the node at {self._describe_route()}", why=why, remedy=remedy
+            f"cannot reach the node at {self._format_address_and_proxy()}", why=why, remedy=remedy
         )
 
     def _diagnose_tls(self, exc: ssl.SSLError, context: ssl.SSLContext) -> tuple[str, str]:
@@ -259,7 +259,7 @@ class Endpoint:
 
             found = diagnose(
                 context,
-                lambda: self._connect(context, _CONNECT_TIMEOUT_SECONDS),
+                lambda: self._open_http_connection(context, _CONNECT_TIMEOUT_SECONDS),
                 f"{self.prefix}/livez",
             )
             return found or (outbound.describe_error(exc, self.address, 0), COMPARE_CLOCKS)
@@ -356,7 +356,7 @@ def _is_node_process(pid: int, path: Path) -> bool:
     Pids are reused: another user's process that gets the pid and listens on the node's port must
     not receive the administrator's token.
     """
-    writer = _owner_uid(path)
+    writer = _file_owner_uid(path)
     try:
         os.kill(pid, 0)
     except ProcessLookupError:
@@ -366,10 +366,10 @@ def _is_node_process(pid: int, path: Path) -> bool:
             return False  # We could signal a process of our own.
     # None: hidden from this user (hidepid of proc(5)), who cannot read the token either. Root: the
     # kernel shows protected processes as root's, and root can read the token anyway.
-    return _owner_uid(Path(f"/proc/{pid}")) in (writer, 0, None)
+    return _file_owner_uid(Path(f"/proc/{pid}")) in (writer, 0, None)
 
 
-def _owner_uid(path: Path) -> int | None:
+def _file_owner_uid(path: Path) -> int | None:
     try:
         return os.stat(path).st_uid
     except OSError:

@@ -63,13 +63,13 @@ class RetryingClient:
         """Run the streaming *session*, restarting it after up to *max_reconnects* disconnects."""
         from novacron.cli.streams import StreamDisconnectedError
 
-        cuts, deadline = 0, None
+        disconnects, deadline = 0, None
         while True:
             try:
                 return session()
             except StreamDisconnectedError as error:
-                cuts += 1
-                if cuts > max_reconnects:
+                disconnects += 1
+                if disconnects > max_reconnects:
                     raise
                 deadline = self._announce_wait(error)
             except NodeUnreachableError as error:
@@ -95,13 +95,13 @@ class RetryingClient:
             try:
                 # A node that picks a free port has a new address after a restart.
                 self.client = client_for(self._args)
-                answer = call()
+                response = call()
             except (NodeUnreachableError, NodeNotRunningError):
                 if time.monotonic() > deadline:
                     raise
             else:
                 self.notify("reconnected to the node")
-                return answer
+                return response
 
     def get_transfers(self, ids: Sequence[str]) -> list[View]:
         """Fetch the transfers *ids*, or all active transfers if *ids* is empty."""
@@ -126,18 +126,22 @@ def follow_transfers(
         views = follower.get_transfers(ids)
         if not ids:
             # Transfers that left the active list have ended: fetch their final state.
-            here = {view["id"] for view in views}
-            gone = [id for id, view in last.items() if id not in here and not _has_ended(view)]
-            views += follower.get_transfers(gone) if gone else []
+            active = {view["id"] for view in views}
+            ended = [
+                id
+                for id, view in last.items()
+                if id not in active and not _has_transfer_ended(view)
+            ]
+            views += follower.get_transfers(ended) if ended else []
         for view in views:
             if last.get(view["id"]) != view:
                 last[view["id"]] = view
                 on_change(view)
-        screen.show([view for view in last.values() if ids or not _has_ended(view)])
-        if all(_has_ended(view) for view in last.values()):
+        screen.show([view for view in last.values() if ids or not _has_transfer_ended(view)])
+        if all(_has_transfer_ended(view) for view in last.values()):
             return list(last.values())
         time.sleep(POLL_INTERVAL_SECONDS)
 
 
-def _has_ended(view: View) -> bool:
+def _has_transfer_ended(view: View) -> bool:
     return view["state"] in ENDED

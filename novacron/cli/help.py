@@ -12,7 +12,7 @@ from novacron.cli.manual import (
     epilog_sections,
     fill,
     format_section,
-    subcommands,
+    subcommand_parsers,
 )
 from novacron.cli.parser import build_parser
 from novacron.cli.reference import COMMON_OPTIONS_NOTE, common_options
@@ -24,7 +24,7 @@ def register(subparsers: Subparsers) -> None:
     parser = add_node_action(
         subparsers,
         "help",
-        print_topic,
+        print_help_topic,
         "Show help for a command",
         "Show help for a command, the same as its --help, or for a topic.",
         [
@@ -37,14 +37,14 @@ def register(subparsers: Subparsers) -> None:
     add_node_action(
         subparsers,
         "proto",
-        print_proto,
+        print_grpc_proto_file,
         "Print the gRPC .proto file",
         "Print the .proto file of this release's gRPC API. No running node is needed.",
         [("novacron proto > novacron.proto", "for protoc")],
     )
 
 
-def print_topic(args: argparse.Namespace) -> int:
+def print_help_topic(args: argparse.Namespace) -> int:
     root = build_parser()
     if args.words == ["all"]:
         groups = command_groups(root).items()
@@ -61,13 +61,13 @@ def _with_actions(parser: argparse.ArgumentParser, commands: Rows) -> Rows:
     """Return *commands* of *parser*, each followed by its actions."""
     found = []
     for name, summary in commands:
-        child = subcommands(parser)[name]
+        child = subcommand_parsers(parser)[name]
         found.append((child.prog.removeprefix("novacron "), summary))
         for actions in command_groups(child).values():
             found += _with_actions(child, actions)
     return found
 
 
-def print_proto(args: argparse.Namespace) -> int:
+def print_grpc_proto_file(args: argparse.Namespace) -> int:
     print((Path(__file__).parents[1] / "api/grpc/novacron.proto").read_text("utf-8"), end="")
     return 0

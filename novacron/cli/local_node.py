@@ -43,21 +43,21 @@ def local_access(args: argparse.Namespace) -> Access:
         from novacron.cli.admin import channel
 
         # A caller with their own address and token needs no admin service.
-        if channel.is_administrator() or not (args.address and args.token_file):
-            return _access_from_service(args)
-    return _read_access(args)
+        if channel.is_caller_in_admin_group() or not (args.address and args.token_file):
+            return _credentials_from_admin_service(args)
+    return _read_node_credentials(args)
 
 
 def describe_access(args: argparse.Namespace) -> dict[str, Any]:
     """Return the admin service's response to a request for the node's credentials."""
     try:
-        return {"access": _read_access(args)._asdict()}
+        return {"access": _read_node_credentials(args)._asdict()}
     except NovaCronError as error:
         fields = {name: getattr(error, name) for name in ("what", "why", "remedy", "key")}
         return {"error": fields, "not_running": isinstance(error, NodeNotRunningError)}
 
 
-def _access_from_service(args: argparse.Namespace) -> Access:
+def _credentials_from_admin_service(args: argparse.Namespace) -> Access:
     from novacron.cli.admin import channel
 
     options = {
@@ -73,7 +73,7 @@ def _access_from_service(args: argparse.Namespace) -> Access:
     return Access._read(response["access"])
 
 
-def _read_access(args: argparse.Namespace) -> Access:
+def _read_node_credentials(args: argparse.Namespace) -> Access:
     with rights.as_node():
         settings = load_for_command(args).settings
         data = data_directory_for(settings)

@@ -9,7 +9,13 @@ import argparse
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from novacron.cli.manual import command_groups, epilog_sections, option_rows, own_actions, synopsis
+from novacron.cli.manual import (
+    command_groups,
+    epilog_sections,
+    option_help_rows,
+    own_actions,
+    synopsis,
+)
 from novacron.cli.parser import build_parser
 from novacron.cli.reference import COMMON_OPTIONS_NOTE, common_options, walk_parsers
 
@@ -22,7 +28,9 @@ def _escape_troff(text: str) -> str:
     return rf"\&{escaped}" if escaped[:1] in (".", "'") else escaped
 
 
-def _troff_entries(rows: Iterable[tuple[str, str]], indent: int | None = None) -> Iterator[str]:
+def _troff_definition_list(
+    rows: Iterable[tuple[str, str]], indent: int | None = None
+) -> Iterator[str]:
     for name, meaning in rows:
         yield ".TP" if indent is None else f".TP {indent}"
         # Allow line breaks after each comma in a long list of choices.
@@ -30,13 +38,13 @@ def _troff_entries(rows: Iterable[tuple[str, str]], indent: int | None = None) -
         yield _escape_troff(meaning) or r"\&"
 
 
-def _command_section(parser: argparse.ArgumentParser) -> Iterator[str]:
+def _troff_command_section(parser: argparse.ArgumentParser) -> Iterator[str]:
     yield f".SS {_escape_troff(parser.prog)}"
     yield rf"\fB{_escape_troff(synopsis(parser))}\fR"
     yield from (".PP", _escape_troff(parser.description or ""))
-    yield from _troff_entries(option_rows(parser, own_actions(parser)))
+    yield from _troff_definition_list(option_help_rows(parser, own_actions(parser)))
     for title, rows in epilog_sections(parser).items():
-        yield from (".PP", f"{title.capitalize()}:", *_troff_entries(rows))
+        yield from (".PP", f"{title.capitalize()}:", *_troff_definition_list(rows))
 
 
 def _boot_parser() -> argparse.ArgumentParser:
@@ -73,20 +81,20 @@ def man_page() -> str:
     ]
     for title, rows in command_groups(root).items():
         # Close together, and the names in a column wide enough for all.
-        lines += [f".SS {title}", ".PD 0", *_troff_entries(rows, 14), ".PD"]
+        lines += [f".SS {title}", ".PD 0", *_troff_definition_list(rows, 14), ".PD"]
     lines += [".SH COMMON OPTIONS", _escape_troff(COMMON_OPTIONS_NOTE)]
     for title, rows in common_options().items():
-        lines += [f".SS {title.capitalize()}", *_troff_entries(rows)]
+        lines += [f".SS {title.capitalize()}", *_troff_definition_list(rows)]
     lines.append(".SH COMMANDS IN DETAIL")
     for page in commands:
-        lines += _command_section(page)
+        lines += _troff_command_section(page)
     for title, heading in (
         ("examples", "EXAMPLES"),
         ("files", "FILES"),
         ("environment", "ENVIRONMENT"),
         ("exit codes", "EXIT STATUS"),
     ):
-        lines += [f".SH {heading}", *_troff_entries(blocks[title])]
+        lines += [f".SH {heading}", *_troff_definition_list(blocks[title])]
     return "\n".join(lines) + "\n"
 
 

@@ -85,14 +85,14 @@ class Parser(argparse.ArgumentParser):
     def format_help(self) -> str:
         """Return the help, without what ``novacron help options`` says about all commands."""
         blocks = [fill(synopsis(self), "usage: ", 7), fill(self.description or "")]
-        blocks += _command_blocks(self)
+        blocks += _format_subcommand_lists(self)
         if self.prog == "novacron":
             return "\n\n".join([*blocks, _ROOT_FOOTER])
         arguments, options, *groups = self._action_groups
         for group in (arguments, *groups, options):
             own = [one for one in own_actions(self) if one in group._group_actions]
             title = "arguments" if group is arguments else group.title
-            blocks.append(format_section(title, option_rows(self, own)))
+            blocks.append(format_section(title, option_help_rows(self, own)))
         blocks += [format_section(*section) for section in epilog_sections(self).items()]
         if actions := command_list(self):
             name = self.prog.replace(" ", " help ", 1)
@@ -104,9 +104,9 @@ class Parser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         """Print a short usage error that points to ``--help``, and exit with status 2."""
-        self._fail_usage(message, f"see `{self.prog} --help`")
+        self._exit_with_usage_error(message, f"see `{self.prog} --help`")
 
-    def _fail_usage(self, message: str, remedy: str) -> NoReturn:
+    def _exit_with_usage_error(self, message: str, remedy: str) -> NoReturn:
         self.exit(2, f"novacron: {printable(message)}\n  do:  {remedy}\n")
 
     def parse_known_args(  # type: ignore[override]
@@ -116,21 +116,21 @@ class Parser(argparse.ArgumentParser):
         found, unknown = super().parse_known_args(args, namespace)
         if unknown:
             # Not in parse_args(), which no longer knows the subcommand.
-            self._fail_unknown(unknown)
+            self._reject_unknown_arguments(unknown)
         return found, unknown
 
-    def _fail_unknown(self, unknown: Sequence[str]) -> NoReturn:
+    def _reject_unknown_arguments(self, unknown: Sequence[str]) -> NoReturn:
         options = [one.partition("=")[0] for one in unknown if one.startswith("-")]
         known = [name for name in self._option_string_actions if name.startswith("--")]
         if options:
             near = closest_match(options[0].lower(), known)
-            self._fail_usage(
+            self._exit_with_usage_error(
                 f"unknown option for `{self.prog}`: {', '.join(options)}",
                 f"did you mean {near}? See `{self.prog} --help`"
                 if near
                 else f"see `{self.prog} --help`",
             )
-        self._fail_usage(
+        self._exit_with_usage_error(
             f"unexpected argument for `{self.prog}`: {' '.join(unknown)}",
             f"see `{self.prog} --help`",
         )
@@ -155,10 +155,10 @@ class Parser(argparse.ArgumentParser):
         if isinstance(action, argparse._SubParsersAction):
             text = f"unknown command `{self.prog} {value}`"
             if near:
-                self._fail_usage(text, f"did you mean `{self.prog} {near}`?")
+                self._exit_with_usage_error(text, f"did you mean `{self.prog} {near}`?")
             # Most likely the value of an option that was given before the action.
             order = f"; options go after the {action.metavar}" if " " in self.prog else ""
-            self._fail_usage(text, f"see `{self.prog} --help` for the commands{order}")
+            self._exit_with_usage_error(text, f"see `{self.prog} --help` for the commands{order}")
         text = f"invalid choice: {value!r} (choose from {', '.join(names)})"
         raise argparse.ArgumentError(action, f"{text}; did you mean {near}?" if near else text)
 
@@ -210,7 +210,7 @@ def command_list(parser: argparse.ArgumentParser) -> Any:
     return next((one for one in parser._actions if one.nargs == argparse.PARSER), None)
 
 
-def subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
+def subcommand_parsers(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
     return dict(action.choices) if (action := command_list(parser)) else {}
 
 
@@ -226,7 +226,7 @@ def command_groups(parser: argparse.ArgumentParser) -> dict[str, Rows]:
     }
 
 
-def _command_blocks(parser: argparse.ArgumentParser) -> Iterator[str]:
+def _format_subcommand_lists(parser: argparse.ArgumentParser) -> Iterator[str]:
     brief = {
         title: names[1].split() for title, names in COMMAND_GROUPS.get(parser.prog, {}).items()
     }
@@ -251,7 +251,7 @@ def own_actions(parser: argparse.ArgumentParser) -> list[argparse.Action]:
     ]
 
 
-def option_rows(parser: argparse.ArgumentParser, actions: Iterable[argparse.Action]) -> Rows:
+def option_help_rows(parser: argparse.ArgumentParser, actions: Iterable[argparse.Action]) -> Rows:
     formatter = parser._get_formatter()
     return [
         (_format_argument(one), (one.help and formatter._expand_help(one)) or "") for one in actions

@@ -8,7 +8,7 @@ from importlib import import_module
 from typing import Any
 
 from novacron import __version__
-from novacron.cli.manual import GENERAL_SECTIONS, Parser, manual, subcommands
+from novacron.cli.manual import GENERAL_SECTIONS, Parser, manual, subcommand_parsers
 from novacron.config.options import add_configuration_options
 
 COMMANDS = {
@@ -97,18 +97,18 @@ def build_parser(arguments: Sequence[str] | None = None) -> argparse.ArgumentPar
     if command not in COMMANDS:
         # For completion and the reference; split_leading has consumed them. With a command, argparse
         # would match its options against these and find `vm console --log` ambiguous.
-        _add_leading_options(parser)
+        _add_options_before_command(parser)
     subparsers = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
     modules = [COMMANDS[command]] if command in COMMANDS else list(dict.fromkeys(COMMANDS.values()))
     for module in modules:
         import_module(f"novacron.cli.{module}").register(subparsers)
-    _add_watch(parser)
+    _add_watch_option(parser)
     return parser
 
 
-def _add_watch(parser: argparse.ArgumentParser) -> None:
-    for below in subcommands(parser).values():
-        _add_watch(below)
+def _add_watch_option(parser: argparse.ArgumentParser) -> None:
+    for child in subcommand_parsers(parser).values():
+        _add_watch_option(child)
     kind = WATCHED.get(parser.prog.removeprefix("novacron "))
     if kind is not None:
         parser.add_argument(
@@ -117,10 +117,12 @@ def _add_watch(parser: argparse.ArgumentParser) -> None:
             action="store_true",
             help="refresh on every change; with --json, one object per line",
         )
-        parser.set_defaults(woken_by=kind, show=parser.get_default("run"), run=_run_or_watch)
+        parser.set_defaults(
+            woken_by=kind, show=parser.get_default("run"), run=_run_command_once_or_watch
+        )
 
 
-def _run_or_watch(args: argparse.Namespace) -> int:
+def _run_command_once_or_watch(args: argparse.Namespace) -> int:
     if not args.watch:
         return int(args.show(args))
     from novacron.cli.watch import watch
@@ -128,7 +130,7 @@ def _run_or_watch(args: argparse.Namespace) -> int:
     return watch(args)
 
 
-def _add_leading_options(parser: argparse.ArgumentParser) -> None:
+def _add_options_before_command(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--context", metavar="CONTEXT", help="cluster to connect to")
     add_configuration_options(parser)
 
@@ -136,7 +138,7 @@ def _add_leading_options(parser: argparse.ArgumentParser) -> None:
 def split_leading(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
     """Split *arguments* into leading options and the command; raise SystemExit if invalid."""
     parser = Parser(prog="novacron", add_help=False, allow_abbrev=False)
-    _add_leading_options(parser)
+    _add_options_before_command(parser)
     parser.add_argument("command", nargs=argparse.REMAINDER)
     rest: list[str] = parser.parse_args(arguments).command
     return list(arguments[: len(arguments) - len(rest)]), rest
@@ -147,7 +149,7 @@ def add_leading(args: argparse.Namespace, leading: Sequence[str]) -> None:
     if not leading or not hasattr(args, "settings"):
         return
     parser = argparse.ArgumentParser()
-    _add_leading_options(parser)
+    _add_options_before_command(parser)
     for name, value in vars(parser.parse_args(leading)).items():
         behind: Any = getattr(args, name, None)
         setattr(args, name, value + behind if isinstance(value, list) else behind or value)

@@ -13,9 +13,9 @@ from novacron.cli.manual import (
     Rows,
     command_groups,
     epilog_sections,
-    option_rows,
+    option_help_rows,
     own_actions,
-    subcommands,
+    subcommand_parsers,
     synopsis,
 )
 from novacron.cli.parser import build_parser
@@ -29,7 +29,7 @@ COMMON_OPTIONS_NOTE = f"Most commands accept these options. --context and the co
 def walk_parsers(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
     """Yield *parser* and all its subcommand parsers, parents first."""
     yield parser
-    for child in subcommands(parser).values():
+    for child in subcommand_parsers(parser).values():
         yield from walk_parsers(child)
 
 
@@ -39,22 +39,25 @@ def common_options() -> dict[str, Rows]:
     add_address_options(parser)
     add_configuration_options(parser)
     groups = parser._action_groups[2:]
-    return {f"{one.title} options": option_rows(parser, one._group_actions) for one in groups}
+    return {f"{one.title} options": option_help_rows(parser, one._group_actions) for one in groups}
 
 
-def _table(heading: str, rows: Rows) -> list[str]:
-    lines = [f"| `{_escape_cell(name)}` | {_escape_cell(text)} |" for name, text in rows]
+def _markdown_table(heading: str, rows: Rows) -> list[str]:
+    lines = [
+        f"| `{_escape_markdown_cell(name)}` | {_escape_markdown_cell(text)} |"
+        for name, text in rows
+    ]
     return ["", f"| {heading} | |", "|---|---|", *lines] if rows else []
 
 
-def _command_section(parser: argparse.ArgumentParser, frequent: Rows) -> Iterator[str]:
+def _markdown_command_section(parser: argparse.ArgumentParser, frequent: Rows) -> Iterator[str]:
     level = min(parser.prog.count(" ") + 2, 4)
     yield from ("", f"{'#' * level} {parser.prog}", "", f"    {synopsis(parser)}")
     yield from ("", parser.description or "")
     for title, rows in command_groups(parser).items():
-        yield from _table(title, rows)
-    rows = option_rows(parser, own_actions(parser))
-    yield from _table("argument", [row for row in rows if row not in frequent])
+        yield from _markdown_table(title, rows)
+    rows = option_help_rows(parser, own_actions(parser))
+    yield from _markdown_table("argument", [row for row in rows if row not in frequent])
     names = [f"`{name}`" for name, text in rows if (name, text) in frequent]
     names += [str(group.title) for group in parser._action_groups if group.title in COMMON_GROUPS]
     if names:
@@ -64,7 +67,7 @@ def _command_section(parser: argparse.ArgumentParser, frequent: Rows) -> Iterato
         yield from (f"- `{name}`: {text}".removesuffix(": ") for name, text in rows)
 
 
-def _escape_cell(text: str) -> str:
+def _escape_markdown_cell(text: str) -> str:
     return " ".join(text.split()).replace("|", "\\|")
 
 
@@ -78,15 +81,15 @@ def reference_markdown() -> str:
     ]
     root = build_parser()
     pages = list(walk_parsers(root))
-    counts = Counter(row for page in pages for row in option_rows(page, own_actions(page)))
+    counts = Counter(row for page in pages for row in option_help_rows(page, own_actions(page)))
     frequent = [
         row for row, n in counts.items() if n >= MIN_COMMANDS_FOR_COMMON and row[0][0] == "-"
     ]
     lines += ["", "## Common options", "", COMMON_OPTIONS_NOTE]
     for title, rows in (common_options() | {"where a command lists them": frequent}).items():
-        lines += _table(title, rows)
+        lines += _markdown_table(title, rows)
     for page in pages:
-        lines += _command_section(page, frequent)
+        lines += _markdown_command_section(page, frequent)
     return "\n".join(lines) + "\n"
 
 

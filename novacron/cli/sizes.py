@@ -17,10 +17,14 @@ HELP = "G and M are GiB and MiB, as in QEMU; a bare number is MiB"
 def parse_size(text: str) -> int:
     """Parse a size such as ``2G``, ``2GiB``, ``512M`` or ``1024B``; a bare number is MiB."""
     typed = text.strip()
-    value = _to_bytes(typed)
+    value = _size_text_to_bytes(typed)
     if value is None:
         point = typed.replace(",", ".")
-        hint = f"{point}" if "," in typed and _to_bytes(point) is not None else "20G, 512M or 1.5G"
+        hint = (
+            f"{point}"
+            if "," in typed and _size_text_to_bytes(point) is not None
+            else "20G, 512M or 1.5G"
+        )
         raise argparse.ArgumentTypeError(f"invalid size {text!r}: use {hint} ({HELP})")
     if not 0 < value < _MAX_BYTES:
         raise argparse.ArgumentTypeError(
@@ -29,7 +33,7 @@ def parse_size(text: str) -> int:
     return value
 
 
-def _to_bytes(text: str) -> int | None:
+def _size_text_to_bytes(text: str) -> int | None:
     return text_as_size(text if text[-1:].isalpha() else f"{text}M")
 
 
@@ -37,7 +41,9 @@ def parse_memory(text: str) -> int:
     """Parse a VM's memory size, which must be at least 32 MiB."""
     value = parse_size(text)
     if value < _MIN_MEMORY_BYTES:
-        raise argparse.ArgumentTypeError(_too_small_message(text, value, "a VM needs at least 32M"))
+        raise argparse.ArgumentTypeError(
+            _size_too_small_message(text, value, "a VM needs at least 32M")
+        )
     return value
 
 
@@ -46,12 +52,12 @@ def parse_disk_size(text: str) -> int:
     value = parse_size(text)
     if text.strip().isdecimal() and value < GIB:
         raise argparse.ArgumentTypeError(
-            _too_small_message(text, value, f"use {text.strip()}M for MiB")
+            _size_too_small_message(text, value, f"use {text.strip()}M for MiB")
         )
     return value
 
 
-def _too_small_message(text: str, value: int, why: str) -> str:
+def _size_too_small_message(text: str, value: int, why: str) -> str:
     shown = f"{value // MIB} MiB" if value >= MIB else f"{value} bytes"
     number = re.sub(r"[^0-9.]", "", text)
     return f"{text!r} is {shown}: use {number}G for GiB; {why}"

@@ -43,10 +43,12 @@ def has_input(descriptor: int) -> bool:
 
 async def write_output(descriptor: int, data: bytes) -> None:
     """Write all of *data*, however slow the reader. Raises BrokenPipeError if it is gone."""
-    await trio.to_thread.run_sync(_write_all, descriptor, data, abandon_on_cancel=True)
+    await trio.to_thread.run_sync(
+        _write_all_bytes_blocking, descriptor, data, abandon_on_cancel=True
+    )
 
 
-def _write_all(descriptor: int, data: bytes) -> None:
+def _write_all_bytes_blocking(descriptor: int, data: bytes) -> None:
     left = memoryview(data)
     while left:
         try:

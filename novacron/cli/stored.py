@@ -17,9 +17,9 @@ from novacron.errors import DeniedError, InvalidError, NotFoundError, SecurityEr
 if TYPE_CHECKING:
     from novacron.config.schema import Settings
     from novacron.data_directory import DataDirectory
-    from novacron.security.access.tokens import Tokens
+    from novacron.security.access.tokens import NodeTokens
     from novacron.security.keys.keyring import Keyring
-    from novacron.security.pki.issuer import Issuer
+    from novacron.security.pki.issuer import CertificateIssuer
     from novacron.security.pki.join_tokens import JoinTokens
 
 Subparsers: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"
@@ -125,11 +125,11 @@ class StoredNode:
         keyring.open(create=False)
         return keyring
 
-    def tokens(self) -> Tokens:
+    def tokens(self) -> NodeTokens:
         """Open the node's API token store."""
-        from novacron.security.access.tokens import Tokens
+        from novacron.security.access.tokens import NodeTokens
 
-        tokens = Tokens(self.directory)
+        tokens = NodeTokens(self.directory)
         tokens.open_blocking(create=False)
         return tokens
 
@@ -139,15 +139,15 @@ class StoredNode:
 
         return JoinTokens(self.directory)
 
-    def issuer(self) -> Issuer:
+    def issuer(self) -> CertificateIssuer:
         """Open the certificate issuer. Raises NotAuthorityError if this node has no CA key."""
-        from novacron.security.pki.issuer import Issuer, check_holds_authority
+        from novacron.security.pki.issuer import CertificateIssuer, check_holds_authority
         from novacron.security.pki.revocations import Revocations
 
         directory, settings = self.directory, self.settings.security
         check_holds_authority(directory, settings)
         revocations = Revocations(directory)
-        issuer = Issuer(
+        issuer = CertificateIssuer(
             directory, settings, self.keyring(), self.join_tokens(), revocations, self.node_id()
         )
         roots = issuer.authority.certificates()

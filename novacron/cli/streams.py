@@ -59,7 +59,7 @@ class Stream:
         try:
             await self._connection.send_message(data)
         except ConnectionClosed as exc:
-            raise self._close_error(exc.reason) from exc
+            raise self._error_for_close_reason(exc.reason) from exc
 
     async def send_json(self, **content: Any) -> None:
         """Send a JSON object. Raises StreamBrokenError."""
@@ -79,7 +79,7 @@ class Stream:
         except ConnectionClosed as exc:
             if exc.reason is not None and exc.reason.code == _NORMAL_CLOSE_CODE:
                 return None
-            raise self._close_error(exc.reason) from exc
+            raise self._error_for_close_reason(exc.reason) from exc
         if isinstance(message, bytes):
             return message
         try:
@@ -99,7 +99,7 @@ class Stream:
                     why=str(problem.get("detail") or ""),
                     remedy="check that the VM's node is running with `novacron nodes`",
                 )
-            raise _error_from_problem(problem, self._what)
+            raise _error_from_problem_json(problem, self._what)
         return content
 
     async def keep_alive(self) -> None:
@@ -114,7 +114,7 @@ class Stream:
         except ConnectionClosed:
             return
 
-    def _close_error(self, reason: CloseReason | None) -> StreamBrokenError:
+    def _error_for_close_reason(self, reason: CloseReason | None) -> StreamBrokenError:
         message = (reason.reason if reason else None) or ""
         kind = (
             StreamDisconnectedError
@@ -130,7 +130,7 @@ class Stream:
         )
 
 
-def _error_from_problem(problem: dict[str, Any], what: str) -> ApiError:
+def _error_from_problem_json(problem: dict[str, Any], what: str) -> ApiError:
     detail = str(problem.get("detail") or problem.get("title") or f"the node aborted {what}")
     summary, _, why = detail.partition(": ")
     return NodeRefusedError(

@@ -103,19 +103,19 @@ class TaskRunner:
             for index, task in enumerate(tasks):
                 if not self._args.no_wait:
                     tasks[index] = self.wait_for(task)
-                self._report(tasks[index], summarize)
+                self._print_task_result(tasks[index], summarize)
         except KeyboardInterrupt:
             self.progress.close()
             for task in tasks:
                 if task["state"] not in ENDED:
-                    print(still_running_hint(task), file=sys.stderr)
+                    print(task_still_running_hint(task), file=sys.stderr)
             return EXIT_INTERRUPTED
         if self._args.json:
             print(as_json({"tasks": tasks} if several else tasks[0]))
         failed = any(task["state"] in ENDED and not succeeded(task) for task in tasks)
         return EXIT_FAILED if failed or refused else 0
 
-    def _report(self, task: Task, summarize: Callable[[Task], str]) -> None:
+    def _print_task_result(self, task: Task, summarize: Callable[[Task], str]) -> None:
         if self._args.json:
             return
         if self._args.no_wait:
@@ -188,7 +188,7 @@ def task_title(task: Task) -> str:
     return cell(f"{task['kind']} {task['subject']}".strip())
 
 
-def still_running_hint(task: Task) -> str:
+def task_still_running_hint(task: Task) -> str:
     id = task["id"][:SHORT_ID_LENGTH]
     return f"novacron: still running as task {id}; follow it with `novacron task watch {id}`, or cancel it with `novacron task cancel {id}`"
 

@@ -53,19 +53,19 @@ def watch(args: argparse.Namespace) -> int:
     last: object = None
     drawn = 0
 
-    def notify(text: str) -> None:
+    def print_connection_notice(text: str) -> None:
         nonlocal drawn
         drawn = 0  # The table is no longer right above the cursor.
         print(cell(text), file=sys.stderr)
 
-    def capture_output() -> str:
+    def run_and_capture_output() -> str:
         with redirect_stdout(_CapturedOutput(terminal)) as output:
             args.show(args)
         return output.getvalue()
 
-    follower = RetryingClient(args, notify)
+    follower = RetryingClient(args, print_connection_notice)
     # A wrong address fails at once; only a node that has responded is waited for.
-    shown, seen = follower.first_call(capture_output), None
+    shown, seen = follower.first_call(run_and_capture_output), None
     while True:
         essence = getattr(args, "essence", shown)
         if terminal and not (args.json or history):
@@ -79,7 +79,7 @@ def watch(args: argparse.Namespace) -> int:
         print(text, end="", flush=True)
         last = essence
         seen = _wait_for_change(args, seen)
-        shown = follower.retry(capture_output)
+        shown = follower.retry(run_and_capture_output)
 
 
 def _wait_for_change(args: argparse.Namespace, seen: int | None) -> int | None:

@@ -114,14 +114,14 @@ class MemberSync:
 
     async def run(self) -> None:
         """Keep the member records in the cluster state and the gossiped member list in sync."""
-        self._collections.subscribe(MEMBERS, self._apply_to_network)
-        self._collections.subscribe_reload(self._publish_members)
+        self._collections.subscribe(MEMBERS, self._merge_record_into_members)
+        self._collections.subscribe_reload(self._publish_member_records)
         for node_id in list(self._collections.view(MEMBERS)):
-            self._apply_to_network(node_id)
+            self._merge_record_into_members(node_id)
         while True:
             version = self._network.members.version
             if self._collections.synchronized.is_set():
-                self._publish_members()
+                self._publish_member_records()
             await self._network.members.wait_changed(version)
 
     def confirm_removal(self, node_id: str) -> None:
@@ -136,7 +136,7 @@ class MemberSync:
         record = self._collections.view(CONFIRMED_REMOVALS).get(node_id)
         return member is not None and record is not None and record.since >= member.since
 
-    def _apply_to_network(self, node_id: str) -> None:
+    def _merge_record_into_members(self, node_id: str) -> None:
         members = self._network.members
         record = self._collections.view(MEMBERS).get(node_id)
         if record is None or len(node_id) > MAX_TEXT_CHARS:
@@ -152,7 +152,7 @@ class MemberSync:
             self._has_superseded = True
             members.bump_incarnation(record.since)
 
-    def _publish_members(self) -> None:
+    def _publish_member_records(self) -> None:
         members = self._network.members
         others = members.all()
         if not others and not members.removed:

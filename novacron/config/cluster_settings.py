@@ -35,7 +35,7 @@ def exists(path: Path) -> bool:
 
 def add_lowest_layer(layers: Layers, path: Path) -> None:
     """Add the file *path* as the lowest of *layers*. Raises ConfigUnreadableError."""
-    from novacron.config.errors import Problem
+    from novacron.config.errors import ConfigProblem
 
     with rights.as_reader(path):
         layers.add_file(path)
@@ -43,7 +43,7 @@ def add_lowest_layer(layers: Layers, path: Path) -> None:
     for key, entry in layer.items():
         if (name := ".".join(key)) not in KEYS:
             message = "belongs in the configuration file, not in the cluster's settings"
-            layers.problems.append(Problem(name, entry.source, message))
+            layers.problems.append(ConfigProblem(name, entry.source, message))
     layers.stack.insert(0, layer)
 
 

@@ -102,25 +102,25 @@ def apply_changes(
     old: LoadedConfiguration, new: LoadedConfiguration, keys: Iterable[str]
 ) -> LoadedConfiguration:
     """Return the configuration after a reload from *old* to *new* that applied only *keys*."""
-    kept = {change.key for change in diff_configurations(old, new)}.difference(keys)
-    if not kept:
+    unapplied = {change.key for change in diff_configurations(old, new)}.difference(keys)
+    if not unapplied:
         return new
 
-    def is_kept(path: Sequence[str]) -> bool:
+    def is_change_unapplied(path: Sequence[str]) -> bool:
         # Each name in a map has its own entry.
-        return ".".join(path) in kept or ".".join(path[:-1]) in kept
+        return ".".join(path) in unapplied or ".".join(path[:-1]) in unapplied
 
     settings = new.settings
-    for key in kept:
-        settings = _with_value(settings, key.split("."), old.value(key))
-    entries = {path: entry for path, entry in new.entries.items() if not is_kept(path)}
-    entries |= {path: entry for path, entry in old.entries.items() if is_kept(path)}
+    for key in unapplied:
+        settings = _copy_with_setting(settings, key.split("."), old.value(key))
+    entries = {path: entry for path, entry in new.entries.items() if not is_change_unapplied(path)}
+    entries |= {path: entry for path, entry in old.entries.items() if is_change_unapplied(path)}
     return new._replace(settings=settings, digest=digest_of(settings), entries=entries)
 
 
-def _with_value(model: _Model, path: Sequence[str], value: Any) -> _Model:
+def _copy_with_setting(model: _Model, path: Sequence[str], value: Any) -> _Model:
     name, *rest = path
-    inner = _with_value(getattr(model, name), rest, value) if rest else value
+    inner = _copy_with_setting(getattr(model, name), rest, value) if rest else value
     return model.model_copy(update={name: inner})
 
 
@@ -140,9 +140,11 @@ class Configuration(Component):
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Create the missing parts of the data directory with mode 0700, or raise ConfigError."""
         # Nine stat calls take microseconds; use a thread only if there is work to do.
-        if not all(_is_private(path) for path in self._required_directories()[1:]):
-            await trio.to_thread.run_sync(self._create_directories)
-        self._log_warnings()
+        if not all(
+            _is_owner_only_directory(path) for path in self._required_data_directories()[1:]
+        ):
+            await trio.to_thread.run_sync(self._create_data_directories)
+        self._log_config_warnings()
         for path, reason in (await self._changed_files()).items():
             log.warning(
                 "a configuration file changed during startup; using the version that was read first",
@@ -199,13 +201,13 @@ class Configuration(Component):
     def adopt(self, loaded: LoadedConfiguration) -> None:
         """Make *loaded* the running configuration, which health checks compare the files with."""
         self.loaded = loaded
-        self._log_warnings()
+        self._log_config_warnings()
 
-    def _log_warnings(self) -> None:
+    def _log_config_warnings(self) -> None:
         for warning in self.loaded.warnings:
             log.warning("%s", warning)
 
-    def _required_directories(self) -> list[Path]:
+    def _required_data_directories(self) -> list[Path]:
         data = self.data
         return [
             data.root,
@@ -219,8 +221,8 @@ class Configuration(Component):
             data.quarantine_area,
         ]
 
-    def _create_directories(self) -> None:
-        for number, path in enumerate(self._required_directories()):
+    def _create_data_directories(self) -> None:
+        for number, path in enumerate(self._required_data_directories()):
             try:
                 if number == 0:
                     # Parent directories are shared; only the node's own are private.
@@ -234,15 +236,15 @@ class Configuration(Component):
                         extra={"directory": str(path)},
                     )
             except OSError as exc:
-                raise _directory_error(path, exc) from exc
+                raise _directory_creation_error(path, exc) from exc
 
     async def _changed_files(self) -> Mapping[str, str]:
         """Return the configuration files that changed since loading, each with a reason."""
         if not self.loaded.files:
             return {}
-        return await trio.to_thread.run_sync(self._changed_files_blocking)
+        return await trio.to_thread.run_sync(self._find_changed_config_files)
 
-    def _changed_files_blocking(self) -> Mapping[str, str]:
+    def _find_changed_config_files(self) -> Mapping[str, str]:
         from novacron.config.errors import ConfigUnreadableError
         from novacron.config.files import digest_of_file
 
@@ -256,7 +258,7 @@ class Configuration(Component):
         return found
 
 
-def _is_private(path: Path) -> bool:
+def _is_owner_only_directory(path: Path) -> bool:
     try:
         mode = os.stat(path).st_mode
     except OSError:
@@ -264,7 +266,7 @@ def _is_private(path: Path) -> bool:
     return stat.S_ISDIR(mode) and not stat.S_IMODE(mode) & 0o077
 
 
-def _directory_error(path: Path, exc: OSError) -> ConfigError:
+def _directory_creation_error(path: Path, exc: OSError) -> ConfigError:
     what = f"cannot create the directory {path}"
     key = "system.data_dir"
     if link := dangling_link(path):

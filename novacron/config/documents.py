@@ -76,7 +76,7 @@ class TreeBuilder:
     def __init__(self) -> None:
         self.nodes = 0
 
-    def count_nodes(self, amount: int, line: int, column: int) -> None:
+    def count_nodes_against_limit(self, amount: int, line: int, column: int) -> None:
         self.nodes += amount
         if self.nodes > MAX_NODES:
             raise DocumentError(
@@ -84,7 +84,7 @@ class TreeBuilder:
             )
 
     @staticmethod
-    def check_depth(depth: int, line: int, column: int) -> None:
+    def check_nesting_depth(depth: int, line: int, column: int) -> None:
         if depth > MAX_DEPTH:
             raise DocumentError(f"nested deeper than {MAX_DEPTH} levels", line, column)
 
@@ -149,10 +149,10 @@ def parse_json(text: str) -> Node:
         for match in re.finditer(r'"(?:[^"\\]|\\.)*+"|[][{}]|[-+.\w]+', line)
     )
 
-    def parse_node(token: Node, depth: int) -> Node:
+    def parse_json_value(token: Node, depth: int) -> Node:
         word, *place = token
-        builder.count_nodes(1, *place)
-        builder.check_depth(depth, *place)
+        builder.count_nodes_against_limit(1, *place)
+        builder.check_nesting_depth(depth, *place)
         if word in ("NaN", "Infinity", "-Infinity"):
             raise DocumentError(_JSON_FAULTS["Expecting value"], *place)
         if len(word) > 40 and word.lstrip("-").isdigit():
@@ -162,14 +162,17 @@ def parse_json(text: str) -> Node:
         if word == "{":
             for key in members:
                 builder.add(
-                    value, parse_node(key, depth).value, key, parse_node(next(tokens), depth + 1)
+                    value,
+                    parse_json_value(key, depth).value,
+                    key,
+                    parse_json_value(next(tokens), depth + 1),
                 )
         elif word == "[":
-            value = [parse_node(member, depth + 1) for member in members]
+            value = [parse_json_value(member, depth + 1) for member in members]
         else:
             value = json.loads(word)
         return Node(
             builder.join_surrogates(value, *place) if isinstance(value, str) else value, *place
         )
 
-    return parse_node(next(tokens), 1)
+    return parse_json_value(next(tokens), 1)

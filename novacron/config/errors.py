@@ -9,7 +9,7 @@ from novacron.errors import ConfigError, InvalidError
 from novacron.record import Record
 
 
-class Problem(Record):
+class ConfigProblem(Record):
     key: str
     """The dotted key; empty if the error concerns the whole file."""
     source: Source
@@ -42,7 +42,7 @@ class ConfigInvalidError(ConfigError, InvalidError):
 
     code = "config.invalid"
 
-    def __init__(self, problems: Iterable[Problem]) -> None:
+    def __init__(self, problems: Iterable[ConfigProblem]) -> None:
         self.problems = tuple(problems)
         first = self.problems[0]
         alone = len(self.problems) == 1

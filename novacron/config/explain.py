@@ -9,7 +9,7 @@ from typing import Any
 
 from novacron.config import keys
 from novacron.config.errors import closest_match
-from novacron.config.keys import Key
+from novacron.config.keys import ConfigKey
 from novacron.config.provenance import Path, Source
 from novacron.config.schema import as_plain
 from novacron.errors import ConfigError, NotFoundError
@@ -39,7 +39,7 @@ class Explanation(Record):
     """The variable that sets the key, and its short alias if it has one."""
 
 
-def find_key(name: str) -> tuple[Path, Key]:
+def find_key(name: str) -> tuple[Path, ConfigKey]:
     """Return the path and definition of the key *name*, or raise UnknownKeyError."""
     path = tuple(name.split("."))
     key = keys.find(path)
@@ -57,7 +57,7 @@ def find_key(name: str) -> tuple[Path, Key]:
     )
 
 
-def redact_value(key: Key, value: Any) -> Any:
+def redact_value(key: ConfigKey, value: Any) -> Any:
     """Return *value* for display, hiding it if *key* takes a secret reference and it is not one."""
     if key.reference and value is not None:
         text = str(value)

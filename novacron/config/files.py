@@ -8,7 +8,7 @@ from pathlib import Path
 
 from novacron.config import documents
 from novacron.config.documents import MAX_FILE_BYTES, DocumentError, Node
-from novacron.config.errors import ConfigUnreadableError, Problem
+from novacron.config.errors import ConfigProblem, ConfigUnreadableError
 from novacron.config.provenance import Source
 from novacron.durable import dangling_link
 from novacron.text import decode
@@ -57,7 +57,7 @@ def digest_of_file(path: Path) -> str:
     return hashlib.sha256(read_bytes(path)).hexdigest()
 
 
-def parse_file(path: Path, data: bytes) -> Node | Problem:
+def parse_file(path: Path, data: bytes) -> Node | ConfigProblem:
     """Parse the content *data* of *path*: as JSON if its name ends in .json, otherwise as YAML."""
     source = Source("file", str(path))
     try:
@@ -66,9 +66,9 @@ def parse_file(path: Path, data: bytes) -> Node | Problem:
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         message = "the file is neither UTF-8 nor UTF-16; save it as UTF-8"
-        return Problem("", source._replace(line=line), message)
+        return ConfigProblem("", source._replace(line=line), message)
     try:
-        root = _parse(path, text)
+        root = _parse_json_or_yaml(path, text)
         if not isinstance(root.value, dict | None) and _guess_format(text):
             raise DocumentError("")
     except DocumentError as error:
@@ -76,10 +76,10 @@ def parse_file(path: Path, data: bytes) -> Node | Problem:
             message = (
                 f"this is {other}, but the configuration must be YAML or JSON; write it like this:"
             )
-            return Problem("", source, message, excerpt="    api:\n      port: 7400")
+            return ConfigProblem("", source, message, excerpt="    api:\n      port: 7400")
         kind = "JSON" if path.suffix.lower() == ".json" else "YAML"
         place = f" (line {error.line}, column {error.column})" if error.line else ""
-        return Problem(
+        return ConfigProblem(
             "",
             source._replace(line=error.line, column=error.column),
             f"{kind}: {error.message}{place}",
@@ -99,7 +99,7 @@ def _guess_format(text: str) -> str:
     return ""
 
 
-def _parse(path: Path, text: str) -> Node:
+def _parse_json_or_yaml(path: Path, text: str) -> Node:
     if path.suffix.lower() == ".json":
         return documents.parse_json(text)
     from novacron.config.yaml_document import parse_yaml

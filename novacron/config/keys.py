@@ -39,12 +39,12 @@ OTHER_VARIABLES = frozenset({"NOVACRON_ARGS", "NOVACRON_CONFIG", "NOVACRON_CONTE
 """Valid variables that set no key. systemd passes NOVACRON_ARGS from its environment file."""
 
 
-class Shape(Record):
+class ValueType(Record):
     base: str
     """``bool``, ``int``, ``float``, ``str``, ``choice``, ``list`` or ``map``."""
     optional: bool = False
     choices: tuple[str, ...] = ()
-    item: Shape | None = None
+    item: ValueType | None = None
     """The shape of a list's members, or a map's values."""
     words: str = ""
     """A human-readable description of the type."""
@@ -52,7 +52,7 @@ class Shape(Record):
     """A unit (``seconds``, ``days``, ``bytes``, ``rate``), or ``path`` or ``reference``."""
 
 
-class Key:
+class ConfigKey:
     def __init__(self, path: Path, field: FieldInfo) -> None:
         extra = field.json_schema_extra if isinstance(field.json_schema_extra, dict) else {}
         shape = shape_of(field.annotation, tuple(field.metadata))
@@ -81,7 +81,7 @@ UNIT_HINTS = {
 }
 
 
-def _describe_number(noun: str, metadata: tuple[Any, ...]) -> str:
+def _describe_number_range(noun: str, metadata: tuple[Any, ...]) -> str:
     low = high = step = ""
     for item in metadata:
         if (value := getattr(item, "multiple_of", None)) is not None:
@@ -98,7 +98,7 @@ def _describe_number(noun: str, metadata: tuple[Any, ...]) -> str:
     return (f"{noun}, {limits}" if limits else noun) + step
 
 
-def shape_of(annotation: Any, metadata: tuple[Any, ...] = ()) -> Shape:
+def shape_of(annotation: Any, metadata: tuple[Any, ...] = ()) -> ValueType:
     """Describe the type *annotation* with its constraints *metadata*."""
     kind = next((item for item in metadata if isinstance(item, str)), "")
     origin = get_origin(annotation)
@@ -115,38 +115,40 @@ def shape_of(annotation: Any, metadata: tuple[Any, ...] = ()) -> Shape:
         return shape._replace(optional=True, words=f"{shape.words}, or null")
     if origin is Literal:
         choices = get_args(annotation)
-        return Shape("choice", choices=choices, words="one of " + ", ".join(choices))
+        return ValueType("choice", choices=choices, words="one of " + ", ".join(choices))
     if origin is tuple:
         item = shape_of(get_args(annotation)[0])
         limit = next((m.max_length for m in metadata if hasattr(m, "max_length")), None)
         words = f"a list in brackets, each {item.words}"
-        return Shape(
+        return ValueType(
             "list", item=item, words=f"{words}, at most {limit} of them" if limit else words
         )
     if origin is dict:
         item = shape_of(get_args(annotation)[1])
-        return Shape("map", item=item, words=f"a mapping of names, each to {item.words}")
+        return ValueType("map", item=item, words=f"a mapping of names, each to {item.words}")
     if annotation is bool:
-        return Shape("bool", words="true or false")
+        return ValueType("bool", words="true or false")
     if annotation in (int, float):
         noun = ("a whole number" if annotation is int else "a number") + UNIT_HINTS.get(kind, "")
-        return Shape(annotation.__name__, words=_describe_number(noun, metadata), kind=kind)
+        return ValueType(
+            annotation.__name__, words=_describe_number_range(noun, metadata), kind=kind
+        )
     pattern = next((m.pattern for m in metadata if getattr(m, "pattern", None)), None)
-    return Shape("str", words=f"text that matches {pattern}" if pattern else "text", kind=kind)
+    return ValueType("str", words=f"text that matches {pattern}" if pattern else "text", kind=kind)
 
 
-def _walk(model: type[BaseModel], prefix: Path) -> Iterator[Key]:
+def _iter_schema_keys(model: type[BaseModel], prefix: Path) -> Iterator[ConfigKey]:
     for name, field in model.model_fields.items():
         if isinstance(field.annotation, type) and issubclass(field.annotation, BaseModel):
-            yield from _walk(field.annotation, (*prefix, name))
+            yield from _iter_schema_keys(field.annotation, (*prefix, name))
         else:
-            yield Key((*prefix, name), field)
+            yield ConfigKey((*prefix, name), field)
 
 
 @cache
-def all_keys() -> dict[Path, Key]:
+def all_keys() -> dict[Path, ConfigKey]:
     """Return all configuration keys by path, in schema order."""
-    return {key.path: key for key in _walk(Settings, ())}
+    return {key.path: key for key in _iter_schema_keys(Settings, ())}
 
 
 @cache
@@ -155,7 +157,7 @@ def sections() -> set[Path]:
     return {path[:length] for path in all_keys() for length in range(len(path))}
 
 
-def find(path: Path) -> Key | None:
+def find(path: Path) -> ConfigKey | None:
     """Return the key at *path*; ``boot.criticality.cache`` finds the map ``boot.criticality``."""
     keys = all_keys()
     if (key := keys.get(path)) is not None:
@@ -165,14 +167,14 @@ def find(path: Path) -> Key | None:
     return None
 
 
-def shape_at(key: Key, path: Path) -> Shape:
+def shape_at(key: ConfigKey, path: Path) -> ValueType:
     """Return the type at *path*: that of the key, or of one value of its map."""
     if len(path) > len(key.path) and key.shape.item is not None:
         return key.shape.item
     return key.shape
 
 
-def accepted_at(key: Key, path: Path) -> str:
+def accepted_at(key: ConfigKey, path: Path) -> str:
     """Describe the values accepted at *path*."""
     return key.accepted if path == key.path else shape_at(key, path).words
 
@@ -181,7 +183,7 @@ _TRUE = frozenset({"true", "yes", "on", "1"})
 _FALSE = frozenset({"false", "no", "off", "0"})
 
 
-def coerce_value(value: Any, shape: Shape) -> Any:
+def coerce_value(value: Any, shape: ValueType) -> Any:
     """Convert a human-friendly value such as ``60s`` or ``64MiB``; leave others to validation."""
     if shape.item is not None and isinstance(value, list | tuple):
         return tuple(coerce_value(item, shape.item) for item in value)
@@ -190,29 +192,29 @@ def coerce_value(value: Any, shape: Shape) -> Any:
     if shape.base == "int" and isinstance(value, float) and value.is_integer():
         return int(value)  # Some programs write every number as a float.
     if shape.base == "choice" and isinstance(value, bool):
-        return _parse_choice("true" if value else "false", shape) or value
+        return _match_allowed_choice("true" if value else "false", shape) or value
     if not isinstance(value, str):
         return value
     if shape.base == "list":
-        return _list_from_text(value.strip(), shape.item or Shape("str"))
+        return _parse_list_setting(value.strip(), shape.item or ValueType("str"))
     lowered = value.strip().lower()
     if shape.base == "bool":
         return True if lowered in _TRUE else False if lowered in _FALSE else value
     if shape.base == "choice":
-        return _parse_choice(lowered, shape) or value
+        return _match_allowed_choice(lowered, shape) or value
     if shape.base in ("int", "float"):
         return _parse_number(value, shape)
     return _expand_path(value, shape.kind) if shape.kind in ("path", "reference") else value
 
 
-def _parse_choice(word: str, shape: Shape) -> str | None:
+def _match_allowed_choice(word: str, shape: ValueType) -> str | None:
     if word not in shape.choices:
         # YAML 1.1, and so many editors, treat on and off as booleans.
         word = "on" if word in _TRUE else "off" if word in _FALSE else word
     return word if word in shape.choices else None
 
 
-def _parse_number(value: str, shape: Shape) -> Any:
+def _parse_number(value: str, shape: ValueType) -> Any:
     """Parse *value* as a number with an optional unit; return it unchanged if that fails."""
     plain = value.strip()
     # int() and float() also accept 1_000 and non-ASCII digits, and are slow on long input.
@@ -242,17 +244,17 @@ def _expand_path(value: str, kind: str) -> str:
     return scheme + locales.existing_path(os.path.expanduser(os.path.expandvars(path)))
 
 
-def from_text(value: str, shape: Shape) -> Any:
+def from_text(value: str, shape: ValueType) -> Any:
     """Parse a variable's or flag's *value* as *shape*; leave an unparsable one to validation."""
     value = text.unquote(value)
     if shape.optional and value in ("", "null"):
         return None
     if shape.base == "map":
-        return _map_from_text(value, shape.item or Shape("str"))
+        return _parse_map_setting(value, shape.item or ValueType("str"))
     return coerce_value(value, shape)
 
 
-def _list_from_text(value: str, item: Shape) -> Any:
+def _parse_list_setting(value: str, item: ValueType) -> Any:
     if value.startswith("["):
         found = _try_parse_json(value)
         if found is not value:
@@ -275,7 +277,7 @@ def _strip_brackets(value: str) -> str:
     return value
 
 
-def _map_from_text(value: str, item: Shape) -> Any:
+def _parse_map_setting(value: str, item: ValueType) -> Any:
     if value.startswith("{"):
         return _try_parse_json(value)
     pairs = [part.strip() for part in value.split(",") if part.strip()]

@@ -14,7 +14,7 @@ from typing import Any
 
 from novacron.config import keys
 from novacron.config.documents import Node, to_python
-from novacron.config.errors import Problem, closest_match
+from novacron.config.errors import ConfigProblem, closest_match
 from novacron.config.profiles import PROFILES
 from novacron.config.provenance import Entry, Override, Path, Source
 
@@ -26,9 +26,9 @@ class Layers:
 
     def __init__(self) -> None:
         self.stack: list[Layer] = []
-        self.problems: list[Problem] = []
-        self._ignored: list[Problem] = []
-        self._unknown_variables: list[Problem] = []
+        self.problems: list[ConfigProblem] = []
+        self._ignored: list[ConfigProblem] = []
+        self._unknown_variables: list[ConfigProblem] = []
 
     def add_file(self, path: pathlib.Path) -> str:
         """Add a file as a layer and return its SHA-256. Raises ConfigUnreadableError."""
@@ -37,21 +37,21 @@ class Layers:
         data = read_bytes(path)
         root = parse_file(path, data)
         self.stack.append({})
-        if isinstance(root, Problem):
+        if isinstance(root, ConfigProblem):
             self.problems.append(root)
         elif isinstance(root.value, dict):
-            self._add_tree(root, (), Source("file", str(path)))
+            self._add_settings_from_tree(root, (), Source("file", str(path)))
         elif root.value is not None:
             message = (
                 "a mapping of sections is expected, such as “api:” with its keys indented below it"
             )
-            self.problems.append(Problem("", Source("file", str(path), root.line), message))
+            self.problems.append(ConfigProblem("", Source("file", str(path), root.line), message))
         return hashlib.sha256(data).hexdigest()
 
     def add_copy(self, values: Mapping[str, Any], name: str) -> None:
         """Add a node's stored configuration, possibly of another release, as a layer."""
         self.stack.append({})
-        self._add_tree(_to_tree(values), (), Source("restored", name))
+        self._add_settings_from_tree(_value_to_document_tree(values), (), Source("restored", name))
 
     def add_environment(self, environ: Mapping[str, str], *, warn: bool = True) -> None:
         """Add the ``NOVACRON_…`` variables as a layer; unknown ones only cause a warning.
@@ -66,14 +66,14 @@ class Layers:
             key = keys.find(path)
             if key is None or not all(path):
                 if warn:
-                    self._unknown_variables.append(_unknown_variable(name, source))
+                    self._unknown_variables.append(_unknown_env_var_warning(name, source))
                 continue
             value = keys.from_text(environ[name], keys.shape_at(key, path))
             before = self.stack[-1].get(path)
             if before is not None and before.value != value:
                 message = f"differs from {before.source}, which sets the same key"
                 self.problems.append(
-                    Problem(".".join(path), source, message, "one of the two variables")
+                    ConfigProblem(".".join(path), source, message, "one of the two variables")
                 )
             self._set_entry(key, path, value, source)
 
@@ -89,7 +89,7 @@ class Layers:
                     value = keys.from_text(value, keys.shape_at(key, path))
                 self._set_entry(key, path, value, source)
             elif path in keys.sections():
-                self.problems.append(Problem(name, source, "is a section", "one of its keys"))
+                self.problems.append(ConfigProblem(name, source, "is a section", "one of its keys"))
             else:
                 self._report_unknown_key(path, source)
 
@@ -109,23 +109,23 @@ class Layers:
                 merged[path] = entry
         return merged
 
-    def warnings(self) -> list[Problem]:
+    def warnings(self) -> list[ConfigProblem]:
         """Return warnings for ignored keys and variables, except those used as ``env:NAME``."""
         entries = self.merged({}).items()
         named = [
             entry.value for path, entry in entries if (key := keys.find(path)) and key.reference
         ]
-        idle = [one for one in self._unknown_variables if f"env:{one.source.name}" not in named]
-        return self._ignored + idle
+        unused = [one for one in self._unknown_variables if f"env:{one.source.name}" not in named]
+        return self._ignored + unused
 
-    def _add_tree(self, node: Node, prefix: Path, source: Source) -> None:
+    def _add_settings_from_tree(self, node: Node, prefix: Path, source: Source) -> None:
         for name, child in node.value.items():
             path = (*prefix, name)
             place = source._replace(line=child.line, column=child.column)
             key = keys.find(path)
             is_map = key is not None and path == key.path and key.shape.base == "map"
             if isinstance(child.value, dict) and (is_map or path in keys.sections()):
-                self._add_tree(child, path, source)
+                self._add_settings_from_tree(child, path, source)
             elif key is not None:
                 self._set_entry(key, path, to_python(child), place)
             elif path not in keys.sections():
@@ -138,9 +138,9 @@ class Layers:
                 accepted = "a mapping of its keys"
                 if isinstance(child.value, str) and ":" in child.value:
                     accepted += ", with a space after each colon"
-                self.problems.append(Problem(".".join(path), place, "is a section", accepted))
+                self.problems.append(ConfigProblem(".".join(path), place, "is a section", accepted))
 
-    def _set_entry(self, key: keys.Key, path: Path, value: Any, source: Source) -> None:
+    def _set_entry(self, key: keys.ConfigKey, path: Path, value: Any, source: Source) -> None:
         """Set *value* in the top layer; maps entry by entry, so that layers merge by name."""
         value = keys.coerce_value(value, keys.shape_at(key, path))
         if path == key.path and key.shape.base == "map" and isinstance(value, dict | None):
@@ -154,16 +154,18 @@ class Layers:
         name = ".".join(path)
         if name in keys.RETIRED or source.layer == "restored":
             message = "unknown key in this release, ignored"
-            self._ignored.append(Problem(name, source, message, nearest=keys.RETIRED.get(name, "")))
+            self._ignored.append(
+                ConfigProblem(name, source, message, nearest=keys.RETIRED.get(name, ""))
+            )
         else:
             self.problems.append(unknown_key(path, source))
 
 
-def _to_tree(value: Any) -> Node:
+def _value_to_document_tree(value: Any) -> Node:
     if isinstance(value, Mapping):
-        value = {str(key): _to_tree(item) for key, item in value.items()}
+        value = {str(key): _value_to_document_tree(item) for key, item in value.items()}
     elif isinstance(value, list | tuple):
-        value = [_to_tree(item) for item in value]
+        value = [_value_to_document_tree(item) for item in value]
     return Node(value, 0, 0)
 
 
@@ -175,7 +177,7 @@ def _split_key(name: str) -> list[str]:
     return name.split(".")
 
 
-def _dotted_key_problem(meant: Path, written: Path, node: Node, place: Source) -> Problem:
+def _dotted_key_problem(meant: Path, written: Path, node: Node, place: Source) -> ConfigProblem:
     """Return the error for a dotted key in a file, showing how to nest it instead."""
     key = keys.find(meant)
     value = to_python(node)
@@ -189,7 +191,7 @@ def _dotted_key_problem(meant: Path, written: Path, node: Node, place: Source) -
     else:
         lines = [f"{'  ' * depth}{name}:" for depth, name in enumerate(meant)]
         lines[-1] += f" {value if isinstance(value, str) else text}"
-    return Problem(
+    return ConfigProblem(
         ".".join(written),
         place,
         "keys must be nested in a file, not joined in one name; write it like this:",
@@ -197,7 +199,7 @@ def _dotted_key_problem(meant: Path, written: Path, node: Node, place: Source) -
     )
 
 
-def unknown_key(path: Path, source: Source) -> Problem:
+def unknown_key(path: Path, source: Source) -> ConfigProblem:
     """Return the error for a key that is not in the schema, with the closest match."""
     name = ".".join(path)
     siblings = [key.path for key in keys.all_keys().values()]
@@ -211,12 +213,12 @@ def unknown_key(path: Path, source: Source) -> Problem:
         if not guess:
             # The right key in the wrong section is the other common mistake.
             guess = next((".".join(p) for p in siblings if p[-1] == path[-1]), "")
-    return Problem(name, source, "unknown key", nearest=guess)
+    return ConfigProblem(name, source, "unknown key", nearest=guess)
 
 
-def _unknown_variable(name: str, source: Source) -> Problem:
+def _unknown_env_var_warning(name: str, source: Source) -> ConfigProblem:
     known = [key.variable for key in keys.all_keys().values()] + list(keys.SHORT_VARIABLES)
-    return Problem(
+    return ConfigProblem(
         "",
         source,
         "the variable matches no configuration key and is ignored",

@@ -14,7 +14,7 @@ from novacron.config.schema import Settings, as_plain
 from novacron.record import Record
 
 if TYPE_CHECKING:
-    from novacron.config.errors import Problem
+    from novacron.config.errors import ConfigProblem
     from novacron.config.explain import Explanation
 
 
@@ -46,7 +46,7 @@ class LoadedConfiguration(Record):
     """SHA-256 of each file as it was read."""
     entries: Mapping[KeyPath, Entry] = {}
     """Every key that was set explicitly, with its source."""
-    warnings: tuple[Problem, ...] = ()
+    warnings: tuple[ConfigProblem, ...] = ()
     """Likely mistakes that do not prevent a boot."""
     inputs: Inputs | None = Inputs()
     """None for a restored copy."""

@@ -36,8 +36,8 @@ def load(
         environ = os.environ
     overrides = dict(overrides) if isinstance(overrides, Mapping) else tuple(overrides)
     relevant = {name: text for name, text in environ.items() if name.startswith("NOVACRON_")}
-    given = files or overrides or relevant
-    if not given and not (with_cluster_settings and _find_cluster_settings(None)):
+    has_inputs = files or overrides or relevant
+    if not has_inputs and not (with_cluster_settings and _find_cluster_settings(None)):
         # The common case: nothing to read or validate (a test validates the defaults).
         settings = Settings.model_construct()
         return LoadedConfiguration(settings, digest_of(settings))
@@ -65,7 +65,7 @@ def _find_cluster_settings(data_dir: object) -> Path | None:
     if not isinstance(data_dir, str | os.PathLike | None):
         return None
     try:
-        path = _data_directory(data_dir).cluster_settings
+        path = _resolve_data_directory(data_dir).cluster_settings
         return path if cluster_settings.exists(path) else None
     except (ValueError, RuntimeError):
         return None  # Not a valid path; validation reports that.
@@ -109,12 +109,12 @@ def _without_defaults(copy: Mapping[str, Any], defaults: Mapping[str, Any]) -> d
 
 def data_directory_for(settings: Settings) -> DataDirectory:
     """Return the data directory set by ``system.data_dir``, or this user's default."""
-    return _data_directory(settings.system.data_dir)
+    return _resolve_data_directory(settings.system.data_dir)
 
 
-def _data_directory(given: str | os.PathLike[str] | None) -> DataDirectory:
+def _resolve_data_directory(configured: str | os.PathLike[str] | None) -> DataDirectory:
     # No shell expands the ~ in a file or in `--set system.data_dir=~/node`.
-    root = Path(given or default_data_dir()).expanduser()
+    root = Path(configured or default_data_dir()).expanduser()
     return DataDirectory(root.absolute())
 
 

@@ -44,7 +44,7 @@ def add_configuration_options(parser: argparse.ArgumentParser) -> None:
         action="append",
         default=[],
         dest="settings",
-        type=_parse_override,
+        type=_parse_set_option,
         metavar="KEY=VALUE",
         help="set one key, e.g. --set api.port=0; repeatable. Use a reference for secrets, never the secret itself",
     )
@@ -53,7 +53,7 @@ def add_configuration_options(parser: argparse.ArgumentParser) -> None:
         group.add_argument(flag, metavar=value, help=f"short for --set {key}={value}")
 
 
-def _parse_override(text: str) -> Override:
+def _parse_set_option(text: str) -> Override:
     key, equals, value = text.partition("=")
     if not equals or not key.strip():
         raise argparse.ArgumentTypeError("expected KEY=VALUE, for example api.port=0")
@@ -145,12 +145,12 @@ def default_files(access: int) -> tuple[str, ...]:
 
 def find_data_directory(args: argparse.Namespace, environ: Mapping[str, str]) -> Path:
     """Return the data directory, even if the configuration is invalid."""
-    given = [each.value for each in overrides_from(args) if each.key == "system.data_dir"][-1:]
+    candidates = [each.value for each in overrides_from(args) if each.key == "system.data_dir"][-1:]
     variables = ("NOVACRON_SYSTEM__DATA_DIR", "NOVACRON_DATA_DIR")
-    given += [environ[name] for name in variables if environ.get(name)]
+    candidates += [environ[name] for name in variables if environ.get(name)]
     try:
-        if given:
-            loaded = load((), {"system.data_dir": given[0]}, {}, with_cluster_settings=False)
+        if candidates:
+            loaded = load((), {"system.data_dir": candidates[0]}, {}, with_cluster_settings=False)
         else:
             loaded = load_from(args, environ, with_cluster_settings=False)
         return data_directory_for(loaded.settings).root

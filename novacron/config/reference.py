@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from novacron.config import keys
-from novacron.config.keys import Key
+from novacron.config.keys import ConfigKey
 from novacron.config.named_files import ON_CHANGE
 from novacron.config.profiles import PROFILES
 from novacron.config.schema import Settings, as_plain
@@ -28,14 +28,14 @@ def as_yaml(value: Any) -> str:
     return json.dumps(as_plain(value), ensure_ascii=False)
 
 
-def _comment_lines(text: str, indent: str) -> list[str]:
+def _wrap_as_yaml_comment(text: str, indent: str) -> list[str]:
     lines = textwrap.wrap(
         " ".join(text.split()), 94 - len(indent), break_long_words=False, break_on_hyphens=False
     )
     return [f"{indent}# {line}" for line in lines]
 
 
-def _section_doc(path: tuple[str, ...]) -> str:
+def _config_section_docstring(path: tuple[str, ...]) -> str:
     model: Any = Settings
     for name in path:
         model = model.model_fields[name].annotation
@@ -56,13 +56,15 @@ def default_yaml() -> str:
             if opened[: depth + 1] != section[: depth + 1]:
                 indent = "  " * depth
                 lines.append("")
-                lines.extend(_comment_lines(_section_doc(section[: depth + 1]), indent))
+                lines.extend(
+                    _wrap_as_yaml_comment(_config_section_docstring(section[: depth + 1]), indent)
+                )
                 lines.append(f"{indent}{section[depth]}:")
         opened = section
         indent = "  " * len(section)
         reload = " Reloadable with SIGHUP." if key.reloadable else ""
-        lines.extend(_comment_lines(f"{key.meaning}{reload}", indent))
-        lines.extend(_comment_lines(f"Accepts {key.accepted}.", indent))
+        lines.extend(_wrap_as_yaml_comment(f"{key.meaning}{reload}", indent))
+        lines.extend(_wrap_as_yaml_comment(f"Accepts {key.accepted}.", indent))
         lines.append(f"{indent}{key.path[-1]}: {as_yaml(key.default)}")
     return "\n".join(lines) + "\n"
 
@@ -87,12 +89,12 @@ def reference_markdown() -> str:
         section = key.path[:-1]
         if section != opened:
             if section[:1] != opened[:1]:
-                lines += ["", f"## {section[0]}", "", _section_doc(section[:1])]
+                lines += ["", f"## {section[0]}", "", _config_section_docstring(section[:1])]
             if len(section) > 1:
-                lines += ["", f"### {'.'.join(section)}", "", _section_doc(section)]
+                lines += ["", f"### {'.'.join(section)}", "", _config_section_docstring(section)]
             lines += ["", "| key | default | accepts | meaning |", "|---|---|---|---|"]
             opened = section
-        lines.append(_table_row(key))
+        lines.append(_markdown_row_for_key(key))
     lines += [
         "",
         "## Profiles",
@@ -110,16 +112,16 @@ def reference_markdown() -> str:
     return "\n".join(lines) + "\n"
 
 
-def _table_row(key: Key) -> str:
-    def cell(text: str) -> str:
+def _markdown_row_for_key(key: ConfigKey) -> str:
+    def escape_table_cell(text: str) -> str:
         return text.replace("|", "\\|")
 
     reload = " Reloadable." if key.reloadable else ""
     if on_change := ON_CHANGE.get(key.name):
         reload += f" {on_change.capitalize()}."
     return (
-        f"| `{key.name}` | `{cell(as_yaml(key.default))}` | {cell(key.accepted)} "
-        f"| {cell(key.meaning)}{reload} |"
+        f"| `{key.name}` | `{escape_table_cell(as_yaml(key.default))}` | {escape_table_cell(key.accepted)} "
+        f"| {escape_table_cell(key.meaning)}{reload} |"
     )
 
 

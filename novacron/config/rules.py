@@ -9,7 +9,7 @@ from typing import Any
 
 from novacron.address import is_address, is_wildcard, partition_address
 from novacron.config import keys
-from novacron.config.errors import Problem
+from novacron.config.errors import ConfigProblem
 from novacron.config.layers import Layer
 from novacron.config.provenance import DEFAULT
 from novacron.config.schema import URL, AlertSettings, ApiSettings, Settings
@@ -21,18 +21,18 @@ _MIN_WINDOW_CHUNKS = 4
 """With fewer chunks in a window, streams wait for each other's acknowledgements."""
 
 
-def check_rules(settings: Settings, merged: Layer) -> list[Problem]:
+def check_rules(settings: Settings, merged: Layer) -> list[ConfigProblem]:
     """Return all cross-key rule violations, each reported at a key that was explicitly set."""
-    problems: list[Problem] = []
+    problems: list[ConfigProblem] = []
 
-    def report(names: tuple[str, ...], message: str, accepted: str) -> None:
+    def report_violation(names: tuple[str, ...], message: str, accepted: str) -> None:
         key = next((name for name in names if tuple(name.split(".")) in merged), names[0])
         entry = merged.get(tuple(key.split(".")))
-        problems.append(Problem(key, entry.source if entry else DEFAULT, message, accepted))
+        problems.append(ConfigProblem(key, entry.source if entry else DEFAULT, message, accepted))
 
     security = settings.security
     if security.renew_before_days >= security.certificate_days:
-        report(
+        report_violation(
             ("security.renew_before_days", "security.certificate_days"),
             f"a certificate valid for {security.certificate_days} days would be renewed constantly, since renewal starts {security.renew_before_days} days before expiry",
             "security.renew_before_days less than security.certificate_days",
@@ -44,9 +44,9 @@ def check_rules(settings: Settings, merged: Layer) -> list[Problem]:
     }
     if any(files.values()) and not all(files.values()):
         missing = [name for name, value in files.items() if not value]
-        given = tuple(name for name, value in files.items() if value)
-        report(
-            given,
+        configured = tuple(name for name, value in files.items() if value)
+        report_violation(
+            configured,
             f"{' and '.join(missing)} {'is' if len(missing) == 1 else 'are'} not set",
             "all of " + ", ".join(files) + ", or none",
         )
@@ -54,19 +54,19 @@ def check_rules(settings: Settings, merged: Layer) -> list[Problem]:
     boot = settings.boot
     for phase in ("pre_init", "core", "services", "post_init"):
         if getattr(boot.deadlines, phase) > boot.deadlines.total:
-            report(
+            report_violation(
                 (f"boot.deadlines.{phase}", "boot.deadlines.total"),
                 f"exceeds the deadline of the whole boot ({boot.deadlines.total:g} s)",
                 "at most boot.deadlines.total",
             )
     if boot.retry.delay > boot.retry.max_delay:
-        report(
+        report_violation(
             ("boot.retry.delay", "boot.retry.max_delay"),
             f"the initial delay exceeds the maximum delay ({boot.retry.max_delay:g} s)",
             "at most boot.retry.max_delay",
         )
     if boot.health.deep_interval < boot.health.interval:
-        report(
+        report_violation(
             ("boot.health.deep_interval", "boot.health.interval"),
             "deep checks would run more often than shallow ones",
             "at least boot.health.interval",
@@ -74,32 +74,34 @@ def check_rules(settings: Settings, merged: Layer) -> list[Problem]:
 
     ass = settings.dwcp.ass
     if ass.voters % 2 == 0:
-        report(
+        report_violation(
             ("dwcp.ass.voters",),
             f"{ass.voters} voters tolerate no more failures than {ass.voters - 1}",
             "1, 3 or 5",
         )
     if ass.mode == "gossip" and ass.endpoints:
-        report(
+        report_violation(
             ("dwcp.ass.mode", "dwcp.ass.endpoints"),
             "a node in gossip mode does not use etcd",
             "auto, or no dwcp.ass.endpoints",
         )
     for endpoint in ass.endpoints:
         if not re.fullmatch(r"https?://(\[[0-9A-Fa-f:.]+\]|[^:/\[\]\s]+):[0-9]{1,5}", endpoint):
-            report(("dwcp.ass.endpoints",), "invalid endpoint URL", "http(s)://host:port of each")
+            report_violation(
+                ("dwcp.ass.endpoints",), "invalid endpoint URL", "http(s)://host:port of each"
+            )
     if (ass.certificate is None) != (ass.private_key is None):
-        report(
+        report_violation(
             ("dwcp.ass.certificate", "dwcp.ass.private_key"),
             "the certificate and its private key must be set together",
             "both dwcp.ass.certificate and dwcp.ass.private_key, or neither",
         )
 
-    _check_receivers(settings.monitoring.alerts, report)
+    _check_alert_receivers(settings.monitoring.alerts, report_violation)
 
     resources = settings.resources
     if resources.min_free_disk_bytes > resources.min_disk_bytes:
-        report(
+        report_violation(
             ("resources.min_free_disk_bytes", "resources.min_disk_bytes"),
             "the minimum free space exceeds the minimum disk size",
             "at most resources.min_disk_bytes",
@@ -107,13 +109,13 @@ def check_rules(settings: Settings, merged: Layer) -> list[Problem]:
 
     network = settings.network
     if network.ping_interval >= network.idle_timeout:
-        report(
+        report_violation(
             ("network.ping_interval", "network.idle_timeout"),
             f"a session would be closed as idle ({network.idle_timeout:g} s) before its next ping",
             "less than network.idle_timeout",
         )
     if network.max_connections_per_peer > network.max_connections:
-        report(
+        report_violation(
             ("network.max_connections_per_peer", "network.max_connections"),
             "the per-peer limit exceeds the total limit",
             "at most network.max_connections",
@@ -123,7 +125,7 @@ def check_rules(settings: Settings, merged: Layer) -> list[Problem]:
         addresses.append(("network.advertise_address", network.advertise_address))
     for key, address in addresses:
         if not _is_host_and_port(address):
-            report(
+            report_violation(
                 (key,),
                 f"{address!r} is not host:port",
                 "a name or address and a port, such as node-2:7401 or [2001:db8::2]:7401",
@@ -131,21 +133,21 @@ def check_rules(settings: Settings, merged: Layer) -> list[Problem]:
     for section, listener in _listeners(settings).items():
         address = listener.listen_address or ""
         if (partition_address(address)[1] or "").isdecimal():
-            report(
+            report_violation(
                 (f"{section}.listen_address",),
                 f"{address!r} includes a port",
                 f"the address alone; the port belongs in {section}.port",
             )
-    _check_reverse_proxy(settings.api, report)
-    _check_amst(settings, report)
+    _check_proxy_settings(settings.api, report_violation)
+    _check_transport_settings(settings, report_violation)
     problems += _check_paths(merged)
-    _check_ports(settings, report)
+    _check_ports(settings, report_violation)
     return problems
 
 
-def _check_reverse_proxy(api: ApiSettings, report: ReportViolation) -> None:
+def _check_proxy_settings(api: ApiSettings, report: ReportViolation) -> None:
     for entry in api.trusted_proxies:
-        if fault := _proxy_range_error(entry):
+        if fault := _why_proxy_cidr_invalid(entry):
             report(
                 ("api.trusted_proxies",),
                 f"{entry!r} {fault}",
@@ -168,7 +170,7 @@ def _check_reverse_proxy(api: ApiSettings, report: ReportViolation) -> None:
         )
 
 
-def _proxy_range_error(entry: str) -> str:
+def _why_proxy_cidr_invalid(entry: str) -> str:
     import ipaddress  # Imported lazily: most nodes have no proxy.
 
     try:
@@ -184,7 +186,7 @@ def _proxy_range_error(entry: str) -> str:
     return ""
 
 
-def _check_amst(settings: Settings, report: ReportViolation) -> None:
+def _check_transport_settings(settings: Settings, report: ReportViolation) -> None:
     amst = settings.dwcp.amst
     if amst.encryption == "off" and settings.dwcp.mode != "datacenter":
         report(
@@ -219,12 +221,12 @@ def _check_amst(settings: Settings, report: ReportViolation) -> None:
         )
 
 
-def _check_paths(merged: Layer) -> list[Problem]:
+def _check_paths(merged: Layer) -> list[ConfigProblem]:
     """Reject paths with unset variables or control characters, which would create stray data."""
     problems = []
     for path, entry in merged.items():
         key = keys.find(path)
-        shape = keys.shape_at(key, path) if key is not None else keys.Shape("")
+        shape = keys.shape_at(key, path) if key is not None else keys.ValueType("")
         if "path" not in (shape.kind, shape.item and shape.item.kind) and shape.kind != "reference":
             continue
         for text in entry.value if isinstance(entry.value, tuple) else (entry.value,):
@@ -234,7 +236,7 @@ def _check_paths(merged: Layer) -> list[Problem]:
             elif any(ord(character) < 32 for character in text or ""):
                 message = "contains a control character, such as a newline"
             if message:
-                problems.append(Problem(".".join(path), entry.source, message, "a path"))
+                problems.append(ConfigProblem(".".join(path), entry.source, message, "a path"))
     return problems
 
 
@@ -248,7 +250,7 @@ def _listeners(settings: Settings) -> dict[str, Any]:
     }
 
 
-def _check_receivers(alerts: AlertSettings, report: ReportViolation) -> None:
+def _check_alert_receivers(alerts: AlertSettings, report: ReportViolation) -> None:
     if not all(re.fullmatch(URL, url) for url in alerts.alertmanagers):
         accepted = "http(s)://host:port of each, without user and password"
         report(("monitoring.alerts.alertmanagers",), "invalid URL", accepted)

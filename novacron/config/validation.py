@@ -12,7 +12,7 @@ from typing import Any
 from pydantic import BaseModel, ValidationError
 
 from novacron.config import keys
-from novacron.config.errors import ConfigInvalidError, Problem
+from novacron.config.errors import ConfigInvalidError, ConfigProblem
 from novacron.config.layers import Layer, Layers
 from novacron.config.loaded import LoadedConfiguration, digest_of
 from novacron.config.provenance import Path
@@ -26,7 +26,7 @@ def build_configuration(layers: Layers, profile: Layer) -> LoadedConfiguration:
     merged, warnings = layers.merged(profile), tuple(layers.warnings())
     if not problems:
         sections: dict[str, Any] = {
-            name: _section_model(name).model_validate(values)
+            name: _config_section_class(name).model_validate(values)
             for name, values in _nest_by_section(merged).items()
         }
         settings = Settings.model_construct(**sections)
@@ -49,18 +49,18 @@ def _nest_by_section(layer: Layer) -> dict[str, dict[str, Any]]:
     return tree
 
 
-def _section_model(name: str) -> type[BaseModel]:
+def _config_section_class(name: str) -> type[BaseModel]:
     model = Settings.model_fields[name].annotation
     assert isinstance(model, type)
     return model
 
 
-def validate_layer(layer: Layer) -> list[Problem]:
+def validate_layer(layer: Layer) -> list[ConfigProblem]:
     """Return all errors in the values of *layer*."""
-    problems: list[Problem] = []
+    problems: list[ConfigProblem] = []
     for section, values in _nest_by_section(layer).items():
         try:
-            _section_model(section).model_validate(values)
+            _config_section_class(section).model_validate(values)
         except ValidationError as error:
             problems += [
                 _convert_error((section, *map(str, item["loc"])), item["type"], layer)
@@ -68,14 +68,14 @@ def validate_layer(layer: Layer) -> list[Problem]:
             ]
         except (OverflowError, RecursionError) as error:
             problems += [
-                Problem(".".join(path), entry.source, f"cannot be used: {error}")
+                ConfigProblem(".".join(path), entry.source, f"cannot be used: {error}")
                 for path, entry in layer.items()
                 if path[0] == section
             ]
     return sorted(set(problems), key=lambda problem: (problem.source, problem.key))
 
 
-def _convert_error(location: Path, kind: str, layer: Layer) -> Problem:
+def _convert_error(location: Path, kind: str, layer: Layer) -> ConfigProblem:
     """Convert a Pydantic error to a Problem; *location* may be deeper than the layer's entries."""
     path = location
     while path and path not in layer:
@@ -92,13 +92,13 @@ def _convert_error(location: Path, kind: str, layer: Layer) -> Problem:
     elif len(location) > len(path) and location[-1].isdecimal():
         found = f"item {int(location[-1]) + 1} is invalid"
     elif kind.endswith("_type") or kind in ("int_from_float",):
-        found = f"{format_value(entry.value)} is {_describe_type(entry.value)}"
+        found = f"{format_value(entry.value)} is {_describe_value_type(entry.value)}"
     else:
         found = f"{format_value(entry.value)} is not accepted"
-    return Problem(".".join(path), entry.source, found, accepted)
+    return ConfigProblem(".".join(path), entry.source, found, accepted)
 
 
-def _describe_type(value: Any) -> str:
+def _describe_value_type(value: Any) -> str:
     if value is None:
         return "empty"
     if isinstance(value, bool):

@@ -51,7 +51,7 @@ def parse_yaml(text: str) -> Node:
     """Parse a single YAML document into a tree with positions, or raise DocumentError."""
     try:
         parser = Parser(text)
-        return _TreeParser(parser).parse_document()
+        return _YamlTreeParser(parser).parse_document()
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
         message = error.problem or error.context or "invalid YAML"
@@ -81,7 +81,7 @@ def _add_hint(message: str) -> str:
     return message
 
 
-class _TreeParser:
+class _YamlTreeParser:
     def __init__(self, parser: Any) -> None:
         self.parser = parser
         self.builder = TreeBuilder()
@@ -107,8 +107,8 @@ class _TreeParser:
         if isinstance(event, yaml.AliasEvent):
             return self.resolve_alias(event.anchor, line, column, depth)
         before = self.builder.nodes
-        self.builder.count_nodes(1, line, column)
-        self.builder.check_depth(depth, line, column)
+        self.builder.count_nodes_against_limit(1, line, column)
+        self.builder.check_nesting_depth(depth, line, column)
         if event.tag is not None and event.tag not in _TAGS:
             raise DocumentError(f"the tag {event.tag} is not supported", line, column)
         if isinstance(event, yaml.ScalarEvent):
@@ -133,8 +133,8 @@ class _TreeParser:
         if known is None:
             raise DocumentError(f"the alias *{anchor} is undefined or recursive", line, column)
         node, size = known
-        self.builder.count_nodes(size, line, column)
-        self.builder.check_depth(depth + tree_height(node) - 1, line, column)
+        self.builder.count_nodes_against_limit(size, line, column)
+        self.builder.check_nesting_depth(depth + tree_height(node) - 1, line, column)
         return Node(node.value, line, column)
 
     def parse_mapping(self, line: int, column: int, depth: int) -> Node:

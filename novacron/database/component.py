@@ -24,14 +24,14 @@ from novacron.component import (
 )
 from novacron.config.schema import DatabaseSettings
 from novacron.data_directory import DataDirectory
-from novacron.database.engine import COMPONENT, Dependencies, Engine
+from novacron.database.engine import COMPONENT, DatabaseEngine, EngineDependencies
 from novacron.database.store import DatabaseUnavailableError, Store
 from novacron.durable import check_directory, refuse_dangling_link
 from novacron.environment import Identity
 from novacron.security import Security
 
 
-def _undo_migration(arguments: Mapping[str, Any]) -> None:
+def _undo_schema_migration(arguments: Mapping[str, Any]) -> None:
     from novacron.database.sqlite.backup import undo_migration
 
     undo_migration(arguments)
@@ -43,7 +43,7 @@ class Database(PatientComponent, ObservableComponent):
     name: ClassVar[str] = COMPONENT
     phase: ClassVar[Phase] = Phase.CORE
     criticality: ClassVar[Criticality] = Criticality.CRITICAL
-    undo_handlers: ClassVar[Mapping[str, UndoHandler]] = {"restore_backup": _undo_migration}
+    undo_handlers: ClassVar[Mapping[str, UndoHandler]] = {"restore_backup": _undo_schema_migration}
 
     def __init__(
         self,
@@ -57,8 +57,10 @@ class Database(PatientComponent, ObservableComponent):
     ) -> None:
         self._settings = settings
         self.path = Path(settings.path or data.database / "novacron.db")
-        self._dependencies = Dependencies(security, identity, settings, data, node, undo, progress)
-        self._engine: Engine[Any] | None = None
+        self._dependencies = EngineDependencies(
+            security, identity, settings, data, node, undo, progress
+        )
+        self._engine: DatabaseEngine[Any] | None = None
         self._store: Store | None = None
 
     @property
@@ -75,9 +77,9 @@ class Database(PatientComponent, ObservableComponent):
     def preflight(self) -> None:
         """Check that the credentials are readable or the SQLite file can be created; open nothing."""
         if self._settings.engine == "postgresql":
-            from novacron.database.postgresql.target import Target
+            from novacron.database.postgresql.target import PgTarget
 
-            target = Target(self._settings.postgresql, query_timeout=self._settings.query_timeout)
+            target = PgTarget(self._settings.postgresql, query_timeout=self._settings.query_timeout)
             with closing(target):
                 for endpoint in target.endpoints:
                     target.parameters(endpoint, None)
@@ -92,7 +94,7 @@ class Database(PatientComponent, ObservableComponent):
         """Open the database or raise DatabaseError; :attr:`complete` awaits an absent server."""
         if self._engine is None:
             # Reused across restarts, because it tracks data loss in this process.
-            self._engine = await self._load_engine()
+            self._engine = await self._import_and_create_engine()
         self._store = await self._engine.open(nursery)
 
     @property
@@ -101,10 +103,10 @@ class Database(PatientComponent, ObservableComponent):
         assert self._engine is not None
         return self._engine.complete
 
-    async def _load_engine(self) -> Engine[Any]:
+    async def _import_and_create_engine(self) -> DatabaseEngine[Any]:
         if self._settings.engine == "postgresql":
             # In a thread, since its driver takes a tenth of a second to import.
-            return await trio.to_thread.run_sync(_postgresql_engine, self._dependencies)
+            return await trio.to_thread.run_sync(_create_postgresql_engine, self._dependencies)
         from novacron.database.sqlite.engine import SqliteEngine
 
         return SqliteEngine(self.path, self._dependencies)
@@ -127,7 +129,7 @@ class Database(PatientComponent, ObservableComponent):
         return {**self._engine.describe(self._store), **self._store.statistics()._asdict()}
 
 
-def _postgresql_engine(dependencies: Dependencies) -> Engine[Any]:
+def _create_postgresql_engine(dependencies: EngineDependencies) -> DatabaseEngine[Any]:
     from novacron.database.postgresql.engine import PostgresqlEngine
 
     return PostgresqlEngine(dependencies)

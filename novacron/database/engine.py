@@ -28,7 +28,7 @@ HEARTBEAT = (
 S = TypeVar("S", bound=Store)
 
 
-class Dependencies(Record):
+class EngineDependencies(Record):
     security: Security
     identity: Identity
     settings: DatabaseSettings
@@ -38,10 +38,10 @@ class Dependencies(Record):
     progress: Progress
 
 
-class Engine(ABC, Generic[S]):
+class DatabaseEngine(ABC, Generic[S]):
     """A database engine's lifecycle; reopened when the component restarts."""
 
-    def __init__(self, dependencies: Dependencies) -> None:
+    def __init__(self, dependencies: EngineDependencies) -> None:
         self._dependencies = dependencies
         self._settings = dependencies.settings
         self._store: S | None = None
@@ -69,9 +69,9 @@ class Engine(ABC, Generic[S]):
     def describe(self, store: S) -> Mapping[str, Any]:
         """Return the database's location, for the component's statistics."""
 
-    def _heartbeat_parameters(self) -> Parameters:
+    def _heartbeat_sql_parameters(self) -> Parameters:
         node_id, boot_id = self._dependencies.identity.node_id, self._dependencies.node.boot_id
         return {"node_id": node_id, "boot_id": boot_id, "beat": time.time()}
 
-    def _report_progress(self, message: str, extend: float = 10.0) -> None:
-        self._dependencies.progress.advance(COMPONENT, message, extend=extend)
+    def _report_boot_progress(self, message: str, extend_seconds: float = 10.0) -> None:
+        self._dependencies.progress.advance(COMPONENT, message, extend=extend_seconds)

@@ -70,7 +70,7 @@ COMMIT;
     async def apply(self, *changes: Change) -> None:
         """Apply all *changes* atomically and durably. DatabaseConflictError if a name is in use."""
 
-        def work(raw: sqlite3.Connection) -> None:
+        def write_changes(raw: sqlite3.Connection) -> None:
             for change in changes:
                 if isinstance(change, Put):
                     raw.execute(
@@ -82,4 +82,4 @@ COMMIT;
                 else:
                     raw.execute("DELETE FROM record WHERE kind = ? AND id = ?", tuple(change))
 
-        await self._change(work)
+        await self._change(write_changes)

@@ -30,7 +30,7 @@ class Migrator:
         engine = create_engine(
             f"{dialect}://", creator=lambda: raw, poolclass=StaticPool, pool_reset_on_return=None
         )
-        with _driver_errors():
+        with _unwrap_sqlalchemy_errors():
             self._connection = engine.connect()
         # Sends nothing and is never ended; it tells Alembic that the caller commits.
         self._connection.begin()
@@ -40,12 +40,12 @@ class Migrator:
         config = Config(attributes={"connection": self._connection})
         config.set_main_option("script_location", str(schema.MIGRATIONS).replace("%", "%%"))
         config.set_main_option("path_separator", "os")
-        with _alembic_lock, _driver_errors():
+        with _alembic_lock, _unwrap_sqlalchemy_errors():
             command.upgrade(config, revision)
 
 
 @contextmanager
-def _driver_errors() -> Iterator[None]:
+def _unwrap_sqlalchemy_errors() -> Iterator[None]:
     try:
         yield
     except DBAPIError as error:

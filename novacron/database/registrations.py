@@ -10,7 +10,7 @@ from novacron.database.store import Store
 from novacron.units import NodeId
 
 
-async def register(
+async def register_node(
     store: Store, node_id: NodeId, boot_id: str, addresses: Mapping[str, str], *, started: float
 ) -> None:
     """Register a node's current boot as running, replacing any earlier registration."""
@@ -28,7 +28,7 @@ async def register(
     )
 
 
-async def deregister(store: Store, node_id: NodeId, boot_id: str) -> bool:
+async def deregister_node(store: Store, node_id: NodeId, boot_id: str) -> bool:
     """Mark one boot of a node as stopped (idempotent); return whether a row changed."""
     changed = await store.execute(
         "UPDATE node_registration SET stopped = :stopped"

@@ -149,7 +149,7 @@ class DatabaseMisuseError(DatabaseError, LocalProtocolError):
     code = "database.misuse"
 
 
-def busy_error(why: str, key: str) -> DatabaseLimitError:
+def database_busy_error(why: str, key: str) -> DatabaseLimitError:
     return DatabaseLimitError(
         "the database is busy",
         why=why,
@@ -158,7 +158,7 @@ def busy_error(why: str, key: str) -> DatabaseLimitError:
     )
 
 
-def closed_error() -> DatabaseUnavailableError:
+def database_closed_error() -> DatabaseUnavailableError:
     return DatabaseUnavailableError(
         "the database is closed",
         why="the node is stopping, or its database component is not running",
@@ -206,12 +206,16 @@ class Reader(Protocol):
         parameters: Parameters | None = None,
         *,
         limit: int = DEFAULT_MAX_ROWS,
-        within: float | None = None,
+        timeout_seconds: float | None = None,
     ) -> list[Row]:
         """Return all rows of a query; raise :class:`DatabaseLimitError` if more than *limit*."""
 
     async def fetch_one(
-        self, sql: str, parameters: Parameters | None = None, *, within: float | None = None
+        self,
+        sql: str,
+        parameters: Parameters | None = None,
+        *,
+        timeout_seconds: float | None = None,
     ) -> Row | None:
         """Return the first row of a query, or None."""
 
@@ -224,11 +228,15 @@ class Store(Reader, Protocol):
         """The engine's name: ``sqlite`` or ``postgresql``."""
 
     async def execute(
-        self, sql: str, parameters: Parameters | None = None, *, within: float | None = None
+        self,
+        sql: str,
+        parameters: Parameters | None = None,
+        *,
+        timeout_seconds: float | None = None,
     ) -> int:
         """Run one write statement in its own durable transaction; return the affected row count."""
 
-    async def check(self, *, within: float | None = None) -> list[str]:
+    async def check(self, *, timeout_seconds: float | None = None) -> list[str]:
         """Run the engine's integrity check, and return the problems found."""
 
     def statistics(self) -> StoreStatistics:

@@ -25,7 +25,7 @@ from novacron.component import (
 )
 from novacron.config.schema import DwcpSettings, NetworkSettings, ResourcesSettings
 from novacron.data_directory import DataDirectory
-from novacron.dwcp.amst.service import Amst
+from novacron.dwcp.amst.service import TransportService
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.amst.transfers.transfers import Transfers
 from novacron.dwcp.errors import DwcpUnavailableError
@@ -39,7 +39,7 @@ from novacron.security import Security
 
 if TYPE_CHECKING:
     from novacron.dwcp.acp.sampler import PathSampler
-    from novacron.dwcp.pba.service import Pba
+    from novacron.dwcp.pba.service import BandwidthService
 
 logger = logging.getLogger("novacron.dwcp")
 
@@ -81,9 +81,9 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         # Outlives a component restart, like the sessions that negotiated its dictionaries.
         self._codec = MessageCodec(settings.hde.dictionary)
         self._sampler: PathSampler | None = None
-        self._pba: Pba | None = None
-        self._full: Amst | None = None
-        self._fallback: Amst | None = None
+        self._pba: BandwidthService | None = None
+        self._full: TransportService | None = None
+        self._fallback: TransportService | None = None
         self._why = ""
         self._port = 0
 
@@ -103,13 +103,13 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         return serving.transfers
 
     @property
-    def pba(self) -> Pba:
+    def pba(self) -> BandwidthService:
         """The bandwidth prediction service; imported on first use, so avoid it during boot."""
         if self._pba is None:
-            from novacron.dwcp.pba.service import Pba
+            from novacron.dwcp.pba.service import BandwidthService
 
-            self._pba = Pba(
-                self._directory, lambda: self._settings, self._open_links, self._all_transfers
+            self._pba = BandwidthService(
+                self._directory, lambda: self._settings, self._iter_open_links, self._all_transfers
             )
         return self._pba
 
@@ -135,7 +135,7 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
           PortTakenError, PortDeniedError, AddressUnavailableError, AddressInvalidError:
           ``dwcp.amst.port`` or ``dwcp.amst.listen_address`` cannot be bound.
         """
-        service = self._create_service()
+        service = self._create_transport_service()
         threads = self._settings.amst.threads or min(MAX_THREADS, len(os.sched_getaffinity(0)))
         try:
             await service.open_engine(nursery, threads)
@@ -146,17 +146,17 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
             ) from exc
         self._full = service
         # A reload may have come while the engine started.
-        service.limit(self._settings.amst.limit_bps)
+        service.set_rate_limit(self._settings.amst.limit_bps)
         if self._fallback is not None:
             # The fallback holds the port; close it only now that the engine has started.
             await self._fallback.aclose()
             self._fallback = None
-        await self._open_service(service, nursery)
+        await self._start_transport_service(service, nursery)
 
     async def initialize_fallback(self, nursery: trio.Nursery) -> None:
         """Start DWCP with protocol version 1 only."""
-        self._fallback = self._create_service(fallback=self._why)
-        await self._open_service(self._fallback, nursery)
+        self._fallback = self._create_transport_service(fallback=self._why)
+        await self._start_transport_service(self._fallback, nursery)
 
     async def shutdown(self) -> None:
         """Stop the protocol v3 transport service, closing its transfers and links."""
@@ -174,7 +174,7 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         self._settings = settings
         for service in (self._full, self._fallback):
             if service is not None:
-                service.limit(settings.amst.limit_bps)
+                service.set_rate_limit(settings.amst.limit_bps)
 
     async def reread(self, key: str) -> FileChange:
         """Report whether the dictionary file changed; sessions pin it, so that needs a restart."""
@@ -195,9 +195,9 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         serving = self._full or self._fallback
         if serving is None:
             return {"why": self._why}
-        return {"mode": self._mode_status(), **serving.statistics()}
+        return {"mode": self._network_mode_status(), **serving.statistics()}
 
-    def _mode_status(self) -> dict[str, Any]:
+    def _network_mode_status(self) -> dict[str, Any]:
         wanted = self._settings.mode
         if self._environment is None:
             return {"wanted": wanted, "got": wanted, "why": ""}
@@ -205,8 +205,8 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         got = mode.name if mode.measured or mode.forced else f"{mode.name} (unmeasured)"
         return {"wanted": wanted, "got": got, "why": mode.why}
 
-    def _create_service(self, fallback: str | None = None) -> Amst:
-        return Amst(
+    def _create_transport_service(self, fallback: str | None = None) -> TransportService:
+        return TransportService(
             self._security,
             self._network,
             self._settings,
@@ -216,7 +216,9 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
             self._codec,
         )
 
-    async def _open_service(self, service: Amst, nursery: trio.Nursery) -> None:
+    async def _start_transport_service(
+        self, service: TransportService, nursery: trio.Nursery
+    ) -> None:
         await service.open(
             nursery,
             self._identity.node_id,
@@ -238,7 +240,7 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         if self._sampler is None:
             module = await trio.to_thread.run_sync(import_module, "novacron.dwcp.acp.sampler")
             self._sampler = module.PathSampler(
-                self._network, self._open_links, self._settings.detection, self._environment
+                self._network, self._iter_open_links, self._settings.detection, self._environment
             )
         await trio.to_thread.run_sync(import_module, "novacron.dwcp.pba.service")
         async with trio.open_nursery() as nursery:
@@ -249,7 +251,7 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         serving = self._full or self._fallback
         return list(serving.transfers.registry) if serving is not None else []
 
-    def _open_links(self) -> Iterator[Link]:
+    def _iter_open_links(self) -> Iterator[Link]:
         serving = self._full or self._fallback
         if serving is not None:
             for supervisor in serving.links:

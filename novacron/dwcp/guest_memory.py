@@ -41,7 +41,7 @@ UNLIMITED_PAGES = 1 << 60
 OnImageError = Callable[[int, NativeError], Awaitable[object]]
 
 
-class Wire(Protocol):
+class SocketByteStream(Protocol):
     """A byte stream backed by a socket."""
 
     def fileno(self) -> int: ...
@@ -64,17 +64,17 @@ class MemoryTransfer:
         """Close this process's copy of QEMU's socket, so that QEMU's close ends the stream."""
         self._qemu.close()
 
-    def counts(self) -> PageCounts:
+    def page_counts(self) -> PageCounts:
         return self._pages.counts()
 
 
 @contextlib.asynccontextmanager
 async def send_memory(
-    wire: Wire,
+    wire: SocketByteStream,
     budget: int,
     limit: int = 0,
     indexes: Sequence[Path] = (),
-    ask: Callable[[int], Awaitable[int]] | None = None,
+    wait_for_reads: Callable[[int], Awaitable[int]] | None = None,
 ) -> AsyncIterator[MemoryTransfer]:
     """Relay the source QEMU's migration stream to *wire*; exiting the context aborts it.
 
@@ -90,18 +90,18 @@ async def send_memory(
         ]
         pages = PageStream([file.fileno() for file in opened])
 
-        def run(near: int) -> None:
+        def encode_and_send_pages(near: int) -> None:
             pages.send(near, wire.fileno(), budget, limit)
 
-        async def relay_return_path(near: trio.SocketStream) -> None:
+        async def relay_replies_to_qemu(near: trio.SocketStream) -> None:
             while data := await wire.receive_some(READ_BYTES):
                 await near.send_all(data)
 
-        async def track_image_reads() -> None:
+        async def track_peer_image_reads() -> None:
             read = 0
             try:
-                while ask is not None:
-                    read = await ask(read)
+                while wait_for_reads is not None:
+                    read = await wait_for_reads(read)
                     pages.set_pages_read(read)
             except NovaCronError:
                 pass  # a lost peer is detected elsewhere
@@ -109,17 +109,19 @@ async def send_memory(
                 pages.set_pages_read(UNLIMITED_PAGES)
 
         async with (
-            _open_relay(pages, run, relay_return_path, wire, outward=True) as passage,
+            _open_relay(
+                pages, encode_and_send_pages, relay_replies_to_qemu, wire, outward=True
+            ) as transfer,
             trio.open_nursery() as nursery,
         ):
-            nursery.start_soon(track_image_reads)
-            yield passage
+            nursery.start_soon(track_peer_image_reads)
+            yield transfer
             nursery.cancel_scope.cancel()
 
 
 @contextlib.asynccontextmanager
 async def receive_memory(
-    wire: Wire,
+    wire: SocketByteStream,
     memory: int,
     images: Sequence[int] = (),
     damaged: OnImageError | None = None,
@@ -134,23 +136,29 @@ async def receive_memory(
     size = os.fstat(memory).st_size
     with mmap.mmap(memory, size, mmap.MAP_SHARED, mmap.PROT_READ | mmap.PROT_WRITE) as mapped:
 
-        def run(near: int) -> None:
+        def receive_and_decode_pages(near: int) -> None:
             pages.receive(wire.fileno(), near, mapped)
 
-        async def relay_return_path(near: trio.SocketStream) -> None:
+        async def relay_replies_to_source(near: trio.SocketStream) -> None:
             while data := await near.receive_some(READ_BYTES):
                 await wire.send_all(data)
 
         async with _open_relay(
-            pages, run, relay_return_path, wire, images, damaged, outward=False
-        ) as passage:
-            yield passage
+            pages,
+            receive_and_decode_pages,
+            relay_replies_to_source,
+            wire,
+            images,
+            damaged,
+            outward=False,
+        ) as transfer:
+            yield transfer
 
 
 async def index_image(server: socket.socket, ranges: Sequence[tuple[int, int]], file: int) -> None:
     """Write an index of an image's block offsets to *file*; raise NativeError on I/O errors."""
 
-    async def shut_down_on_cancel() -> None:
+    async def shut_socket_on_cancel() -> None:
         try:
             await trio.sleep_forever()
         finally:
@@ -158,7 +166,7 @@ async def index_image(server: socket.socket, ranges: Sequence[tuple[int, int]], 
 
     failed: NativeError | None = None
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(shut_down_on_cancel)
+        nursery.start_soon(shut_socket_on_cancel)
         try:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(_index, server.fileno(), ranges, file)
@@ -175,7 +183,7 @@ async def _open_relay(
     pages: PageStream,
     run: Callable[[int], None],
     relay_return_path: Callable[[trio.SocketStream], Awaitable[None]],
-    wire: Wire,
+    wire: SocketByteStream,
     images: Sequence[int] = (),
     damaged: OnImageError | None = None,
     *,
@@ -184,15 +192,15 @@ async def _open_relay(
     """Relay a migration stream between a new QEMU socket pair and *wire*, both ways."""
     ours, qemu_socket = socket.socketpair()
     # Lets QEMU keep writing while earlier data is encoded.
-    _set_send_buffer(qemu_socket, BUFFER_BYTES)
+    _set_send_buffer_size(qemu_socket, BUFFER_BYTES)
     near = trio.SocketStream(trio.socket.from_stdlib_socket(ours))
     wire_socket = socket.socket(fileno=os.dup(wire.fileno()))
     # Keeps the link busy while the next batch is encoded.
-    _set_send_buffer(wire_socket, BUFFER_BYTES // 2)
+    _set_send_buffer_size(wire_socket, BUFFER_BYTES // 2)
     ends_at = wire_socket if outward else ours
     served = [] if outward else [socket.socket(fileno=os.dup(image)) for image in images]
 
-    async def forward() -> None:
+    async def run_page_codec_thread() -> None:
         try:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(partial(run, ours.fileno()))
@@ -205,7 +213,7 @@ async def _open_relay(
         finally:
             _shutdown_socket(ends_at, socket.SHUT_WR)
 
-    async def backward() -> None:
+    async def relay_migration_replies() -> None:
         with contextlib.suppress(trio.BrokenResourceError, trio.ClosedResourceError):
             await relay_return_path(near)
         if outward:
@@ -214,8 +222,8 @@ async def _open_relay(
 
     try:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(forward)
-            nursery.start_soon(backward)
+            nursery.start_soon(run_page_codec_thread)
+            nursery.start_soon(relay_migration_replies)
             try:
                 yield MemoryTransfer(pages, qemu_socket)
             finally:
@@ -230,7 +238,7 @@ async def _open_relay(
             await near.aclose()
 
 
-def _set_send_buffer(end: socket.socket, size: int) -> None:
+def _set_send_buffer_size(end: socket.socket, size: int) -> None:
     # Only root may exceed the system limit (SO_SNDBUFFORCE).
     for option in (socket.SO_SNDBUF, SO_SNDBUFFORCE):
         with contextlib.suppress(OSError):

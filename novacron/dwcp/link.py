@@ -19,7 +19,7 @@ from array import array
 from collections.abc import Sequence
 from typing import Any, Final, Protocol
 
-from novacron.dwcp.hde.report import CodingReport
+from novacron.dwcp.hde.report import CompressionReport
 from novacron.errors import DwcpError
 from novacron.record import Record
 
@@ -209,7 +209,7 @@ class Transmission(Protocol):
 
     def progress(self) -> Progress: ...
 
-    def coding(self) -> CodingReport:
+    def coding(self) -> CompressionReport:
         """Return the object's compression statistics so far; not for byte streams."""
 
     def pause(self, paused: bool) -> None:

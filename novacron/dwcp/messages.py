@@ -107,12 +107,12 @@ def validate_fields(kind: type[Message], value: Any) -> str:
 def integer(minimum: int, maximum: int) -> Check:
     """Return a field validator that accepts integers within a range."""
 
-    def check(value: Any) -> str:
+    def check_integer_range(value: Any) -> str:
         if type(value) is int and minimum <= value <= maximum:
             return ""
         return f"must be an integer from {minimum} to {maximum}"
 
-    return check
+    return check_integer_range
 
 
 def boolean(value: Any) -> str:
@@ -124,59 +124,59 @@ def binary(minimum: int, maximum: int | None = None) -> Check:
     """Return a field validator that accepts byte strings within a length range."""
     maximum = minimum if maximum is None else maximum
 
-    def check(value: Any) -> str:
+    def check_bytes_length(value: Any) -> str:
         if type(value) is bytes and minimum <= len(value) <= maximum:
             return ""
         return f"must be {minimum} to {maximum} bytes"
 
-    return check
+    return check_bytes_length
 
 
 def text(max_bytes: int) -> Check:
     """Return a field validator that accepts strings of at most *max_bytes*."""
 
-    def check(value: Any) -> str:
+    def check_string_length(value: Any) -> str:
         if type(value) is str and len(value.encode("utf-8", "replace")) <= max_bytes:
             return ""
         return f"must be a string of at most {max_bytes} bytes"
 
-    return check
+    return check_string_length
 
 
 def one_of(*values: str) -> Check:
     """Return a field validator that accepts only the given strings."""
 
-    def check(value: Any) -> str:
+    def check_allowed_value(value: Any) -> str:
         return "" if type(value) is str and value in values else f"must be {' or '.join(values)}"
 
-    return check
+    return check_allowed_value
 
 
 def optional(inner: Check) -> Check:
     """Return a field validator that accepts None or whatever *inner* accepts."""
 
-    def check(value: Any) -> str:
+    def check_unless_none(value: Any) -> str:
         return "" if value is None else inner(value)
 
-    return check
+    return check_unless_none
 
 
 def list_of(inner: Check, max_items: int, min_items: int = 0) -> Check:
     """Return a validator for a list field's length and items."""
 
-    def check(value: Any) -> str:
+    def check_list_items(value: Any) -> str:
         if type(value) is not list or not min_items <= len(value) <= max_items:
             return f"must be a list of {min_items} to {max_items} items"
         return next((f"item {fault}" for fault in map(inner, value) if fault), "")
 
-    return check
+    return check_list_items
 
 
 def nested(kind: type[Message]) -> Check:
     """Return a validator for a field that holds a nested message."""
 
-    def check(value: Any) -> str:
+    def check_nested_message(value: Any) -> str:
         fault = validate_fields(kind, value)
         return f"is invalid: {fault}" if fault else ""
 
-    return check
+    return check_nested_message

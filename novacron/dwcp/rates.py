@@ -9,13 +9,13 @@ WINDOW_SECONDS: Final = 5.0
 """Long enough for a steady display, short enough to show a stall."""
 
 
-class Meter:
+class RateMeter:
     """Measures a counter's rate over a sliding window, given monotonic times and totals."""
 
     def __init__(self) -> None:
         self._samples: deque[tuple[float, int]] = deque()
 
-    def record(self, now: float, count: int) -> None:
+    def add_sample(self, now: float, count: int) -> None:
         samples = self._samples
         if samples and count < samples[-1][1]:
             samples.clear()  # the counter was reset

@@ -33,7 +33,7 @@ def is_set(bits: Bits, chunk: int) -> bool:
     return bool(bits[chunk // 8] >> (chunk % 8) & 1)
 
 
-def count_set(bits: Bits) -> int:
+def count_set_bits(bits: Bits) -> int:
     return int.from_bytes(bits, "little").bit_count()
 
 

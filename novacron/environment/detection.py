@@ -30,7 +30,7 @@ from novacron.environment.probes.network import fastest_bps
 
 if TYPE_CHECKING:
     from novacron.environment.modes.track import Mode, PathMode
-    from novacron.environment.modes.watch import ModeMonitor
+    from novacron.environment.modes.watch import NetworkModeMonitor
 
 logger = logging.getLogger("novacron.environment")
 
@@ -73,14 +73,14 @@ class Environment(ObservableComponent):
         self._nursery: trio.Nursery | None = None
         self._warned_native = False
         # Also survives a restart, which does not change the paths.
-        self._watch: ModeMonitor | None = None
+        self._watch: NetworkModeMonitor | None = None
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Start probing the host in the background."""
         self._facts = {probe.name: PENDING for probe in self.probes}
         self._facts_requested = trio.Event()
         self._nursery = nursery
-        self._start_round()
+        self._start_probe_round()
 
     async def shutdown(self) -> None:
         self._nursery = None
@@ -104,7 +104,7 @@ class Environment(ObservableComponent):
         """
         self._require_nursery()
         if self._round.is_set():
-            self._start_round()
+            self._start_probe_round()
         return await self.wait_facts()
 
     @property
@@ -114,25 +114,25 @@ class Environment(ObservableComponent):
 
     def observe_path(self, measure: PathMeasure) -> None:
         """Record a new path measurement, which may change the path's and the node's mode."""
-        self._mode_tracker().observe(measure, rdma=self.rdma_present())
+        self._mode_tracker().record_path_measurement(measure, rdma=self.rdma_present())
 
     def forget_path(self, peer: str) -> None:
         """Stop tracking the path to *peer*, if it is tracked."""
-        self._mode_tracker().forget(peer)
+        self._mode_tracker().forget_path(peer)
 
     def review_modes(self) -> None:
         """Re-evaluate the network modes; call periodically, as cool-downs end and facts arrive."""
         watch = self._mode_tracker()
-        self._report_devices(watch)
+        self._pass_devices_to_mode_monitor(watch)
         watch.review()
 
     def path_mode(self, peer: str) -> PathMode | None:
         """Return the network mode of the path to *peer*, or None if it was never observed."""
-        return self._mode_tracker().path(peer)
+        return self._mode_tracker().path_mode(peer)
 
     def may_change_mode(self, peer: str, newest_us: float) -> bool:
         """Return whether a round trip of *newest_us* suggests that the path's mode may change."""
-        return self._mode_tracker().may_change(peer, newest_us)
+        return self._mode_tracker().path_mode_may_change(peer, newest_us)
 
     def mode_report(self) -> JsonObject:
         """Return the node's mode, each path's measurements and scores, and recent switches."""
@@ -144,16 +144,16 @@ class Environment(ObservableComponent):
         devices = self._rdma_devices()
         return None if devices is None else bool(devices)
 
-    def _mode_tracker(self) -> ModeMonitor:
+    def _mode_tracker(self) -> NetworkModeMonitor:
         """Return the network mode tracker, importing it on first use to keep boot fast."""
         if self._watch is None:
-            from novacron.environment.modes.watch import ModeMonitor
+            from novacron.environment.modes.watch import NetworkModeMonitor
 
-            self._watch = ModeMonitor(self._dwcp)
-            self._report_devices(self._watch)
+            self._watch = NetworkModeMonitor(self._dwcp)
+            self._pass_devices_to_mode_monitor(self._watch)
         return self._watch
 
-    def _report_devices(self, watch: ModeMonitor) -> None:
+    def _pass_devices_to_mode_monitor(self, watch: NetworkModeMonitor) -> None:
         if self._facts.get("rdma", PENDING) == PENDING:
             return
         interfaces = self._facts.get("interfaces", PENDING)
@@ -162,7 +162,7 @@ class Environment(ObservableComponent):
             if interfaces.state == "known"
             else None
         )
-        watch.set_devices(self._rdma_devices(), fastest)
+        watch.set_network_devices(self._rdma_devices(), fastest)
 
     def _rdma_devices(self) -> list[str] | None:
         fact = self._facts.get("rdma", PENDING)
@@ -214,18 +214,18 @@ class Environment(ObservableComponent):
             )
         return self._nursery
 
-    def _start_round(self) -> None:
+    def _start_probe_round(self) -> None:
         nursery = self._require_nursery()
         self._round = trio.Event()
-        nursery.start_soon(self._probe_all, self._round)
+        nursery.start_soon(self._run_all_probes, self._round)
 
-    async def _probe_all(self, done: trio.Event) -> None:
+    async def _run_all_probes(self, done: trio.Event) -> None:
         async with trio.open_nursery() as nursery:
             quick = [probe for probe in self.probes if not probe.deferred]
             nursery.start_soon(self._prober.run, quick, self._facts)
-            if patient := [probe for probe in self.probes if probe.deferred]:
-                await self._wait_until_ready()
-                await self._prober.run(patient, self._facts)
+            if deferred := [probe for probe in self.probes if probe.deferred]:
+                await self._wait_until_node_ready()
+                await self._prober.run(deferred, self._facts)
         done.set()
         for name, fact in self._facts.items():
             if fact.state == "unknown":
@@ -235,7 +235,7 @@ class Environment(ObservableComponent):
                     extra={"fact": name, "reason": fact.reason, "took_ms": fact.took_ms},
                 )
 
-    async def _wait_until_ready(self) -> None:
+    async def _wait_until_node_ready(self) -> None:
         with trio.move_on_after(READY_WAIT_SECONDS):
             while not self._facts_requested.is_set() and self._view.state is NodeState.STARTING:
                 with trio.move_on_after(READY_POLL_SECONDS):

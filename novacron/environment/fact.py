@@ -78,7 +78,7 @@ class Prober:
         # One limiter per round, so that threads hung since an earlier round do not starve it.
         limiter = trio.CapacityLimiter(len(waiting) + 1)
 
-        def work() -> None:
+        def run_queued_probes() -> None:
             while True:
                 try:
                     probe = waiting.popleft()
@@ -94,18 +94,20 @@ class Prober:
                         unanswered.remove(probe.name)
                         facts[probe.name] = fact._replace(took_ms=took)
 
-        async def thread() -> None:
+        async def run_probe_thread() -> None:
             with trio.move_on_after(self._timeout):
-                await trio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=limiter)
+                await trio.to_thread.run_sync(
+                    run_queued_probes, abandon_on_cancel=True, limiter=limiter
+                )
             ended.set()
 
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(thread)
+                nursery.start_soon(run_probe_thread)
                 with trio.move_on_after(min(GRACE_SECONDS, self._timeout / 2)):
                     await ended.wait()
                 for _ in range(len(waiting)):
-                    nursery.start_soon(thread)
+                    nursery.start_soon(run_probe_thread)
         finally:
             with lock:  # Threads may outlive the round; their results are dropped from now on.
                 late = list(unanswered)

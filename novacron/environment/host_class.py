@@ -38,10 +38,10 @@ class Shortfall(Record):
 def classify(measured: Measured) -> dict[str, str]:
     """Return the class of each resource (or ``unknown``), and the lowest known one as ``host``."""
     grades = {
-        "cpus": _grade(measured.cpus, CPU_COUNTS, 0.0),
-        "memory": _grade(measured.memory_bytes, MEMORY_BYTES, SIZE_TOLERANCE),
-        "disk": _grade(measured.disk_bytes, DISK_BYTES, SIZE_TOLERANCE),
-        "network": _grade(measured.network_bps, NETWORK_BITS_PER_SECOND, 0.0),
+        "cpus": _count_thresholds_met(measured.cpus, CPU_COUNTS, 0.0),
+        "memory": _count_thresholds_met(measured.memory_bytes, MEMORY_BYTES, SIZE_TOLERANCE),
+        "disk": _count_thresholds_met(measured.disk_bytes, DISK_BYTES, SIZE_TOLERANCE),
+        "network": _count_thresholds_met(measured.network_bps, NETWORK_BITS_PER_SECOND, 0.0),
     }
     known = [grade for grade in grades.values() if grade is not None]
     named = {name: "unknown" if g is None else CLASSES[g] for name, g in grades.items()}
@@ -74,7 +74,9 @@ def format_size(count: int) -> str:
     return f"{value:.1f} TiB"
 
 
-def _grade(have: float | None, steps: tuple[int, int, int], allowance: float) -> int | None:
+def _count_thresholds_met(
+    have: float | None, steps: tuple[int, int, int], allowance: float
+) -> int | None:
     if have is None:
         return None
     return sum(have >= step * (1 - allowance) for step in steps)

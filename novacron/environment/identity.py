@@ -61,7 +61,9 @@ class IdentityConflictError(EnvironmentProbeError, ConflictError):
 def encode_identity(node_id: NodeId, created_at: float) -> bytes:
     """Encode the content of ``identity.json``, with a checksum against silent corruption."""
     document = {"format": FORMAT_VERSION, "node_id": node_id, "created_at": created_at}
-    return (json.dumps({**document, "sha256": _digest(document)}, indent=2) + "\n").encode()
+    return (
+        json.dumps({**document, "sha256": _identity_checksum(document)}, indent=2) + "\n"
+    ).encode()
 
 
 def decode_identity(data: bytes) -> NodeId:
@@ -79,7 +81,7 @@ def decode_identity(data: bytes) -> NodeId:
     digest = document.pop("sha256", None)
     if document.get("format") != FORMAT_VERSION:
         raise ValueError("unsupported file format")
-    if digest != _digest(document):
+    if digest != _identity_checksum(document):
         raise ValueError("checksum mismatch")
     node_id = document.get("node_id")
     if not isinstance(node_id, str) or not UUID.fullmatch(node_id):
@@ -110,7 +112,7 @@ class Identity(Component):
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Load or create the node's identity. Raises an Identity…Error or DataDirectoryError."""
-        self._node_id = await trio.to_thread.run_sync(self._load_or_create)
+        self._node_id = await trio.to_thread.run_sync(self._load_or_create_node_id)
 
     async def shutdown(self) -> None:
         """Do nothing, so that the identity stays available to components that stop later."""
@@ -121,16 +123,16 @@ class Identity(Component):
 
     def peek_node_id(self) -> NodeId | None:
         """Return the UUID that a boot would use, or None if it would create one. Read-only."""
-        stored = self._load()
+        stored = self._load_node_id()
         if stored is not None:
             return stored
         self._check_first_boot()
         return NodeId(self._configured) if self._configured else None
 
-    def _load_or_create(self) -> NodeId:
-        return self._load() or self._create()
+    def _load_or_create_node_id(self) -> NodeId:
+        return self._load_node_id() or self._create_node_id()
 
-    def _load(self) -> NodeId | None:
+    def _load_node_id(self) -> NodeId | None:
         path = self._data_directory.identity
         try:
             with open(path, "rb") as file:
@@ -170,7 +172,7 @@ class Identity(Component):
                 key="system.node_id",
             )
 
-    def _create(self) -> NodeId:
+    def _create_node_id(self) -> NodeId:
         self._check_first_boot()
         path = self._data_directory.identity
         node_id = NodeId(self._configured or new_node_id())
@@ -195,6 +197,6 @@ def new_node_id() -> str:
     return "-".join((text[:8], text[8:12], text[12:16], text[16:20], text[20:]))
 
 
-def _digest(document: dict[str, object]) -> str:
+def _identity_checksum(document: dict[str, object]) -> str:
     text = json.dumps(document, sort_keys=True, separators=(",", ":"))
     return hashlib.sha256(text.encode()).hexdigest()

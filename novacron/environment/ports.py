@@ -128,7 +128,7 @@ async def open_listening(
     try:
         try:
             # A numeric address needs no name server, and so no thread.
-            found = _resolve(listener.address or None, socket.AI_NUMERICHOST)
+            found = _resolve_listen_address(listener.address or None, socket.AI_NUMERICHOST)
         except socket.gaierror:
             found = await trio.socket.getaddrinfo(listener.address, 0, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError) as exc:
@@ -145,7 +145,7 @@ async def open_listening(
     raise await trio.to_thread.run_sync(_bind_error, listener, failure, HostFiles()) from failure
 
 
-def _resolve(host: str | None, flags: int = 0) -> Sequence[Any]:
+def _resolve_listen_address(host: str | None, flags: int = 0) -> Sequence[Any]:
     # Pass bytes if possible: a str makes Python import IDNA.
     name = host.encode() if host and host.isascii() else host
     return socket.getaddrinfo(name, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE | flags)
@@ -159,7 +159,7 @@ def _bind_all(
     sockets = []
     for family, (host, _, *rest) in places:
         try:
-            one = _bind(family, (host, port, *rest), dual_stack and len(places) == 1)
+            one = _bind_tcp_socket(family, (host, port, *rest), dual_stack and len(places) == 1)
         except OSError as exc:
             if exc.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
                 raise
@@ -173,7 +173,7 @@ def _bind_all(
     return sockets
 
 
-def _bind(family: int, address: tuple[Any, ...], dual_stack: bool) -> socket.socket:
+def _bind_tcp_socket(family: int, address: tuple[Any, ...], dual_stack: bool) -> socket.socket:
     one = socket.socket(family, socket.SOCK_STREAM)
     try:
         # TIME_WAIT connections of the previous run must not block a restart. On Linux this does not
@@ -241,7 +241,7 @@ def check_ports(listeners: Iterable[Listener], host: HostFiles) -> None:
     problems: list[NovaCronError] = []
     for listener in listeners:
         try:
-            _try_bind(listener, host)
+            _check_can_bind(listener, host)
         except NovaCronError as exc:
             problems.append(exc)
     if len(problems) == 1:
@@ -256,9 +256,9 @@ def check_ports(listeners: Iterable[Listener], host: HostFiles) -> None:
         )
 
 
-def _try_bind(listener: Listener, host: HostFiles) -> None:
+def _check_can_bind(listener: Listener, host: HostFiles) -> None:
     try:
-        found = _resolve(listener.address)
+        found = _resolve_listen_address(listener.address)
     except (OSError, UnicodeError) as exc:
         raise _lookup_error(listener, exc) from exc
     try:
@@ -288,7 +288,7 @@ def _bind_error(listener: Listener, exc: OSError, host: HostFiles) -> NetworkErr
     if exc.errno == errno.EADDRINUSE:
         return PortTakenError(
             what,
-            why=f"the port is in use by {_describe_owners(find_port_owners(port, host), port)}",
+            why=f"the port is in use by {_describe_port_owners(find_port_owners(port, host), port)}",
             remedy=f"stop that process, or set {section}.port to another port (0 picks a free one)",
             key=f"{section}.port",
         )
@@ -330,7 +330,7 @@ def _has_open_socket(pid: int, targets: set[str], host: HostFiles) -> bool:
     return False
 
 
-def _describe_owners(found: list[PortOwner], port: int) -> str:
+def _describe_port_owners(found: list[PortOwner], port: int) -> str:
     if not found:
         return f"another process (as root, `ss -ltnp sport = :{port}` names it)"
     return ", ".join(f"pid {holder.pid} ({holder.name})" for holder in found)

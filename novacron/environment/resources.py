@@ -60,7 +60,7 @@ class HostBelowMinimumError(EnvironmentProbeError, InvalidError):
     code = "environment.host_below_minimum"
 
 
-class Survey(Record):
+class HostSurvey(Record):
     measured: Measured
     reasons: Mapping[str, str]
     """By measured field: what limits it to less than the host has, or why it is unknown."""
@@ -70,7 +70,7 @@ class Survey(Record):
 DISK_RECOVERY_FACTOR = 1.1
 """A shortage ends at this multiple of the minimum, so that a disk near the limit is logged once."""
 
-NOT_SURVEYED = Survey(Measured(), {}, 0)
+NOT_SURVEYED = HostSurvey(Measured(), {}, 0)
 
 
 class Resources(ObservableComponent):
@@ -122,15 +122,15 @@ class Resources(ObservableComponent):
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Check the data directory, ports and host size. Raises a NovaCronError for any that fails."""
         # One thread for all; if a file system hangs, the start deadline reports it.
-        self._record_survey(
-            await trio.to_thread.run_sync(self._inspect_host, abandon_on_cancel=True)
+        self._store_survey_and_shortfalls(
+            await trio.to_thread.run_sync(self._check_and_measure_host, abandon_on_cancel=True)
         )
-        self._enforce_minimum()
+        self._enforce_minimum_host_size()
 
-    def _record_survey(self, found: Survey) -> None:
+    def _store_survey_and_shortfalls(self, found: HostSurvey) -> None:
         self._survey = found
         self._shortfalls = [
-            self._with_reason(missing)
+            self._add_cause_to_shortfall(missing)
             for missing in find_shortfalls(found.measured, self._settings)
         ]
 
@@ -142,7 +142,7 @@ class Resources(ObservableComponent):
         place = next(path for path in (self._root, *self._root.parents) if path.is_dir())
         space = storage.measure_space(str(place))
         self._check_free_space(place, space.free_bytes)
-        self._record_survey(survey_host(self._host, space))
+        self._store_survey_and_shortfalls(survey_host(self._host, space))
         if self._shortfalls and self.strict:
             raise self._below_minimum_error()
 
@@ -187,7 +187,7 @@ class Resources(ObservableComponent):
 
     def statistics(self) -> Mapping[str, Any]:
         """Return the host's measured resources, its class and what is below the minimum."""
-        measured = self._survey.measured._replace(network_bps=self._network_bps())
+        measured = self._survey.measured._replace(network_bps=self._fastest_link_bps())
         return {
             "class": classify(measured),
             "measured": measured._asdict(),
@@ -197,7 +197,7 @@ class Resources(ObservableComponent):
             "shortfalls": [missing._asdict() for missing in self._shortfalls],
         }
 
-    def _inspect_host(self) -> Survey:
+    def _check_and_measure_host(self) -> HostSurvey:
         check_writable(self._root)
         try:
             space = storage.measure_space(str(self._root))
@@ -218,12 +218,12 @@ class Resources(ObservableComponent):
                 key="resources.min_free_disk_bytes",
             )
 
-    def _with_reason(self, missing: Shortfall) -> Shortfall:
+    def _add_cause_to_shortfall(self, missing: Shortfall) -> Shortfall:
         field = missing.key.removeprefix("resources.min_")
         reason = self._survey.reasons.get(field)
         return missing._replace(text=f"{missing.text} ({reason})") if reason else missing
 
-    def _enforce_minimum(self) -> None:
+    def _enforce_minimum_host_size(self) -> None:
         grades = classify(self._survey.measured)
         logger.info("host class: %s", grades["host"], extra={"host_class": grades})
         for field, value in self._survey.measured._asdict().items():
@@ -252,7 +252,7 @@ class Resources(ObservableComponent):
         if message not in self._view.warnings():
             self._view.warn(message)
 
-    def _network_bps(self) -> int | None:
+    def _fastest_link_bps(self) -> int | None:
         if self._environment is None:
             return None
         fact = self._environment.facts().get("interfaces")
@@ -261,7 +261,7 @@ class Resources(ObservableComponent):
         return fastest_bps(fact["value"])
 
 
-def survey_host(host: HostFiles, space: storage.Space) -> Survey:
+def survey_host(host: HostFiles, space: storage.Space) -> HostSurvey:
     """Measure the host resources that this process may use, after affinity and cgroup limits."""
     reasons: dict[str, str] = {}
     limit: cgroup.Limits | None = None
@@ -286,4 +286,4 @@ def survey_host(host: HostFiles, space: storage.Space) -> Survey:
         if total is not None and limit.memory_bytes is not None and limit.memory_bytes < total:
             total = limit.memory_bytes
             reasons["memory_bytes"] = f"limited by cgroup {limit.path}"
-    return Survey(Measured(cpus, total, space.total_bytes), reasons, space.free_bytes)
+    return HostSurvey(Measured(cpus, total, space.total_bytes), reasons, space.free_bytes)

@@ -22,7 +22,7 @@ AsgiApp = Callable[[Scope, Receive, Send], Awaitable[None]]
 Headers = Iterable[tuple[bytes, bytes]]
 
 
-class Limits(Record):
+class HttpLimits(Record):
     """The limits of one listener. Timeouts in seconds."""
 
     max_connections: int = 1000
@@ -63,7 +63,7 @@ class StopSignal:
 class Server(Protocol):
     """The parts of the HTTP server that a connection uses."""
 
-    limits: Limits
+    limits: HttpLimits
     stopping: StopSignal
     log: logging.Logger
 
@@ -127,11 +127,13 @@ def cross_site_origin(scope: Scope, login_origin: str = "", *, is_download: bool
     host = find_header(scope["headers"], b"host") or b""
     scheme, _, site = origin.decode("latin-1").lower().partition("://")
     default = {"http": ":80", "https": ":443"}.get(scheme, "")
-    asked = host.decode("latin-1").lower()
-    if asked and asked == join_address(host_of(login_origin.partition("://")[2]), None):
+    request_host = host.decode("latin-1").lower()
+    if request_host and request_host == join_address(
+        host_of(login_origin.partition("://")[2]), None
+    ):
         if f"{scheme}://{site}" == login_origin:
             return ""
-    elif default and site.removesuffix(default) == asked.removesuffix(default):
+    elif default and site.removesuffix(default) == request_host.removesuffix(default):
         return ""
     return site[:100] or "an unknown site"
 

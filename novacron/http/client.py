@@ -20,7 +20,7 @@ from novacron.units import MIB
 logging.getLogger("httpcore").setLevel(logging.WARNING)
 
 
-class _Reader(httpcore.AsyncNetworkStream):
+class _ResponseReader(httpcore.AsyncNetworkStream):
     def __init__(self, stream: httpcore.AsyncNetworkStream) -> None:
         self._stream, self._expected = stream, b"HTTP/"
         self.write, self.aclose = stream.write, stream.aclose  # type: ignore[method-assign]
@@ -39,7 +39,7 @@ class _Reader(httpcore.AsyncNetworkStream):
         return data
 
 
-class Connection:
+class HttpConnection:
     """A connection for one request. It follows no redirects and decodes no content."""
 
     _stream: httpcore.AsyncNetworkStream
@@ -55,16 +55,20 @@ class Connection:
         url, proxy, secure = self._url, self._proxy, self._url.scheme == "https"
         port = url.port or urls.DEFAULT_PORTS[url.scheme]
         if proxy and secure:
-            outbound.require_tunnel_support(proxy)
-        await (self._dial_proxy(proxy) if proxy else self._dial(url.host, port))
+            outbound.require_proxy_tunnel_support(proxy)
+        await (self._connect_to_proxy(proxy) if proxy else self._connect_tcp(url.host, port))
         if check_peer:
             check_peer(self._stream.get_extra_info("server_addr")[0])
         if proxy and secure:
             authority = urls.host_header(url.host, port)
             try:
-                status, _ = await self._send("CONNECT", authority, proxy.tunnel_headers(authority))
+                status, _ = await self._send_request(
+                    "CONNECT", authority, proxy.connect_request_headers(authority)
+                )
             except OSError as exc:
-                raise outbound.tunnel_error(proxy, authority, exc, self.timeout_seconds) from exc
+                raise outbound.proxy_tunnel_error(
+                    proxy, authority, exc, self.timeout_seconds
+                ) from exc
             if not 200 <= status < 300:
                 raise outbound.proxy_refusal(proxy, status, authority)
         if secure:
@@ -78,7 +82,7 @@ class Connection:
         headers = {"Host": host, "Accept-Encoding": "identity"} | headers
         if proxy:  # Proxies seldom allow a tunnel to port 80.
             target, headers = f"http://{host}{target}", headers | proxy.headers
-        status, headers = await self._send(method, target, headers, body)
+        status, headers = await self._send_request(method, target, headers, body)
         if proxy and status == 407:
             raise outbound.proxy_refusal(proxy, status, host)
         return status, headers
@@ -97,12 +101,12 @@ class Connection:
             while self._body and await self.read():
                 pass
 
-    async def _send(
+    async def _send_request(
         self, method: str, target: str, headers: dict[str, str], body: bytes = b""
     ) -> tuple[int, dict[str, str]]:
         url = httpcore.URL(scheme="http", target=target)
         fields = [(name.encode(), value.encode("latin-1")) for name, value in headers.items()]
-        http = httpcore.AsyncHTTP11Connection(url.origin, _Reader(self._stream))
+        http = httpcore.AsyncHTTP11Connection(url.origin, _ResponseReader(self._stream))
         with self._network_call():
             response = await http.handle_async_request(
                 httpcore.Request(method, url, headers=fields, content=body)
@@ -112,7 +116,7 @@ class Connection:
             name.decode().lower(): value.decode("latin-1") for name, value in response.headers
         }
 
-    async def _dial(self, host: str, port: int) -> None:
+    async def _connect_tcp(self, host: str, port: int) -> None:
         name = host.encode("idna").decode()
         with self._network_call():
             self._stream = await httpcore.TrioBackend().connect_tcp(name, port)
@@ -122,16 +126,16 @@ class Connection:
         with self._network_call():
             self._stream = await self._stream.start_tls(context, urls.server_name(host))
 
-    async def _dial_proxy(self, proxy: proxies.Proxy) -> None:
+    async def _connect_to_proxy(self, proxy: proxies.Proxy) -> None:
         try:
-            await self._dial(proxy.url.host, proxy.port)
+            await self._connect_tcp(proxy.url.host, proxy.port)
             if proxy.url.scheme == "https":
                 await self._start_tls(proxy.url.host)
         except (OSError, UnicodeError) as exc:
             if proxy.url.scheme == "http" and not proxy.url.port:
                 with suppress(OSError, UnicodeError):
-                    return await self._dial(proxy.url.host, proxies.FALLBACK_PORT)
-            raise outbound.proxy_unreachable(proxy, exc, self.timeout_seconds) from exc
+                    return await self._connect_tcp(proxy.url.host, proxies.FALLBACK_PORT)
+            raise outbound.proxy_unreachable_error(proxy, exc, self.timeout_seconds) from exc
 
     @contextmanager
     def _network_call(self) -> Iterator[None]:

@@ -32,7 +32,7 @@ KEEPALIVE_SECONDS = 20
 """TCP keepalive for HTTP/2 clients, whose streams may last for days."""
 
 
-class Connection:
+class HttpConnection:
     """One accepted connection. A client's DER is in ``scope["state"]["client_certificate"]``."""
 
     def __init__(
@@ -68,7 +68,7 @@ class Connection:
         try:
             raw = self._socket.socket
             ends = {"client": raw.getpeername()[:2], "server": raw.getsockname()[:2]}
-            if self._tls and not await self._handshake(state):
+            if self._tls and not await self._do_tls_handshake(state):
                 return
             while request := await self._next_request():
                 if (
@@ -84,7 +84,7 @@ class Connection:
             # The peer disconnected, or the server is stopping.
             return
         finally:
-            await self._close()
+            await self._close_socket()
 
     def stop(self) -> None:
         """Close the connection now if it is idle, otherwise after the current response."""
@@ -131,7 +131,7 @@ class Connection:
         with trio.move_on_after(self._server.limits.head_timeout) as self._idle:
             try:
                 while (event := self._http.next_event()) is h11.NEED_DATA:
-                    self._http.receive_data(await self._read())
+                    self._http.receive_data(await self._read_from_socket())
             except h11.RemoteProtocolError as exc:
                 self._fault = exc
         self._idle = None
@@ -158,7 +158,7 @@ class Connection:
             "headers": list(request.headers),
         }
         try:
-            await self._app(scope, self._receive, self._send)
+            await self._app(scope, self._receive_asgi_message, self._send_asgi_message)
         except Exception:
             self._server.log.exception("unhandled error in an HTTP request")
             status = 500
@@ -184,7 +184,7 @@ class Connection:
         http.start_next_cycle()
         return True
 
-    async def _receive(self) -> Message:
+    async def _receive_asgi_message(self) -> Message:
         if self._http.they_are_waiting_for_100_continue:
             await self._write(
                 self._http.send(h11.InformationalResponse(status_code=100, headers=[]))
@@ -198,7 +198,7 @@ class Connection:
                     return {"type": "http.request", "body": b"", "more_body": False}
                 if event is not h11.NEED_DATA:
                     break
-                self._http.receive_data(await self._read())
+                self._http.receive_data(await self._read_from_socket())
             await self._wait_for_disconnect()
         except h11.RemoteProtocolError as exc:
             self._fault = exc
@@ -209,21 +209,21 @@ class Connection:
     async def _wait_for_disconnect(self) -> None:
         """Wait for the client to close the connection after a complete request."""
         while len(self._http.trailing_data[0]) < READ_BYTES:
-            data = await self._read()
+            data = await self._read_from_socket()
             if not data:
                 return
             # A pipelined request.
             self._http.receive_data(data)
         await trio.sleep_forever()
 
-    async def _read(self) -> bytes:
+    async def _read_from_socket(self) -> bytes:
         return bytes(await self._stream.receive_some(READ_BYTES))
 
-    async def _send(self, message: Message) -> None:
+    async def _send_asgi_message(self, message: Message) -> None:
         if message["type"] == "http.response.start":
             if message["status"] == HTTPStatus.SWITCHING_PROTOCOLS:
                 return  # The application writes this response itself.
-            headers = [*message["headers"], (b"date", _date_header())]
+            headers = [*message["headers"], (b"date", _current_date_header())]
             if self._server.stopping.begun:
                 headers.append((b"connection", b"close"))
             response = h11.Response(status_code=message["status"], headers=headers)
@@ -251,7 +251,7 @@ class Connection:
             (b"content-type", b"application/problem+json"),
             (b"content-length", b"%d" % len(body)),
             (b"connection", b"close"),
-            (b"date", _date_header()),
+            (b"date", _current_date_header()),
         ]
         parts = (
             h11.Response(status_code=status, headers=headers),
@@ -273,7 +273,7 @@ class Connection:
         if scope.cancelled_caught:
             self.abort()
 
-    async def _handshake(self, state: dict[str, Any]) -> bool:
+    async def _do_tls_handshake(self, state: dict[str, Any]) -> bool:
         assert isinstance(self._stream, trio.SSLStream)
         try:
             with trio.fail_after(self._server.limits.handshake_timeout):
@@ -284,19 +284,19 @@ class Connection:
         state["client_certificate"] = self._stream.getpeercert(binary_form=True)
         return True
 
-    async def _close(self) -> None:
+    async def _close_socket(self) -> None:
         if self._tls and not self._disconnected:
             with trio.move_on_after(CLOSE_TIMEOUT_SECONDS, shield=True):
                 await self._stream.aclose()
         self.abort()
 
 
-def _date_header() -> bytes:
-    return _format_date(int(time.time()))
+def _current_date_header() -> bytes:
+    return _format_http_date(int(time.time()))
 
 
 @lru_cache(maxsize=1)
-def _format_date(second: int) -> bytes:
+def _format_http_date(second: int) -> bytes:
     # asctime is in English whatever the locale, and email.utils is slow to import.
     weekday, month, day, clock, year = time.asctime(time.gmtime(second)).split()
     return f"{weekday}, {day:0>2} {month} {year} {clock} GMT".encode()

@@ -44,7 +44,7 @@ _CONFIGURATION = H2Configuration(
 )
 
 
-class _Stream:
+class _Http2Stream:
     """One HTTP/2 request and its response. Output is dropped once the client has disconnected."""
 
     def __init__(self, connection: Http2Connection, stream_id: int) -> None:
@@ -74,7 +74,7 @@ class _Stream:
         body = bytes(self.body)
         if body:
             self.body.clear()
-            self._connection.acknowledge(len(body), self.stream_id)
+            self._connection.acknowledge_received_data(len(body), self.stream_id)
         return body
 
     async def receive(self) -> Message:
@@ -115,15 +115,15 @@ class _Stream:
     async def _send_data(self, data: bytes) -> None:
         sent = 0
         while sent < len(data):
-            room = self._send_window() or await self._wait_for_window()
+            room = self._send_window_bytes() or await self._wait_for_window()
             if not room:
                 return
             self._h2.send_data(self.stream_id, data[sent : sent + room])
             self._connection.flush()
             sent += room
 
-    def _send_window(self) -> int:
-        if self.disconnected or self._connection.full:
+    def _send_window_bytes(self) -> int:
+        if self.disconnected or self._connection.is_send_buffer_full:
             return 0
         return max(0, min(self._h2.local_flow_control_window(self.stream_id), MAX_FRAME_BYTES))
 
@@ -132,9 +132,9 @@ class _Stream:
         seconds = self._connection.limits.write_timeout
         with trio.move_on_after(seconds):
             await trio.lowlevel.checkpoint()
-            while not self.disconnected and not self._send_window():
+            while not self.disconnected and not self._send_window_bytes():
                 await self._connection.writable.park()
-            return self._send_window()
+            return self._send_window_bytes()
         raise SlowReaderError(
             "the client reads too slowly",
             why=f"no data was read for {seconds:g} s",
@@ -154,7 +154,7 @@ class Http2Connection:
         self.h2 = H2Connection(_CONFIGURATION)
         self.writable = trio.lowlevel.ParkingLot()
         """Tasks that wait for a window, or for the socket."""
-        self._streams: dict[int, _Stream] = {}
+        self._streams: dict[int, _Http2Stream] = {}
         self._unsent = bytearray()
         self._writer = trio.lowlevel.ParkingLot()
         self._reading = trio.CancelScope(deadline=trio.current_time() + self.limits.head_timeout)
@@ -167,16 +167,16 @@ class Http2Connection:
 
     async def run(self, read: bytes) -> None:
         """Serve requests until the connection closes; *read* is the data received so far."""
-        self._send_settings()
+        self._send_initial_settings()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._write_loop)
+            nursery.start_soon(self._write_queued_frames)
             with self._reading, suppress(trio.BrokenResourceError, trio.ClosedResourceError):
                 while read and self._process_data(read, nursery):
-                    while self.full:
+                    while self.is_send_buffer_full:
                         await self.writable.park()
                     read = bytes(await self._stream.receive_some(MAX_FRAME_BYTES))
             if not self._closing:
-                self._go_away(ErrorCodes.NO_ERROR)
+                self._send_goaway_frame(ErrorCodes.NO_ERROR)
             self._ended = True
             self._writer.unpark_all()
             for stream in self._streams.values():
@@ -191,11 +191,11 @@ class Http2Connection:
     def stop(self) -> None:
         """Refuse new requests, and close once those in flight are complete."""
         if not self._closing:
-            self._go_away(ErrorCodes.NO_ERROR)
+            self._send_goaway_frame(ErrorCodes.NO_ERROR)
         if not self._streams:
             self._reading.cancel()
 
-    def _send_settings(self) -> None:
+    def _send_initial_settings(self) -> None:
         held = {SettingCodes.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES}
         announced = held | {
             SettingCodes.MAX_CONCURRENT_STREAMS: self.limits.max_streams,
@@ -208,7 +208,7 @@ class Http2Connection:
         self.h2.increment_flow_control_window(WINDOW_BYTES - self.h2.inbound_flow_control_window)
         self.flush()
 
-    def _go_away(self, code: ErrorCodes, why: bytes = b"") -> None:
+    def _send_goaway_frame(self, code: ErrorCodes, why: bytes = b"") -> None:
         # Not by h2, which sends nothing after its GOAWAY.
         self.flush()
         self._unsent += GoAwayFrame(0, self._last_stream_id, code, why).serialize()
@@ -218,7 +218,7 @@ class Http2Connection:
     def _process_data(self, data: bytes, nursery: trio.Nursery) -> bool:
         """Process received HTTP/2 data; return whether the connection stays open."""
         if not self._frames_fit(data):
-            self._go_away(ErrorCodes.FRAME_SIZE_ERROR, b"a frame is too large")
+            self._send_goaway_frame(ErrorCodes.FRAME_SIZE_ERROR, b"a frame is too large")
             return False
         try:
             happened = self.h2.receive_data(data)
@@ -232,7 +232,9 @@ class Http2Connection:
             if not self._handle_event(event, nursery) and self._resets.take(
                 "", trio.current_time()
             ):
-                self._go_away(ErrorCodes.ENHANCE_YOUR_CALM, b"too many streams reset or refused")
+                self._send_goaway_frame(
+                    ErrorCodes.ENHANCE_YOUR_CALM, b"too many streams reset or refused"
+                )
                 return False
         self.flush()
         return True
@@ -252,7 +254,7 @@ class Http2Connection:
         """Handle an h2 event; return False if a stream was reset or refused."""
         stream = self._streams.get(getattr(event, "stream_id", 0))
         if isinstance(event, events.RequestReceived):
-            return self._open_stream(event.stream_id, list(event.headers), nursery)
+            return self._accept_request_stream(event.stream_id, list(event.headers), nursery)
         if isinstance(event, events.DataReceived):
             dropped = event.flow_controlled_length
             if stream:
@@ -260,7 +262,7 @@ class Http2Connection:
                 stream.body += event.data
                 stream.arrived.unpark_all()
             if dropped:
-                self.acknowledge(dropped, event.stream_id)
+                self.acknowledge_received_data(dropped, event.stream_id)
         elif isinstance(event, events.StreamEnded) and stream:
             stream.request_complete = True
             stream.arrived.unpark_all()
@@ -271,45 +273,51 @@ class Http2Connection:
             self.writable.unpark_all()
         return True
 
-    def _open_stream(self, number: int, headers: list[Any], nursery: trio.Nursery) -> bool:
+    def _accept_request_stream(
+        self, number: int, headers: list[Any], nursery: trio.Nursery
+    ) -> bool:
         if self._closing or len(self._streams) >= self.limits.max_streams:
-            self._reset(number, ErrorCodes.REFUSED_STREAM)
+            self._reset_stream(number, ErrorCodes.REFUSED_STREAM)
             return False
         self._last_stream_id = number
         if not self._streams:
             self._reading.deadline = math.inf
-        stream = self._streams[number] = _Stream(self, number)
+        stream = self._streams[number] = _Http2Stream(self, number)
         nursery.start_soon(self._handle_request, stream, headers)
         return True
 
-    async def _handle_request(self, stream: _Stream, headers: list[tuple[bytes, bytes]]) -> None:
+    async def _handle_request(
+        self, stream: _Http2Stream, headers: list[tuple[bytes, bytes]]
+    ) -> None:
         try:
             # 32 for each: RFC 9113 6.5.2.
             size = sum(len(name) + len(value) + 32 for name, value in headers)
             if size > self.limits.max_head_bytes:
                 stream.send_headers([(b":status", b"431")], True)
             elif not stream.disconnected:
-                await self._app(self._build_scope(stream, headers), stream.receive, stream.send)
+                await self._app(
+                    self._build_asgi_scope(stream, headers), stream.receive, stream.send
+                )
         except SlowReaderError:
-            self._reset(stream.stream_id, ErrorCodes.ENHANCE_YOUR_CALM)
+            self._reset_stream(stream.stream_id, ErrorCodes.ENHANCE_YOUR_CALM)
         except Exception:
             self._server.log.exception("unhandled error in an HTTP request")
         del self._streams[stream.stream_id]
         if not stream.response_complete:
-            self._reset(stream.stream_id, ErrorCodes.INTERNAL_ERROR)
+            self._reset_stream(stream.stream_id, ErrorCodes.INTERNAL_ERROR)
         elif not stream.request_complete:
-            self._reset(stream.stream_id, ErrorCodes.NO_ERROR)
+            self._reset_stream(stream.stream_id, ErrorCodes.NO_ERROR)
         stream.take_body()
         if not self._streams:
             self._reading.deadline = trio.current_time() + (
                 0 if self._closing else IDLE_TIMEOUT_SECONDS
             )
 
-    def _build_scope(self, stream: _Stream, headers: list[tuple[bytes, bytes]]) -> Scope:
+    def _build_asgi_scope(self, stream: _Http2Stream, headers: list[tuple[bytes, bytes]]) -> Scope:
         named = dict(headers)
         stream.is_head_request = named[b":method"] == b"HEAD"
         path, _, query = named.get(b":path", b"").partition(b"?")
-        given = [pair for pair in headers if not pair[0].startswith(b":")]
+        regular = [pair for pair in headers if not pair[0].startswith(b":")]
         return {
             **self._scope,
             "type": "http",
@@ -318,12 +326,12 @@ class Http2Connection:
             "path": unquote(path.decode("latin-1")),
             "raw_path": path,
             "query_string": query,
-            "headers": [*given, (b"host", named.get(b":authority", b""))],
+            "headers": [*regular, (b"host", named.get(b":authority", b""))],
             "state": {**self._scope["state"], "wanted": stream.client_scope},
         }
 
     @property
-    def full(self) -> bool:
+    def is_send_buffer_full(self) -> bool:
         return len(self._unsent) > MAX_UNSENT_BYTES
 
     def flush(self) -> None:
@@ -333,22 +341,22 @@ class Http2Connection:
             if self._writer:
                 self._writer.unpark_all()
 
-    def acknowledge(self, size: int, number: int) -> None:
+    def acknowledge_received_data(self, size: int, number: int) -> None:
         self.h2.acknowledge_received_data(size, number)
         self.flush()
 
-    def _reset(self, number: int, code: ErrorCodes) -> None:
+    def _reset_stream(self, number: int, code: ErrorCodes) -> None:
         with suppress(ProtocolError):  # The client has closed it already.
             self.h2.reset_stream(number, code)
         self.flush()
 
-    async def _write_loop(self) -> None:
+    async def _write_queued_frames(self) -> None:
         with suppress(trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
             while self._unsent or not self._ended:
                 if not self._unsent:
                     await self._writer.park()
                     continue
-                if self.full:
+                if self.is_send_buffer_full:
                     self.writable.unpark_all()
                 data, self._unsent = self._unsent, bytearray()
                 with trio.fail_after(self.limits.write_timeout):

@@ -39,18 +39,18 @@ class ReverseProxy:
         if self._prefix and scope["path"].startswith(self._prefix + "/"):
             scope["path"] = scope["path"].removeprefix(self._prefix)
         client = (
-            _parse_address(scope["client"][0]) if self._trusted and scope.get("client") else None
+            _parse_ip_address(scope["client"][0]) if self._trusted and scope.get("client") else None
         )
-        if client is None or not self._trusts(client):
+        if client is None or not self._is_trusted_proxy(client):
             return
         state = scope["state"]
         state["proxy_scheme"] = scope["scheme"]
         # Each proxy appends its peer. Entries before the first untrusted one may be forged.
         for entry in reversed(_header_values(scope, b"x-forwarded-for")[-MAX_HOPS:]):
-            if (earlier := _parse_address(host_of(entry))) is None:
+            if (earlier := _parse_ip_address(host_of(entry))) is None:
                 break
             client = earlier
-            if not self._trusts(client):
+            if not self._is_trusted_proxy(client):
                 break
         scope["client"] = (str(client), 0)
         if schemes := _header_values(scope, b"x-forwarded-proto"):
@@ -60,7 +60,7 @@ class ReverseProxy:
             others = [pair for pair in scope["headers"] if pair[0] != b"host"]
             scope["headers"] = [*others, (b"host", hosts[0].encode("latin-1"))]
 
-    def _trusts(self, address: IPv4Address | IPv6Address) -> bool:
+    def _is_trusted_proxy(self, address: IPv4Address | IPv6Address) -> bool:
         return any(address in network for network in self._trusted)
 
 
@@ -70,7 +70,7 @@ def _header_values(scope: Scope, name: bytes) -> list[str]:
     return [entry for part in text.split(",") if (entry := part.strip())]
 
 
-def _parse_address(text: str) -> IPv4Address | IPv6Address | None:
+def _parse_ip_address(text: str) -> IPv4Address | IPv6Address | None:
     try:
         # Without the zone, which may be any text.
         address = ip_address(text.partition("%")[0])

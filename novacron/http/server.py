@@ -11,10 +11,10 @@ import trio
 
 from novacron import observe
 from novacron.environment.ports import ListeningSockets
-from novacron.http.asgi import AsgiApp, Limits, Message, Receive, Scope, Send, StopSignal
+from novacron.http.asgi import AsgiApp, HttpLimits, Message, Receive, Scope, Send, StopSignal
 
 if TYPE_CHECKING:
-    from novacron.http.connection import Connection
+    from novacron.http.connection import HttpConnection
 
 log = logging.getLogger("novacron.http")
 access_log = logging.getLogger("novacron.http.access")
@@ -55,7 +55,7 @@ class HttpServer:
     """An HTTP server for one listener. ``app`` may be replaced; each new request uses the latest."""
 
     def __init__(
-        self, name: str, app: AsgiApp, limits: Limits, tls: ssl.SSLContext | None = None
+        self, name: str, app: AsgiApp, limits: HttpLimits, tls: ssl.SSLContext | None = None
     ) -> None:
         self.name = name
         self.app = app
@@ -65,12 +65,12 @@ class HttpServer:
         self.stopping = StopSignal()
         self._listener: ListeningSockets | None = None
         self._accepting: trio.CancelScope | None = None
-        self._live: set[Connection] = set()
+        self._live: set[HttpConnection] = set()
         self._all_closed = trio.Event()
         self._all_closed.set()
 
     @property
-    def connections(self) -> int:
+    def connection_count(self) -> int:
         return len(self._live)
 
     async def serve(
@@ -86,12 +86,12 @@ class HttpServer:
             async with trio.open_nursery() as nursery:
                 with trio.CancelScope() as self._accepting:
                     task_status.started()
-                    await self._accept(listener, nursery)
+                    await self._accept_connections(listener, nursery)
         finally:
             listener.close()
 
-    async def _accept(self, listener: ListeningSockets, nursery: trio.Nursery) -> None:
-        from novacron.http.connection import Connection
+    async def _accept_connections(self, listener: ListeningSockets, nursery: trio.Nursery) -> None:
+        from novacron.http.connection import HttpConnection
 
         slots = trio.Semaphore(self.limits.max_connections)
         while True:
@@ -112,7 +112,7 @@ class HttpServer:
                 # Give open connections time to close and free descriptors.
                 await trio.sleep(0.1)
                 continue
-            connection = Connection(
+            connection = HttpConnection(
                 self._handle_request, self, trio.SocketStream(accepted), self._tls
             )
             self._live.add(connection)
@@ -120,9 +120,9 @@ class HttpServer:
                 self._all_closed = trio.Event()
             _accepted.inc(self.name)
             _connections.set(len(self._live), self.name)
-            nursery.start_soon(self._run_connection, connection, slots)
+            nursery.start_soon(self._serve_connection, connection, slots)
 
-    async def _run_connection(self, connection: Connection, slots: trio.Semaphore) -> None:
+    async def _serve_connection(self, connection: HttpConnection, slots: trio.Semaphore) -> None:
         try:
             await connection.run()
         except* Exception:
@@ -150,9 +150,9 @@ class HttpServer:
         try:
             await self.app(scope, receive, record_status)
         finally:
-            self._record_request(scope, status, trio.current_time() - started)
+            self._log_and_count_request(scope, status, trio.current_time() - started)
 
-    def _record_request(self, scope: Scope, status: int | None, seconds: float) -> None:
+    def _log_and_count_request(self, scope: Scope, status: int | None, seconds: float) -> None:
         method = scope.get("method", "")
         _requests.inc(
             self.name, method if method in _METHODS else "other", str(status) if status else "none"

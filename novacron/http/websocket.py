@@ -92,7 +92,7 @@ class WebSocket:
             receive_buffer_size=READ_BYTES,
         )
         self._connection = await request.accept()
-        self._nursery.start_soon(self._keep_alive)
+        self._nursery.start_soon(self._send_keepalives)
         self._nursery.start_soon(_abort_when_dead, stream)
         if not self.wait_for_slow:
             self._nursery.start_soon(self._detect_slow_reader, stream)
@@ -107,7 +107,7 @@ class WebSocket:
         except ConnectionClosed as exc:
             if exc.reason is not None and exc.reason.code in (NORMAL, GOING_AWAY, 1005):
                 return None
-            raise _lost_error(exc) from exc
+            raise _stream_lost_error(exc) from exc
         return message
 
     async def send(self, message: bytes | str) -> None:
@@ -124,7 +124,7 @@ class WebSocket:
         try:
             await self._connection.send_message(message)
         except ConnectionClosed as exc:
-            raise _lost_error(exc) from exc
+            raise _stream_lost_error(exc) from exc
         # Not reached on cancellation: a partial message may be in flight, and nothing can follow.
         self._mid_message = torn
         self._sent += 1
@@ -142,7 +142,7 @@ class WebSocket:
         if self._mid_message or self._connection.closed or not self._stream.is_idle():
             return False
         if frames and not self._stream.send_nowait(frames):
-            self._nursery.start_soon(self._pong)  # The rest goes out before it.
+            self._nursery.start_soon(self._send_pong_frame)  # The rest goes out before it.
         return True
 
     async def send_json(self, content: Mapping[str, Any]) -> None:
@@ -164,14 +164,14 @@ class WebSocket:
                 stream.grow_send_buffer()
                 return
 
-    async def _keep_alive(self) -> None:
+    async def _send_keepalives(self) -> None:
         while True:
             await trio.sleep(HEARTBEAT_SECONDS)
             # Not a ping, whose reply would wait until a slow client has read the backlog. A TCP
             # acknowledgement is enough; see _abort_when_dead.
-            await self._pong()
+            await self._send_pong_frame()
 
-    async def _pong(self) -> None:
+    async def _send_pong_frame(self) -> None:
         from trio_websocket import ConnectionClosed
 
         assert self._connection is not None
@@ -211,8 +211,8 @@ async def serve_websocket(
                 await handler(websocket)
             except Exception as exc:
                 failure = unwrap_group(exc)
-                code = _close_code(failure)
-                reason = _close_reason(failure, scope["state"].get("request_id", ""))
+                code = _websocket_close_code(failure)
+                reason = _websocket_close_reason(failure, scope["state"].get("request_id", ""))
         if stop.cancelled_caught:
             code, reason = GOING_AWAY, stop_reason
             if not websocket.accepted:
@@ -336,10 +336,10 @@ def _import_library() -> Any:
     return wrap_server_stream
 
 
-def _lost_error(exc: Any) -> StreamLostError:
+def _stream_lost_error(exc: Any) -> StreamLostError:
     reason = exc.reason
-    said = reason.reason if reason is not None else None
-    return StreamLostError("the client ended the stream", why=said or "no close frame was received")
+    text = reason.reason if reason is not None else None
+    return StreamLostError("the client ended the stream", why=text or "no close frame was received")
 
 
 def unwrap_group(exc: Exception) -> Exception:
@@ -350,13 +350,13 @@ def unwrap_group(exc: Exception) -> Exception:
     return exc
 
 
-def _close_code(failure: Exception) -> int:
+def _websocket_close_code(failure: Exception) -> int:
     if isinstance(failure, SlowReaderError):
         return TRY_AGAIN
     return DENIED if isinstance(failure, DeniedError) else FAILED
 
 
-def _close_reason(failure: Exception, request_id: str) -> str:
+def _websocket_close_reason(failure: Exception, request_id: str) -> str:
     if isinstance(failure, NovaCronError):
         return f"{failure.what}: {failure.why}" if failure.why else failure.what
     return f"unexpected error; see incident {request_id} in the node's log"

@@ -69,7 +69,7 @@ class Logger(ReloadableComponent, ObservableComponent):
         token = trio.lowlevel.current_trio_token()
         opened = trio.Event()
 
-        def from_thread(call: Any, *args: Any) -> None:
+        def call_in_trio_thread(call: Any, *args: Any) -> None:
             try:
                 token.run_sync_soon(call, *args)
             except trio.RunFinishedError:
@@ -79,9 +79,9 @@ class Logger(ReloadableComponent, ObservableComponent):
             self.data.log / FILE_NAME,
             self.settings.log_file_bytes,
             self.settings.log_file_count,
-            on_failure=lambda reason: from_thread(self._warn, reason),
-            on_open=lambda: from_thread(opened.set),
-            on_recovery=lambda: from_thread(self._withdraw_warning),
+            on_failure=lambda reason: call_in_trio_thread(self._warn_log_file_unwritable, reason),
+            on_open=lambda: call_in_trio_thread(opened.set),
+            on_recovery=lambda: call_in_trio_thread(self._withdraw_warning),
             notice=_loss_notice,
         )
         self._handler = _FileHandler(self._writer)
@@ -128,7 +128,7 @@ class Logger(ReloadableComponent, ObservableComponent):
             return {"file": None, "dropped": 0}
         return {"file": str(writer.path), "dropped": writer.dropped, "failure": writer.failure}
 
-    def _warn(self, reason: str) -> None:
+    def _warn_log_file_unwritable(self, reason: str) -> None:
         path = self.data.log / FILE_NAME
         self._warning = (
             f"cannot write the log file {path} ({reason}); logging to standard error only. "

@@ -115,12 +115,12 @@ def flush_buffer(receive: Callable[[logging.LogRecord], None]) -> int:
 def _install_exception_hooks() -> None:
     """Send Python warnings and uncaught exceptions to the log."""
     logging.captureWarnings(True)
-    sys.excepthook = _log_uncaught
+    sys.excepthook = _log_uncaught_exception
     threading.excepthook = _log_uncaught_in_thread
-    sys.unraisablehook = _log_unraisable
+    sys.unraisablehook = _log_unraisable_exception
 
 
-def _log_uncaught(
+def _log_uncaught_exception(
     kind: type[BaseException], error: BaseException, trace: TracebackType | None
 ) -> None:
     if issubclass(kind, KeyboardInterrupt):
@@ -140,7 +140,7 @@ def _log_uncaught_in_thread(args: threading.ExceptHookArgs) -> None:
     )
 
 
-def _log_unraisable(unraisable: Any) -> None:
+def _log_unraisable_exception(unraisable: Any) -> None:
     error = unraisable.exc_value
     if error is None:
         return

@@ -25,28 +25,28 @@ _ordered: tuple[str, ...] = ()
 
 def register_secret(secret: str | bytes) -> None:
     """Mask *secret* in all further log records, unless it is too short. Safe to repeat."""
-    for form in _encodings_of(secret):
+    for form in _encodings_of_secret(secret):
         _forms[form] = _forms.get(form, 0) + 1
-    _sort_forms()
+    _sort_secrets_longest_first()
 
 
 def forget_secret(secret: str | bytes) -> None:
     """Undo one :func:`register_secret` call."""
-    for form in _encodings_of(secret):
+    for form in _encodings_of_secret(secret):
         left = _forms.get(form, 0) - 1
         if left > 0:
             _forms[form] = left
         else:
             _forms.pop(form, None)
-    _sort_forms()
+    _sort_secrets_longest_first()
 
 
-def _sort_forms() -> None:
+def _sort_secrets_longest_first() -> None:
     global _ordered
     _ordered = tuple(sorted(_forms, key=len, reverse=True))
 
 
-def _encodings_of(secret: str | bytes) -> set[str]:
+def _encodings_of_secret(secret: str | bytes) -> set[str]:
     raw = secret.encode("utf-8", "surrogateescape") if isinstance(secret, str) else bytes(secret)
     texts: set[str] = set()
     try:

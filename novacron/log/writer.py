@@ -63,7 +63,9 @@ class LogWriter:
         self._size = 0
         self._retry_at = 0.0
         # A daemon: a disk that hangs for good must not keep the process from exiting.
-        self._thread = threading.Thread(target=self._run, name="novacron-log", daemon=True)
+        self._thread = threading.Thread(
+            target=self._write_queued_lines_until_closed, name="novacron-log", daemon=True
+        )
 
     def start(self) -> None:
         """Start the writer thread, which calls *on_open* after its first attempt to open."""
@@ -73,7 +75,7 @@ class LogWriter:
         """Queue a log *line* without its newline; drop and count it if the queue is full."""
         with self._wake:
             if self._closing or self._queued + len(line) > self._max_queued:
-                self._drop(1)
+                self._count_dropped_lines(1)
                 return
             self._lines.append(line)
             self._queued += len(line)
@@ -89,13 +91,13 @@ class LogWriter:
             return not self._thread.is_alive() and self.failure is None
         return True
 
-    def _drop(self, amount: int) -> None:
+    def _count_dropped_lines(self, amount: int) -> None:
         self.dropped += amount
         self._unreported += amount
         _dropped.inc(by=amount)
 
-    def _run(self) -> None:
-        self._try_open()
+    def _write_queued_lines_until_closed(self) -> None:
+        self._try_open_file()
         self._on_open()
         while True:
             with self._wake:
@@ -120,10 +122,10 @@ class LogWriter:
     def _write(self, batch: list[str], lost: int) -> None:
         """Append *batch* and a notice of *lost* lines, which also probes the disk when idle."""
         if self._descriptor < 0 and time.monotonic() >= self._retry_at:
-            self._try_open()
+            self._try_open_file()
         if self._descriptor < 0:
             with self._wake:
-                self._drop(len(batch))
+                self._count_dropped_lines(len(batch))
             return
         try:
             self._reopen_if_moved()
@@ -133,17 +135,17 @@ class LogWriter:
             for line in [*batch, self._notice(lost)] if lost else batch:
                 data = line.encode("utf-8", "backslashreplace") + b"\n"
                 if size and size + len(data) > self.max_bytes:
-                    self._append(pending)
+                    self._append_to_file(pending)
                     pending = []
                     self._rotate()
                     size = 0
                 pending.append(data)
                 size += len(data)
-            self._append(pending)
+            self._append_to_file(pending)
         except OSError as exc:
             with self._wake:
-                self._drop(len(batch))
-            self._fail(exc)
+                self._count_dropped_lines(len(batch))
+            self._handle_write_error(exc)
             return
         with self._wake:
             self._unreported -= lost
@@ -151,28 +153,28 @@ class LogWriter:
             self.failure = None
             self._on_recovery()
 
-    def _append(self, pending: list[bytes]) -> None:
+    def _append_to_file(self, pending: list[bytes]) -> None:
         view = memoryview(b"".join(pending))
         while view:
             written = os.write(self._descriptor, view)
             self._size += written
             view = view[written:]
 
-    def _try_open(self) -> None:
+    def _try_open_file(self) -> None:
         try:
             make_directory(self.path.parent)
-            self._open()
+            self._open_file()
         except OSError as exc:
-            self._fail(exc)
+            self._handle_write_error(exc)
 
-    def _open(self) -> None:
+    def _open_file(self) -> None:
         # Never follow a symlink: it could redirect the node's writes.
         flags = os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
         self._descriptor = os.open(self.path, flags, 0o600)
         self._size = os.fstat(self._descriptor).st_size
         if self._size and os.pread(self._descriptor, 1, self._size - 1) != b"\n":
             # The last process died within a line; ours must not continue it.
-            self._append([b"\n"])
+            self._append_to_file([b"\n"])
 
     def _reopen_if_moved(self) -> None:
         """Reopen the log file if it was moved or removed, e.g. by logrotate."""
@@ -182,24 +184,24 @@ class LogWriter:
             there = None
         here = os.fstat(self._descriptor)
         if there is None or (there.st_dev, there.st_ino) != (here.st_dev, here.st_ino):
-            self._reopen()
+            self._reopen_file()
 
-    def _reopen(self) -> None:
+    def _reopen_file(self) -> None:
         os.close(self._descriptor)
         self._descriptor = -1
-        self._open()
+        self._open_file()
 
     def _rotate(self) -> None:
         for number in range(self.count, 0, -1):
             older = self.path if number == 1 else self._rotated_path(number - 1)
             with contextlib.suppress(FileNotFoundError):
                 os.replace(older, self._rotated_path(number))
-        self._reopen()
+        self._reopen_file()
 
     def _rotated_path(self, number: int) -> Path:
         return self.path.with_name(f"{self.path.name}.{number}")
 
-    def _fail(self, exc: OSError) -> None:
+    def _handle_write_error(self, exc: OSError) -> None:
         if self._descriptor >= 0:
             with contextlib.suppress(OSError):
                 os.close(self._descriptor)

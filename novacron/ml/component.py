@@ -19,7 +19,7 @@ from novacron.data_directory import DataDirectory
 from novacron.dwcp import Dwcp
 
 if TYPE_CHECKING:
-    from novacron.ml.engine import Engine
+    from novacron.ml.engine import MlEngine
 
 
 class Ml(Announcer):
@@ -37,17 +37,17 @@ class Ml(Announcer):
         self._dwcp = dwcp
         self._ready = trio.Event()
         self._opening = trio.Lock()
-        self._engine: Engine | None = None
+        self._engine: MlEngine | None = None
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Start the background task, which waits until the node is READY."""
-        nursery.start_soon(self._run)
+        nursery.start_soon(self._run_engine_when_ready)
 
     async def announce(self) -> None:
         """Let the ML engine start, now that the node is READY."""
         self._ready.set()
 
-    async def engine(self) -> Engine:
+    async def engine(self) -> MlEngine:
         """Return the ML engine, creating it on first use."""
         async with self._opening:
             if self._engine is None:
@@ -56,26 +56,26 @@ class Ml(Announcer):
                 self._engine = engine
             return self._engine
 
-    def _create_engine(self) -> Engine:
-        from novacron.ml.engine import Engine
+    def _create_engine(self) -> MlEngine:
+        from novacron.ml.engine import MlEngine
 
-        return Engine(self._data.models, self._warn, self._dwcp)
+        return MlEngine(self._data.models, self._add_node_warning, self._dwcp)
 
-    def _warn(self, warning: str) -> None:
+    def _add_node_warning(self, warning: str) -> None:
         self._warnings.add(warning)
         self._node.warn(warning)
 
-    async def _run(self) -> None:
+    async def _run_engine_when_ready(self) -> None:
         await self._ready.wait()
         await (await self.engine()).run()
 
     async def health_check(self, depth: HealthDepth) -> Health:
         """Report model problems, but always as healthy: the node works without models."""
-        troubles = self._engine.describe_problems() if self._engine else ""
+        problems = self._engine.describe_problems() if self._engine else ""
         # The corrupt model has been replaced.
-        while self._engine and not troubles and self._warnings:
+        while self._engine and not problems and self._warnings:
             self._node.withdraw_warning(self._warnings.pop())
-        return Health(HealthState.HEALTHY, troubles)
+        return Health(HealthState.HEALTHY, problems)
 
     async def shutdown(self) -> None:
         """Do nothing: the component holds no resources."""

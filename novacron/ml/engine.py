@@ -13,13 +13,13 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.ml.errors import ModelRefusedError
-from novacron.ml.registry import Registry
+from novacron.ml.registry import ModelRegistry
 from novacron.ml.serving import Quality, ServedModel
 from novacron.ml.training import MIN_LIFETIMES, run_training
 
 if TYPE_CHECKING:
     from novacron.dwcp import Dwcp
-    from novacron.placement.lifetimes import Curves
+    from novacron.placement.lifetimes import SurvivalCurves
 
 POLL_INTERVAL_SECONDS: Final = 10.0
 MIN_PREDICTIONS: Final = 300
@@ -29,13 +29,15 @@ OwnLives = Callable[[], Awaitable[Sequence[tuple[int, float, bool]]]]
 """Returns kind, age in seconds and whether it ended for each local VM, oldest first."""
 
 
-class Engine:
+class MlEngine:
     def __init__(self, root: Path, warn: Callable[[str], None], dwcp: Dwcp | None) -> None:
         self._dwcp = dwcp
         self._bandwidth = ServedModel(
-            Registry(root, "bandwidth"), warn, self._apply_bandwidth_model
+            ModelRegistry(root, "bandwidth"), warn, self._apply_bandwidth_model
         )
-        self._lifetimes = ServedModel(Registry(root, "lifetimes"), warn, self._schedule_evaluation)
+        self._lifetimes = ServedModel(
+            ModelRegistry(root, "lifetimes"), warn, self._force_lifetime_evaluation
+        )
         self.models = (self._bandwidth, self._lifetimes)
         self._activated_at = self._evaluated_at = -inf
 
@@ -44,11 +46,13 @@ class Engine:
         for served in self.models:
             await served.open()
 
-    def model(self, name: str) -> ServedModel:
+    def model_named(self, name: str) -> ServedModel:
         return {served.name: served for served in self.models}[name]
 
     def describe_problems(self) -> str:
-        return "; ".join(served.trouble for served in self.models if served.trouble)
+        return "; ".join(
+            served.drift_or_corruption for served in self.models if served.drift_or_corruption
+        )
 
     async def run(self) -> None:
         """Load the bandwidth model once it is needed, and monitor it for drift."""
@@ -75,20 +79,22 @@ class Engine:
         if self._dwcp is not None:
             await self._dwcp.pba.set_model(self._bandwidth.model)
 
-    async def lifetimes(self, lives: OwnLives) -> Curves | None:
+    async def lifetimes(self, lives: OwnLives) -> SurvivalCurves | None:
         """Return the lifetime curves for placement, or None if they are missing or have drifted."""
         served = self._lifetimes
         await served.load()
         curves = served.loaded
         if curves is not None and trio.current_time() - self._evaluated_at >= REEVALUATE_SECONDS:
-            quality = await trio.to_thread.run_sync(_evaluate_curves, curves, await lives())
+            quality = await trio.to_thread.run_sync(
+                _evaluate_survival_curves, curves, await lives()
+            )
             if curves is served.loaded:
                 await served.check_drift(quality, MIN_LIFETIMES)
                 self._evaluated_at = trio.current_time()
-        found: Curves | None = served.model
+        found: SurvivalCurves | None = served.model
         return found
 
-    async def _schedule_evaluation(self) -> None:
+    async def _force_lifetime_evaluation(self) -> None:
         self._evaluated_at = -inf
 
     async def train(
@@ -100,7 +106,7 @@ class Engine:
         progress: Callable[[float], None],
     ) -> JsonObject:
         """Train and store a new model version from *traces* or local data. Raises ModelError."""
-        served = self.model(name)
+        served = self.model_named(name)
         job: JsonObject = {"model": served.name, "seed": seed, "traces": traces}
         if served is self._lifetimes:
             if traces:
@@ -123,13 +129,13 @@ class Engine:
         }
 
 
-def _evaluate_curves(curves: Curves, rows: Sequence[Sequence[float]]) -> Quality:
-    from novacron.placement.lifetimes import Curves, Lives
+def _evaluate_survival_curves(curves: SurvivalCurves, rows: Sequence[Sequence[float]]) -> Quality:
+    from novacron.placement.lifetimes import SurvivalCurves, VmLifetimes
 
     if not rows:
         return Quality()
-    lives = Lives.of(rows)
+    lives = VmLifetimes.from_rows(rows)
     began = time.perf_counter()
     loss = curves.loss(lives)
     took = time.perf_counter() - began
-    return Quality(len(rows), loss, Curves.ageless(lives).loss(lives), None, took)
+    return Quality(len(rows), loss, SurvivalCurves.ageless(lives).loss(lives), None, took)

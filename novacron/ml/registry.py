@@ -27,14 +27,14 @@ MAX_VERSIONS: Final = 20
 """Limit on the promotion history and, separately, on unpromoted versions."""
 
 
-def digest(weights: bytes) -> str:
+def weights_sha256(weights: bytes) -> str:
     return hashlib.sha256(weights).hexdigest()
 
 
 def _is_intact(weights: bytes, sha256: str | None) -> bool:
     """Verify weights against their digest, or without one against the archive's checksums."""
     if sha256 is not None:
-        return digest(weights) == sha256
+        return weights_sha256(weights) == sha256
     try:
         return zipfile.ZipFile(io.BytesIO(weights)).testzip() is None
     except Exception:
@@ -42,7 +42,7 @@ def _is_intact(weights: bytes, sha256: str | None) -> bool:
         return False
 
 
-class Registry:
+class ModelRegistry:
     def __init__(self, root: Path, name: str) -> None:
         self.name = name
         self._directory = root / name
@@ -59,7 +59,7 @@ class Registry:
         """Read a version's model card. Raises ModelRefusedError."""
         with self.reading(version):
             with contextlib.suppress(ValueError):
-                card = json.loads(self._path(version, "json").read_bytes())
+                card = json.loads(self._version_file_path(version, "json").read_bytes())
                 if isinstance(card, dict) and ("sha256" in card or version == SHIPPED):
                     return {name: card[name] for name in CARD_FIELDS if name in card}
             raise ValueError("the model card is corrupt")
@@ -67,7 +67,7 @@ class Registry:
     def weights(self, version: str) -> bytes:
         """Read and verify a version's weights. Raises ModelRefusedError."""
         with self.reading(version):
-            path = self._path(version, "npz")
+            path = self._version_file_path(version, "npz")
             weights = path.read_bytes()
             if not _is_intact(weights, self.card(version).get("sha256")):
                 raise ValueError(f"{path} is corrupt: checksum mismatch")
@@ -76,18 +76,18 @@ class Registry:
     def promoted(self) -> list[str]:
         """Return the promoted versions, the shipped one first. Raises ModelRefusedError."""
         try:
-            kept = read_sealed(self._promotions)
+            stored = read_sealed(self._promotions)
         except (OSError, ValueError) as exc:
             raise ModelRefusedError(
                 f"cannot read the promotion history of model {self.name}",
                 why=f"{self._promotions}: {exc}",
                 remedy="choose a version with `novacron ml promote`",
             ) from exc
-        return [SHIPPED, *(kept["versions"] if kept else ())]
+        return [SHIPPED, *(stored["versions"] if stored else ())]
 
     def save_promotions(self, promoted: Sequence[str]) -> None:
         """Save the list of promoted versions. Raises ModelUnavailableError."""
-        with self._writing():
+        with self._writing_model_files():
             write_sealed(self._promotions, {"versions": list(promoted[1:][-MAX_VERSIONS:])})
 
     def add(self, weights: bytes, card: JsonObject, promoted: Sequence[str]) -> str:
@@ -95,13 +95,13 @@ class Registry:
         versions = self.versions()
         taken = (int(one) for one in (*versions, *promoted) if one != SHIPPED)
         version = str(max(taken, default=0) + 1)
-        text = json.dumps(card | {"sha256": digest(weights)}, indent=2)
-        with self._writing():
-            write_durably(self._path(version, "npz"), weights)
-            write_durably(self._path(version, "json"), text.encode())
+        text = json.dumps(card | {"sha256": weights_sha256(weights)}, indent=2)
+        with self._writing_model_files():
+            write_durably(self._version_file_path(version, "npz"), weights)
+            write_durably(self._version_file_path(version, "json"), text.encode())
             for old in [one for one in versions[1:] if one not in promoted][: 1 - MAX_VERSIONS]:
                 for suffix in ("json", "npz"):
-                    self._path(old, suffix).unlink(missing_ok=True)
+                    self._version_file_path(old, suffix).unlink(missing_ok=True)
         return version
 
     @contextlib.contextmanager
@@ -119,7 +119,7 @@ class Registry:
             ) from exc
 
     @contextlib.contextmanager
-    def _writing(self) -> Iterator[None]:
+    def _writing_model_files(self) -> Iterator[None]:
         try:
             make_directory(self._directory.parent)
             make_directory(self._directory)
@@ -132,7 +132,7 @@ class Registry:
                 remedy="free up space in that directory, or make it writable for the node",
             ) from exc
 
-    def _path(self, version: str, suffix: str) -> Path:
+    def _version_file_path(self, version: str, suffix: str) -> Path:
         if version == SHIPPED:
             return PACKAGED / f"{self.name}.{suffix}"
         return self._directory / f"{version}.{suffix}"

@@ -11,7 +11,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.ml.errors import ModelNotFoundError, ModelRefusedError
-from novacron.ml.registry import SHIPPED, Registry, digest
+from novacron.ml.registry import SHIPPED, ModelRegistry, weights_sha256
 from novacron.observe import Counter, Gauge
 from novacron.record import Record
 
@@ -61,7 +61,7 @@ class ServedModel:
 
     def __init__(
         self,
-        registry: Registry,
+        registry: ModelRegistry,
         warn: Callable[[str], None],
         swapped: Callable[[], Awaitable[None]],
     ) -> None:
@@ -83,7 +83,7 @@ class ServedModel:
         return None if self._drift else self.loaded
 
     @property
-    def trouble(self) -> str:
+    def drift_or_corruption(self) -> str:
         return self._drift or self._damage
 
     async def open(self) -> None:
@@ -108,7 +108,9 @@ class ServedModel:
             version = await self._resolve_version(version)
             model = await trio.to_thread.run_sync(self._read_model, version)
             again = self._promoted[-1] == version
-            await self._activate(self._promoted if again else [*self._promoted, version], model)
+            await self._activate_version(
+                self._promoted if again else [*self._promoted, version], model
+            )
 
     async def rollback(self) -> None:
         """Activate the last valid version before the latest promotion. Raises ModelError."""
@@ -118,7 +120,7 @@ class ServedModel:
                     model = await trio.to_thread.run_sync(
                         self._read_model, self._promoted[count - 1]
                     )
-                    return await self._activate(self._promoted[:count], model)
+                    return await self._activate_version(self._promoted[:count], model)
         raise ModelRefusedError(
             f"cannot roll back model {self.name}",
             why="no valid earlier version was promoted",
@@ -130,7 +132,7 @@ class ServedModel:
         async with self._lock:
             return await trio.to_thread.run_sync(self._registry.add, weights, card, self._promoted)
 
-    async def _activate(self, promoted: list[str], model: Any) -> None:
+    async def _activate_version(self, promoted: list[str], model: Any) -> None:
         # A cancellation must not leave the stored and the active version different.
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(self._registry.save_promotions, promoted)
@@ -208,7 +210,7 @@ class ServedModel:
             "name": self.name,
             "version": self.version,
             "state": "missing" if self.version is None else "drifted" if self._drift else "active",
-            "why": self.trouble,
+            "why": self.drift_or_corruption,
             "quality": self.quality._asdict(),
             "versions": versions,
         }
@@ -217,7 +219,7 @@ class ServedModel:
         found: JsonObject = {"version": version, "card": {}, "problem": ""}
         try:
             found["card"] = self._registry.card(version)
-            found["card"]["sha256"] = digest(self._registry.weights(version))
+            found["card"]["sha256"] = weights_sha256(self._registry.weights(version))
         except ModelRefusedError as exc:
             found["problem"] = exc.why
         return found

@@ -16,17 +16,17 @@ import numpy
 
 from novacron.component import JsonObject
 from novacron.dwcp.pba import training
-from novacron.dwcp.pba.model import Model
+from novacron.dwcp.pba.model import LstmModel
 from novacron.dwcp.pba.traces import read_traces
 from novacron.ml.training import MIN_LIFETIMES
 from novacron.ml.weights import pack, unpack
-from novacron.placement.lifetimes import Curves, Lives
+from novacron.placement.lifetimes import SurvivalCurves, VmLifetimes
 
 
 def train(job: JsonObject) -> JsonObject:
     """Train the model that a job names. Raises ValueError or OSError for unusable data."""
     active = job["active"] and unpack(job["model"], base64.b64decode(job["active"]))
-    learn = _train_bandwidth if job["model"] == "bandwidth" else _train_lifetimes
+    learn = _train_bandwidth_model if job["model"] == "bandwidth" else _train_lifetime_model
     model, data, figures = learn(job, active)
     model.check()
     return {
@@ -46,7 +46,9 @@ def train(job: JsonObject) -> JsonObject:
     }
 
 
-def _train_bandwidth(job: JsonObject, active: Model | None) -> tuple[Model, str, dict[str, float]]:
+def _train_bandwidth_model(
+    job: JsonObject, active: LstmModel | None
+) -> tuple[LstmModel, str, dict[str, float]]:
     if job["traces"]:
         series = [trace.rates for trace in read_traces(Path(job["traces"]))]
     else:
@@ -65,19 +67,19 @@ def _train_bandwidth(job: JsonObject, active: Model | None) -> tuple[Model, str,
     )
 
 
-def _train_lifetimes(
-    job: JsonObject, active: Curves | None
-) -> tuple[Curves, str, dict[str, float]]:
+def _train_lifetime_model(
+    job: JsonObject, active: SurvivalCurves | None
+) -> tuple[SurvivalCurves, str, dict[str, float]]:
     rows = job["lives"]
     if len(rows) < MIN_LIFETIMES:
         raise ValueError(
             f"training needs {MIN_LIFETIMES} VMs, existing or deleted, but this node has had {len(rows)}"
         )
     cut = len(rows) * 4 // 5
-    learned, held_out = Lives.of(rows[:cut]), Lives.of(rows[cut:])
-    curves = Curves.fit(learned)
+    learned, held_out = VmLifetimes.from_rows(rows[:cut]), VmLifetimes.from_rows(rows[cut:])
+    curves = SurvivalCurves.fit(learned)
     figures = {"judged_samples": len(rows) - cut, "loss": curves.loss(held_out)}
-    for name, other in (("simple", Curves.ageless(learned)), ("active", active)):
+    for name, other in (("simple", SurvivalCurves.ageless(learned)), ("active", active)):
         if other:
             figures[f"loss_to_{name}"] = round(figures["loss"] / max(other.loss(held_out), 1e-9), 4)
     return curves, f"{len(rows)} VMs of this node", figures

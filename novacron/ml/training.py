@@ -32,7 +32,7 @@ async def run_training(
     start = partial(
         trio.run_process,
         [sys.executable, "-P", "-X", "utf8", "-m", "novacron.ml.trainer"],
-        stdin=await trio.to_thread.run_sync(_encode_job, job, active),
+        stdin=await trio.to_thread.run_sync(_encode_training_job, job, active),
         stdout=subprocess.PIPE,
         check=False,
         # A single thread also makes the sums, and thus the weights, reproducible.
@@ -65,7 +65,7 @@ async def run_training(
     return output
 
 
-def _encode_job(job: JsonObject, active: Any) -> bytes:
+def _encode_training_job(job: JsonObject, active: Any) -> bytes:
     from novacron.ml.weights import pack
 
     return json.dumps(job | {"active": active and base64.b64encode(pack(active)).decode()}).encode()

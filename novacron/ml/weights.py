@@ -7,16 +7,19 @@ from typing import Any
 
 import numpy
 
-from novacron.dwcp.pba.model import Model
-from novacron.placement.lifetimes import Curves
+from novacron.dwcp.pba.model import LstmModel
+from novacron.placement.lifetimes import SurvivalCurves
 
-_CLASSES: dict[str, type[Model | Curves]] = {"bandwidth": Model, "lifetimes": Curves}
+_CLASSES: dict[str, type[LstmModel | SurvivalCurves]] = {
+    "bandwidth": LstmModel,
+    "lifetimes": SurvivalCurves,
+}
 
 
-def pack(model: Model | Curves) -> bytes:
+def pack(model: LstmModel | SurvivalCurves) -> bytes:
     """Serialise a model's weights as a compressed ``.npz`` archive."""
     file = io.BytesIO()
-    arrays: dict[str, Any] = dict(model.arrays())
+    arrays: dict[str, Any] = dict(model.copy_weights())
     numpy.savez_compressed(file, **arrays)
     return file.getvalue()
 

@@ -26,7 +26,7 @@ from novacron.config.schema import MonitoringSettings
 from novacron.data_directory import DataDirectory
 from novacron.environment import Identity
 from novacron.environment.ports import Listener, open_listening
-from novacron.http import HttpServer, Limits
+from novacron.http import HttpLimits, HttpServer
 from novacron.http.asgi import Receive, Scope, Send, find_header, respond, respond_problem
 from novacron.monitoring.series import Series, snapshot
 from novacron.network import Network
@@ -34,7 +34,7 @@ from novacron.network import Network
 if TYPE_CHECKING:
     from novacron.monitoring.alerts.rules import RuleSet
     from novacron.monitoring.alerts.service import Alerting
-    from novacron.monitoring.tracing import Exporter
+    from novacron.monitoring.tracing import SpanExporter
 
 log = logging.getLogger("novacron.monitoring")
 
@@ -93,7 +93,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         self._scrapes = 0
         self._rendering = trio.Semaphore(1)
         self._spans: list[spans.Span] = []
-        self._exporter: Exporter | None = None
+        self._exporter: SpanExporter | None = None
         self._alerting: Alerting | None = None
         self._rule_set: RuleSet | None = None
         """The active rules, kept while the component is down. None until they are read."""
@@ -110,16 +110,18 @@ class Monitoring(ReloadableComponent, ObservableComponent):
             Listener("monitoring", settings.listen_address, settings.port), previous_port=self._port
         )
         self._port = listener.port
-        self._server = HttpServer("metrics", self._app, Limits(max_connections=MAX_CONNECTIONS))
+        self._server = HttpServer(
+            "metrics", self._handle_http_request, HttpLimits(max_connections=MAX_CONNECTIONS)
+        )
         address = listener.address
         await nursery.start(self._server.serve, listener)
-        nursery.start_soon(self._measure_lag)
+        nursery.start_soon(self._measure_event_loop_lag)
         self._node.publish_address("metrics", address)
         if settings.tracing.endpoint:
-            spans.set_sink(self._queue_span, settings.tracing.sample_ratio)
+            spans.set_sink(self._queue_span_for_export, settings.tracing.sample_ratio)
             nursery.start_soon(self._export_spans)
         if settings.alerts.enabled:
-            nursery.start_soon(self._evaluate_alerts)
+            nursery.start_soon(self._load_and_run_alerting)
 
     async def alerting(self) -> Alerting | None:
         """Return the alerting service once it is loaded, or None if alerts are disabled."""
@@ -180,7 +182,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
     def statistics(self) -> Mapping[str, Any]:
         """Return the number of scrapes and of open connections."""
         server = self._server
-        return {"scrapes": self._scrapes, "connections": server.connections if server else 0}
+        return {"scrapes": self._scrapes, "connections": server.connection_count if server else 0}
 
     async def shutdown(self) -> None:
         """Stop the metrics server and flush the queued trace spans."""
@@ -198,7 +200,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
             await trio.sleep(READY_POLL_SECONDS)
         return seconds
 
-    def _queue_span(self, span: spans.Span) -> None:
+    def _queue_span_for_export(self, span: spans.Span) -> None:
         if len(self._spans) < MAX_WAITING_SPANS:
             self._spans.append(span)
         else:
@@ -208,33 +210,33 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         seconds = await self._wait_until_ready()
         if self._exporter is None:
             await trio.to_thread.run_sync(import_module, "novacron.monitoring.tracing")
-            from novacron.monitoring.tracing import Exporter, trace_boot
+            from novacron.monitoring.tracing import SpanExporter, trace_boot
 
-            self._exporter = Exporter(self._settings, self._identity, self._spans, _spans)
+            self._exporter = SpanExporter(self._settings, self._identity, self._spans, _spans)
             trace_boot(self._node.report(), seconds)
         await self._exporter.run()
 
-    async def _evaluate_alerts(self) -> None:
+    async def _load_and_run_alerting(self) -> None:
         if not self._settings.alerts.rule_files:
             # Defer the work past startup, unless custom rule files need checking at once.
             with trio.move_on_after(self._settings.alerts.interval):
                 await self._alerts_requested.wait()
         await self._wait_until_ready()
         if self._alerting is None:
-            found = await trio.to_thread.run_sync(self._read_rules)
+            found = await trio.to_thread.run_sync(self._read_alert_rules)
             async with self._reading_rules:
                 self._adopt_rules(self._rule_set or found)  # A reload may have read newer ones.
-                self._alerting = await trio.to_thread.run_sync(self._load_alerts)
+                self._alerting = await trio.to_thread.run_sync(self._create_alerting_service)
             self._alerts_loaded.set()
         await self._alerting.run()
 
-    def _read_rules(self) -> RuleSet:
+    def _read_alert_rules(self) -> RuleSet:
         from novacron.monitoring.alerts.rules import load
 
         alerts = self._settings.alerts
         return self._rule_set or load(alerts.rule_files, alerts.ignore)
 
-    def _load_alerts(self) -> Alerting:
+    def _create_alerting_service(self) -> Alerting:
         from novacron.monitoring.alerts.service import Alerting
 
         name = self._identity.node_name
@@ -247,7 +249,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
             self._rule_set,
         )
 
-    async def _measure_lag(self) -> None:
+    async def _measure_event_loop_lag(self) -> None:
         while True:
             due = trio.current_time() + LAG_INTERVAL_SECONDS
             await trio.sleep_until(due)
@@ -255,7 +257,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
             _lag.set(late)
             _lag_spread.observe(late)
 
-    async def _app(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _handle_http_request(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["path"] != "/metrics":
             await respond_problem(
                 send, 404, "Not Found", "metrics are at /metrics", code="monitoring.no_route"
@@ -270,16 +272,16 @@ class Monitoring(ReloadableComponent, ObservableComponent):
                 headers=[(b"allow", b"GET, HEAD")],
             )
         else:
-            await self._scrape(scope, send)
+            await self._serve_metrics_scrape(scope, send)
 
-    async def _scrape(self, scope: Scope, send: Send) -> None:
+    async def _serve_metrics_scrape(self, scope: Scope, send: Send) -> None:
         accept = (find_header(scope["headers"], b"accept") or b"").decode("latin-1")
         started = trio.current_time()
         with trio.move_on_after(SCRAPE_TIMEOUT_SECONDS) as deadline:
             # One at a time: scrapes that pile up would take all worker threads from the node.
             async with self._rendering:
                 text, content_type = await trio.to_thread.run_sync(
-                    _render, snapshot(self._node), accept, abandon_on_cancel=True
+                    _render_prometheus_metrics, snapshot(self._node), accept, abandon_on_cancel=True
                 )
         if deadline.cancelled_caught:
             await respond_problem(
@@ -296,7 +298,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         await respond(send, 200, text, content_type.encode("latin-1"))
 
 
-def _render(series: list[Series], accept: str) -> tuple[bytes, str]:
+def _render_prometheus_metrics(series: list[Series], accept: str) -> tuple[bytes, str]:
     from novacron.monitoring.exposition import render
 
     return render(series, accept)

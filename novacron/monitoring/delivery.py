@@ -117,7 +117,7 @@ class Endpoint:
     async def post(self, body: bytes, content_type: str) -> None:
         """Post *body* without following redirects. Raises DeliveryError, SecretReferenceError."""
         await trio.to_thread.run_sync(import_module, "novacron.http.client")
-        await deliver(partial(self._post, body, content_type), self.name, self._key)
+        await deliver(partial(self._send_http_post, body, content_type), self.name, self._key)
 
     def _prepare(self) -> tuple[urls.Url, dict[str, str], ssl.SSLContext | None]:
         """Return the URL, headers and TLS context. Blocks on the disk."""
@@ -131,8 +131,8 @@ class Endpoint:
             headers["Authorization"] = login if " " in login else f"Bearer {login}".strip()
         return url, headers, self._tls_context() if url.scheme == "https" else None
 
-    async def _post(self, body: bytes, content_type: str) -> None:
-        from novacron.http.client import Connection
+    async def _send_http_post(self, body: bytes, content_type: str) -> None:
+        from novacron.http.client import HttpConnection
 
         url, headers, tls = await trio.to_thread.run_sync(self._prepare, abandon_on_cancel=True)
         headers |= {"Content-Type": content_type, "Content-Length": str(len(body))}
@@ -144,7 +144,7 @@ class Endpoint:
         proxy, seconds = None, TIMEOUT_SECONDS * _CONNECT_SHARE
         try:
             proxy = proxies.select(self._proxy, url.scheme, url.host)
-            async with aclosing(Connection(url, proxy, seconds)) as connection:
+            async with aclosing(HttpConnection(url, proxy, seconds)) as connection:
                 await connection.open(tls)
                 connection.timeout_seconds = TIMEOUT_SECONDS
                 status, _ = await connection.request("POST", target, headers, body)

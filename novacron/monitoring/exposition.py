@@ -27,23 +27,23 @@ class _SeriesCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         """Yield each metric as a prometheus_client family."""
         for series in self._series:
-            yield _to_metric_family(series)
+            yield _to_prometheus_family(series)
 
 
 def render(series: Iterable[Series], accept: str) -> tuple[bytes, str]:
     """Render *series* and process metrics in the *accept* format; return body and type."""
     encode, content_type = choose_encoder(accept)
-    return encode(registry_of(series)), content_type
+    return encode(build_prometheus_registry(series)), content_type
 
 
-def registry_of(series: Iterable[Series]) -> CollectorRegistry:
+def build_prometheus_registry(series: Iterable[Series]) -> CollectorRegistry:
     registry = CollectorRegistry()
     registry.register(_SeriesCollector(series))
     ProcessCollector(registry=registry)
     return registry
 
 
-def _to_metric_family(series: Series) -> Metric:
+def _to_prometheus_family(series: Series) -> Metric:
     labels = series.label_names
     if isinstance(series, Histogram):
         histogram = HistogramMetricFamily(series.name, series.help, labels=labels)

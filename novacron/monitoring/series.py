@@ -97,19 +97,19 @@ def snapshot(node: NodeView) -> list[Series]:
 def _update_node_metrics(node: NodeView) -> None:
     report, components = node.report(), node.components()
     _BUILD_INFO.set(1, __version__, platform.python_version())
-    _NODE_STATE.values = _one_hot(NodeState, node.state)
+    _NODE_STATE.values = _one_hot_state_series(NodeState, node.state)
     _BOOT_WARNINGS.set(len(node.warnings()))
-    _BOOT_SECONDS.values = _drop_unknown({(): node.ready_seconds})
-    _BOOT_PARALLEL_EFFICIENCY.values = _drop_unknown({(): report.get("efficiency")})
+    _BOOT_SECONDS.values = _drop_none_values({(): node.ready_seconds})
+    _BOOT_PARALLEL_EFFICIENCY.values = _drop_none_values({(): report.get("efficiency")})
     ended = [phase for phase in report["phases"] if phase["end"] is not None]
     _BOOT_PHASE_SECONDS.values = {(one["name"],): one["end"] - one["start"] for one in ended}
-    _START_SECONDS.values = _drop_unknown({(c.name,): c.start_seconds for c in components})
+    _START_SECONDS.values = _drop_none_values({(c.name,): c.start_seconds for c in components})
     _RETRIES.values = {(c.name,): max(0, c.attempts - 1) for c in components}
     _RESTORATIONS.values = {(c.name,): c.restorations for c in components}
     _STATE.values, _HEALTH.values = {}, {}
     for c in components:
-        _STATE.values |= _one_hot(ComponentState, c.state, c.name)
-        _HEALTH.values |= _one_hot(HealthState, c.health.state, c.name)
+        _STATE.values |= _one_hot_state_series(ComponentState, c.state, c.name)
+        _HEALTH.values |= _one_hot_state_series(HealthState, c.health.state, c.name)
 
 
 def _update_trio_metrics() -> None:
@@ -122,9 +122,9 @@ def _update_trio_metrics() -> None:
     _THREADS_WAITING.set(threads.tasks_waiting)
 
 
-def _drop_unknown(values: Mapping[Labels, float | None]) -> dict[Labels, float]:
+def _drop_none_values(values: Mapping[Labels, float | None]) -> dict[Labels, float]:
     return {labels: value for labels, value in values.items() if value is not None}
 
 
-def _one_hot(states: Iterable[str], current: str, *labels: str) -> dict[Labels, float]:
+def _one_hot_state_series(states: Iterable[str], current: str, *labels: str) -> dict[Labels, float]:
     return {(*labels, str(state)): float(state == current) for state in states}

@@ -23,12 +23,12 @@ log = logging.getLogger("novacron.tracing")
 
 EXPORT_INTERVAL_SECONDS = 1.0
 MAX_BACKOFF_SECONDS = 30.0
-RETRYABLE = (429, 502, 503, 504)  # the only HTTP statuses after which OTLP allows a retry
+RETRYABLE_STATUSES = (429, 502, 503, 504)  # the only HTTP statuses after which OTLP allows a retry
 MAX_BATCH_SPANS = 512
 MAX_TEXT_CHARS = 512
 
 
-class Exporter:
+class SpanExporter:
     """Sends and removes the spans in *waiting*, oldest first, counting them in *outcomes*."""
 
     def __init__(
@@ -46,7 +46,7 @@ class Exporter:
             tracing.endpoint_authorization,
             settings.ca_certificate,
             "/v1/traces",
-            retries=lambda status: status in RETRYABLE,
+            retries=lambda status: status in RETRYABLE_STATUSES,
             proxy=settings.proxy,
         )
         self._resource = {
@@ -74,7 +74,9 @@ class Exporter:
             # Only the spans queued so far: a busy node would otherwise send them one by one.
             for _ in range(0, len(self._waiting), MAX_BATCH_SPANS):
                 batch, outcome = self._waiting[:MAX_BATCH_SPANS], "sent"
-                body = await trio.to_thread.run_sync(_encode, batch, self._resource)
+                body = await trio.to_thread.run_sync(
+                    _encode_otlp_export_request, batch, self._resource
+                )
                 try:
                     await self._endpoint.post(body, "application/x-protobuf")
                     self.failure = ""
@@ -94,7 +96,7 @@ def trace_boot(report: JsonObject, seconds: float) -> None:
     boot.sampled, boot.started_at = True, report["started"]
     boot.set_attributes(boot_id=report["boot_id"])
 
-    def record_step(name: str, parent: Span, step: JsonObject) -> Span:
+    def record_boot_step_span(name: str, parent: Span, step: JsonObject) -> Span:
         span = Span(name, parent.context)
         span.started_at = boot.started_at + step["start"]
         error = step["error"]["what"] if step.get("error") else ""
@@ -102,41 +104,45 @@ def trace_boot(report: JsonObject, seconds: float) -> None:
         return span
 
     steps = (*report["prelude"], *report["phases"])
-    phases = {step["name"]: record_step(f"boot {step['name']}", boot, step) for step in steps}
+    phases = {
+        step["name"]: record_boot_step_span(f"boot {step['name']}", boot, step) for step in steps
+    }
     for component in report["components"]:
         for attempt in component["attempts"]:
-            record_step(f"start {component['name']}", phases[component["phase"]], attempt)
+            record_boot_step_span(f"start {component['name']}", phases[component["phase"]], attempt)
     boot.end(at=boot.started_at + seconds)
 
 
-def _encode(batch: Sequence[Span], resource: Mapping[str, Value]) -> bytes:
+def _encode_otlp_export_request(batch: Sequence[Span], resource: Mapping[str, Value]) -> bytes:
     request = ExportTraceServiceRequest()
-    of_node = request.resource_spans.add(resource={"attributes": _encode_attributes(resource)})
+    of_node = request.resource_spans.add(resource={"attributes": _encode_otlp_attributes(resource)})
     encoded = of_node.scope_spans.add(scope={"name": "novacron", "version": __version__}).spans
     for span in batch:
         assert span.ended_at is not None
-        failed = Status(code=Status.STATUS_CODE_ERROR, message=_sanitize_text(span.error))
+        failed = Status(
+            code=Status.STATUS_CODE_ERROR, message=_mask_secrets_and_truncate(span.error)
+        )
         encoded.add(
             trace_id=span.trace_id,
             span_id=span.id,
             parent_span_id=span.parent_id,
-            name=_sanitize_text(span.name),
+            name=_mask_secrets_and_truncate(span.name),
             kind=f"SPAN_KIND_{span.kind.upper()}",
             start_time_unix_nano=int(span.started_at * 1e9),
             end_time_unix_nano=int(span.ended_at * 1e9),
-            attributes=_encode_attributes(span.attributes),
+            attributes=_encode_otlp_attributes(span.attributes),
             status=failed if span.error else None,
         )
     return bytes(request.SerializeToString())
 
 
-def _encode_attributes(values: Mapping[str, Value]) -> list[KeyValue]:
-    return [KeyValue(key=key, value=_encode_value(value)) for key, value in values.items()]
+def _encode_otlp_attributes(values: Mapping[str, Value]) -> list[KeyValue]:
+    return [KeyValue(key=key, value=_encode_otlp_value(value)) for key, value in values.items()]
 
 
-def _encode_value(value: Value) -> AnyValue:
+def _encode_otlp_value(value: Value) -> AnyValue:
     if isinstance(value, str):
-        return AnyValue(string_value=_sanitize_text(value))
+        return AnyValue(string_value=_mask_secrets_and_truncate(value))
     if isinstance(value, bool):
         return AnyValue(bool_value=value)
     if isinstance(value, int) and value.bit_length() < 64:
@@ -144,6 +150,6 @@ def _encode_value(value: Value) -> AnyValue:
     return AnyValue(double_value=value)
 
 
-def _sanitize_text(text: str) -> str:
+def _mask_secrets_and_truncate(text: str) -> str:
     # A file's name need not be UTF-8, which protobuf demands.
     return mask(text)[:MAX_TEXT_CHARS].encode(errors="backslashreplace").decode()

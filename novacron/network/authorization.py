@@ -33,7 +33,7 @@ def with_authorization(method: str, handler: RequestHandler, audit: AuditLog) ->
     if rule is None:
         raise ValueError(f"no access rule for {method}; see novacron/security/access/policy.py")
 
-    async def audit_outcome(session: PeerSession, outcome: str) -> None:
+    async def append_audit_record(session: PeerSession, outcome: str) -> None:
         await audit.append(
             action=method,
             actor=f"node:{session.node_id}",
@@ -42,18 +42,20 @@ def with_authorization(method: str, handler: RequestHandler, audit: AuditLog) ->
             source=session.stream.peer_address,
         )
 
-    async def handle_request(session: PeerSession, body: bytes) -> bytes:
+    async def authorize_and_handle_request(session: PeerSession, body: bytes) -> bytes:
         # Evaluated per request, since the rule may have changed since registration.
         decision = decide(Principal("certificate", session.node_id, Role.NODE), method)
         if not decision.allowed:
             DENIED.inc()
             error = PeerForbiddenError(f"permission denied for {method}", why=decision.why)
             actor = f"node:{session.node_id}"
-            await _record_denial(audit, method, actor, method, session.stream.peer_address, error)
+            await _audit_denied_request(
+                audit, method, actor, method, session.stream.peer_address, error
+            )
             raise error
         if not rule.changes:
             return await handler(session, body)
-        await audit_outcome(session, "started")
+        await append_audit_record(session, "started")
         outcome = "failure"
         try:
             response = await handler(session, body)
@@ -64,11 +66,11 @@ def with_authorization(method: str, handler: RequestHandler, audit: AuditLog) ->
                 shield=True, deadline=trio.current_time() + AUDIT_TIMEOUT_SECONDS
             ):
                 try:
-                    await audit_outcome(session, outcome)
+                    await append_audit_record(session, outcome)
                 except NovaCronError as exc:
                     logger.error("cannot audit the outcome of a peer request: %s", exc)
 
-    return handle_request
+    return authorize_and_handle_request
 
 
 async def record_rejection(audit: AuditLog, address: str, error: NovaCronError) -> None:
@@ -76,10 +78,10 @@ async def record_rejection(audit: AuditLog, address: str, error: NovaCronError) 
     if isinstance(error, SecurityError) or (
         isinstance(error, TlsError) and error.reason in _CERTIFICATE_FAILURES
     ):
-        await _record_denial(audit, "peer.session", "anonymous", "session", address, error)
+        await _audit_denied_request(audit, "peer.session", "anonymous", "session", address, error)
 
 
-async def _record_denial(
+async def _audit_denied_request(
     audit: AuditLog, action: str, actor: str, target: str, source: str, error: NovaCronError
 ) -> None:
     try:

@@ -26,7 +26,7 @@ from novacron.data_directory import DataDirectory
 from novacron.environment import Identity
 from novacron.errors import NovaCronError
 from novacron.network.authorization import with_authorization
-from novacron.network.contacts import Contacts, parse_address
+from novacron.network.contacts import PeerResolver, parse_address
 from novacron.network.errors import NetworkStoppingError
 from novacron.network.handshakes import Handshakes
 from novacron.network.id_conflicts import IN_USE, IdConflictMonitor, OwnIdConflicts
@@ -36,7 +36,7 @@ from novacron.network.members import MEMBERS, Member, Members, own_member
 from novacron.network.metrics import SESSIONS_ENDED
 from novacron.network.probes import PROBE, find_witnesses, handle_probe
 from novacron.network.registry import SessionRegistry
-from novacron.network.seeds import Seed
+from novacron.network.seeds import SeedDialer
 from novacron.network.session import PeerSession, RequestHandler
 from novacron.network.tcp_tls import TlsIncoming, open_tls_listener
 from novacron.protocol.codes import FEATURE_REQUESTS, FEATURE_TRACES, GoodbyeReason
@@ -87,18 +87,18 @@ class Network(ObservableComponent, Component):
         self._watchers: list[ExpulsionWatcher] = []
         self._last_certificates: dict[str, tuple[str, str]] = {}
         self._port = 0
-        self._reset()
+        self._reset_runtime_state()
 
-    def _reset(self) -> None:
+    def _reset_runtime_state(self) -> None:
         self._registry = SessionRegistry()
-        self._disputes: IdConflictMonitor | None = None
-        self._claims: OwnIdConflicts | None = None
+        self._id_conflict_monitor: IdConflictMonitor | None = None
+        self._own_id_conflicts: OwnIdConflicts | None = None
         self._handshakes: Handshakes | None = None
         self._members: Members | None = None
         self._member_file: MemberFile | None = None
         self._accept_loop: AcceptLoop | None = None
-        self._contacts: Contacts | None = None
-        self._seeds: list[Seed] = []
+        self._contacts: PeerResolver | None = None
+        self._seeds: list[SeedDialer] = []
         self._dialling = trio.CancelScope()
         self._stopping = False
 
@@ -168,17 +168,17 @@ class Network(ObservableComponent, Component):
         """
         if method in self._handlers:
             raise ValueError(f"method {method} already has a handler")
-        self._handlers[method] = self._reject_duplicate_ids(
+        self._handlers[method] = self._reject_duplicate_node_ids(
             with_authorization(method, handler, self._security.audit)
         )
 
-    def _reject_duplicate_ids(self, serve: RequestHandler) -> RequestHandler:
-        async def serve_one(session: PeerSession, body: bytes) -> bytes:
+    def _reject_duplicate_node_ids(self, serve: RequestHandler) -> RequestHandler:
+        async def serve_if_node_id_unique(session: PeerSession, body: bytes) -> bytes:
             # Handlers keep their state by node id, which two nodes must not share.
             await self._registry.wait_id_unique(session.node_id)
             return await serve(session, body)
 
-        return serve_one
+        return serve_if_node_id_unique
 
     def remove_handler(self, method: str) -> None:
         """Stop serving *method* to peers."""
@@ -200,11 +200,11 @@ class Network(ObservableComponent, Component):
         """
         expelled: list[tuple[str, NovaCronError]] = []
         for session in self._registry.all():
-            error = self._distrust_error(session.node_id, session.serial, session.issuer)
+            error = self._error_if_peer_untrusted(session.node_id, session.serial, session.issuer)
             if error is not None:
                 session.expel(error, error.peer_message)
         for node_id, (serial, issuer) in list(self._last_certificates.items()):
-            error = self._distrust_error(node_id, serial, issuer)
+            error = self._error_if_peer_untrusted(node_id, serial, issuer)
             if error is not None:
                 del self._last_certificates[node_id]
                 expelled.append((node_id, error))
@@ -223,7 +223,7 @@ class Network(ObservableComponent, Component):
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Open the peer listener and dial the seeds; raise AddressInvalidError for a bad address."""
-        self._reset()
+        self._reset_runtime_state()
         settings = self._settings
         seeds = [(*parse_address(seed, "network.seeds"), seed) for seed in settings.seeds]
         if settings.advertise_address is not None:
@@ -238,7 +238,7 @@ class Network(ObservableComponent, Component):
         bound, self._port = split_address(listener.address)
         self._accept_loop = AcceptLoop(
             listener,
-            self._handle_incoming,
+            self._serve_incoming_connection,
             max_connections=settings.max_connections,
             max_per_host=settings.max_connections_per_peer,
         )
@@ -253,17 +253,19 @@ class Network(ObservableComponent, Component):
             idle_timeout=settings.idle_timeout,
             ping_interval=settings.ping_interval,
         )
-        self._disputes = IdConflictMonitor(self._registry, nursery)
-        self._claims = OwnIdConflicts(self._identity.node_id)
+        self._id_conflict_monitor = IdConflictMonitor(self._registry, nursery)
+        self._own_id_conflicts = OwnIdConflicts(self._identity.node_id)
         self._handlers[IN_USE] = with_authorization(
-            IN_USE, self._claims.handle_conflict_report, self._security.audit
+            IN_USE, self._own_id_conflicts.handle_conflict_report, self._security.audit
         )
-        self._handshakes = Handshakes(self._security, settings, local, self._handlers, self._claims)
+        self._handshakes = Handshakes(
+            self._security, settings, local, self._handlers, self._own_id_conflicts
+        )
 
-        def serve(session: PeerSession, address: str) -> None:
+        def start_dialled_session(session: PeerSession, address: str) -> None:
             self._register_session(session, address)
             # The session is shared, so detach it from the dialling caller's trace span.
-            spans.context_with(None).run(nursery.start_soon, self._serve_dialled, session)
+            spans.context_with(None).run(nursery.start_soon, self._run_dialled_session, session)
 
         own = own_member(
             self._identity.node_id, self._identity.node_name, local.address, self._port
@@ -280,10 +282,12 @@ class Network(ObservableComponent, Component):
         handle_members = with_authorization(
             MEMBERS, self._members.handle_gossip, self._security.audit
         )
-        self._handlers[MEMBERS] = self._reject_duplicate_ids(handle_members)
-        contacts = Contacts(self._members, self._registry, self._handshakes.dial, serve)
+        self._handlers[MEMBERS] = self._reject_duplicate_node_ids(handle_members)
+        contacts = PeerResolver(
+            self._members, self._registry, self._handshakes.dial, start_dialled_session
+        )
         contacts.seeds = self._seeds = [
-            Seed(host, port, seed, dial=contacts.connect, registry=self._registry)
+            SeedDialer(host, port, seed, dial=contacts.connect, registry=self._registry)
             for host, port, seed in seeds
         ]
         self._contacts = contacts
@@ -303,11 +307,11 @@ class Network(ObservableComponent, Component):
         for session in self._registry.all():
             session.leave(GoodbyeReason.STOPPING, "the node is stopping")
         with trio.move_on_after(GOODBYE_TIMEOUT_SECONDS):
-            await self._registry.wait_empty()
+            await self._registry.wait_all_sessions_closed()
         for session in self._registry.all():
             if not session.protocol.incoming_ids:
                 session.abort()
-        await self._registry.wait_empty()
+        await self._registry.wait_all_sessions_closed()
 
     async def shutdown(self) -> None:
         """Stop listening and dialling; the remaining sessions end when the nursery is cancelled."""
@@ -326,7 +330,7 @@ class Network(ObservableComponent, Component):
             return Health(HealthState.UNHEALTHY, "the peer listener is not accepting connections")
         details = {"sessions": len(self._registry), **loop.statistics()}
         if depth is not HealthDepth.SHALLOW:
-            if not loop.saturated and not await loop.probe(PROBE_TIMEOUT_SECONDS):
+            if not loop.at_connection_limit and not await loop.probe(PROBE_TIMEOUT_SECONDS):
                 return Health(
                     HealthState.UNHEALTHY,
                     "the peer listener did not accept a test connection",
@@ -337,8 +341,12 @@ class Network(ObservableComponent, Component):
                 return Health(
                     HealthState.DEGRADED, "cannot connect to any of network.seeds", details
                 )
-        if self._claims is not None and (places := self._claims.addresses()):
-            return Health(HealthState.DEGRADED, self._claims.describe_conflict(*places), details)
+        if self._own_id_conflicts is not None and (
+            places := self._own_id_conflicts.conflicting_addresses()
+        ):
+            return Health(
+                HealthState.DEGRADED, self._own_id_conflicts.describe_conflict(*places), details
+            )
         return Health(HealthState.HEALTHY, "", details)
 
     def statistics(self) -> Mapping[str, Any]:
@@ -357,13 +365,13 @@ class Network(ObservableComponent, Component):
         if self._members is None:
             return []
         own = self._members.own
-        rows = [_node_row(own, "this node", 0.0)]
+        rows = [_node_listing_row(own, "this node", 0.0)]
         for member in sorted(self._members.all(), key=lambda each: (each.name, each.node_id)):
             node_id = member.node_id
             state = "connected" if self._registry.find(node_id) is not None else "no session"
             if node_id in self._registry.duplicate_ids:
                 state = "id in use twice"
-            rows.append(_node_row(member, state, self._members.seen_seconds(node_id)))
+            rows.append(_node_listing_row(member, state, self._members.seen_seconds(node_id)))
         return rows
 
     async def find_witnesses(self, node_id: str) -> list[str]:
@@ -389,16 +397,16 @@ class Network(ObservableComponent, Component):
                 for seed in self._seeds:
                     nursery.start_soon(seed.run)
 
-    async def _handle_incoming(self, incoming: TlsIncoming) -> None:
+    async def _serve_incoming_connection(self, incoming: TlsIncoming) -> None:
         assert self._handshakes is not None
         session = await self._handshakes.accept(incoming)
         if session is not None:
             self._register_session(session, None)
-            await self._serve(session)
+            await self._run_session_until_closed(session)
 
-    async def _serve_dialled(self, session: PeerSession) -> None:
+    async def _run_dialled_session(self, session: PeerSession) -> None:
         try:
-            await self._serve(session)
+            await self._run_session_until_closed(session)
         except Exception:
             # As with accepted sessions, one peer must not be able to crash the component.
             logger.exception("a peer session failed", extra={"peer": session.node_id})
@@ -406,24 +414,29 @@ class Network(ObservableComponent, Component):
     def _register_session(self, session: PeerSession, dialled: str | None) -> None:
         """Add *session* to the registry; :meth:`_run_session_until_closed` removes it."""
         assert self._contacts is not None
-        assert self._disputes is not None
+        assert self._id_conflict_monitor is not None
         assert self._handshakes is not None
         self._contacts.remember_addresses(session, dialled)
         self._registry.add(session)
-        self._disputes.check_node(session.node_id)
+        self._id_conflict_monitor.check_node(session.node_id)
         self._handshakes.rejection_reason = ""
         self.members.revoked.discard(session.node_id)
         self._last_certificates.pop(session.node_id, None)
         self._last_certificates[session.node_id] = (session.serial, session.issuer)
         while len(self._last_certificates) > MAX_SERIALS:
             del self._last_certificates[next(iter(self._last_certificates))]
-        if self._distrust_error(session.node_id, session.serial, session.issuer) is not None:
+        if (
+            self._error_if_peer_untrusted(session.node_id, session.serial, session.issuer)
+            is not None
+        ):
             # Revoked during the handshake.
             self.expel_revoked()
         elif self._stopping:
             session.leave(GoodbyeReason.STOPPING, "the node is stopping")
 
-    def _distrust_error(self, node_id: str, serial: str, issuer: str) -> PeerRejectedError | None:
+    def _error_if_peer_untrusted(
+        self, node_id: str, serial: str, issuer: str
+    ) -> PeerRejectedError | None:
         certificates = self._security.certificates
         what = f"node {node_id} is no longer trusted"
         found = certificates.revocations.find(serial)
@@ -443,7 +456,7 @@ class Network(ObservableComponent, Component):
             )
         return None
 
-    async def _serve(self, session: PeerSession) -> None:
+    async def _run_session_until_closed(self, session: PeerSession) -> None:
         fields = {"peer": session.node_id, "role": str(session.role)}
         logger.info("peer session opened with %s", session.stream.peer_address, extra=fields)
         try:
@@ -460,7 +473,7 @@ class Network(ObservableComponent, Component):
             logger.warning("peer session lost: %s", error, extra=fields)
 
 
-def _node_row(member: Member, state: str, seen_seconds: float) -> dict[str, Any]:
+def _node_listing_row(member: Member, state: str, seen_seconds: float) -> dict[str, Any]:
     return {
         "node_id": member.node_id,
         "name": member.name,

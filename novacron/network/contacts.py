@@ -13,7 +13,7 @@ from novacron.errors import NovaCronError
 from novacron.network.errors import PeerAmbiguousError, PeerIsSelfError, PeerUnknownError
 from novacron.network.members import Members
 from novacron.network.registry import SessionRegistry
-from novacron.network.seeds import Dial, Seed, SelfDialledError
+from novacron.network.seeds import Dial, SeedDialer, SelfDialledError
 from novacron.network.session import PeerSession
 from novacron.protocol.states import State
 
@@ -42,13 +42,13 @@ class _Attempt:
         self.error: NovaCronError | SelfDialledError | None = None
 
 
-class Contacts:
+class PeerResolver:
     """Resolves node names, ids and addresses to sessions, dialling when necessary."""
 
     def __init__(
         self, members: Members, registry: SessionRegistry, dial: Dial, serve: Serve
     ) -> None:
-        self.seeds: list[Seed] = []
+        self.seeds: list[SeedDialer] = []
         self._members = members
         self._own_id = members.own.node_id
         self._registry = registry
@@ -120,16 +120,16 @@ class Contacts:
     async def reach(self, node: str) -> PeerSession:
         """Return a session with *node*; see :meth:`.Network.reach`."""
         if node.startswith("[") and node.endswith("]"):
-            return await self._reach_address(f"{node}:{DEFAULT_PORT}")
+            return await self._get_session_by_address(f"{node}:{DEFAULT_PORT}")
         if ":" in node:
-            return await self._reach_address(node)
+            return await self._get_session_by_address(node)
         if (named := self._id_by_name(node)) is not None:
-            return await self._reach_node(named, node)
+            return await self._get_session_by_node_id(named, node)
         if not set(node.lower()) <= _ID_CHARACTERS:
-            return await self._reach_address(f"{node}:{DEFAULT_PORT}")
-        return await self._reach_node(self._resolve_id_prefix(node), node)
+            return await self._get_session_by_address(f"{node}:{DEFAULT_PORT}")
+        return await self._get_session_by_node_id(self._resolve_id_prefix(node), node)
 
-    async def _reach_address(self, text: str) -> PeerSession:
+    async def _get_session_by_address(self, text: str) -> PeerSession:
         host, port = parse_address(text)
         address = join_address(host, port)
         seeds = [seed for seed in self.seeds if seed.address == address]
@@ -142,14 +142,14 @@ class Contacts:
         try:
             session = await self.connect(host, port)
         except SelfDialledError:
-            raise _self_error(text) from None
+            raise _peer_is_self_error(text) from None
         for seed in seeds:
             # So that the seed adopts this session instead of dialling another.
             seed.node_id = session.node_id
         await self._registry.wait_id_unique(session.node_id)
         return self._open_session(session.node_id) or session
 
-    async def _reach_node(self, node_id: str, text: str) -> PeerSession:
+    async def _get_session_by_node_id(self, node_id: str, text: str) -> PeerSession:
         await self._registry.wait_id_unique(node_id)
         self._members.check_id_unique(node_id)
         session = self._open_session(node_id)
@@ -158,7 +158,7 @@ class Contacts:
         failure: NovaCronError | None = None
         found = ""
         addresses = list(self._addresses.get(node_id, ()))
-        if gossiped := self._members.address(node_id):
+        if gossiped := self._members.address_of(node_id):
             addresses.append(gossiped)
         for address in dict.fromkeys(addresses):
             if (other := self._dialled.get(address, node_id)) != node_id and self._open_session(
@@ -197,7 +197,7 @@ class Contacts:
                 remedy="specify a node id prefix, or give each node a unique system.name",
             )
         if found == [self._own_id]:
-            raise _self_error(text)
+            raise _peer_is_self_error(text)
         return found[0] if found else None
 
     def _resolve_id_prefix(self, text: str) -> str:
@@ -209,7 +209,7 @@ class Contacts:
             return name
         if len(name) >= MIN_PREFIX_CHARS:
             if self._own_id.startswith(name):
-                raise _self_error(text)
+                raise _peer_is_self_error(text)
             matches = [node_id for node_id in known if node_id.startswith(name)]
             if len(matches) == 1:
                 return matches[0]
@@ -263,7 +263,7 @@ def _format_node_list(nodes: list[str]) -> str:
     return ", ".join(nodes[:MAX_NODES_IN_ERROR]) + (f" and {more} more" if more > 0 else "")
 
 
-def _self_error(text: str) -> PeerIsSelfError:
+def _peer_is_self_error(text: str) -> PeerIsSelfError:
     return PeerIsSelfError(
         f"{text} is the local node", remedy="specify another node; a local copy needs no transfer"
     )

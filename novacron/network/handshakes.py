@@ -61,10 +61,12 @@ class Handshakes:
                 HANDSHAKE_FAILURES.inc(Role.ACCEPTOR, "handshake_timeout")
                 return None
             own_issuer = self._security.certificates.issuer_hash()
-            session = await self._authenticate(stream, Role.ACCEPTOR, started_at, own_issuer)
+            session = await self._verify_peer_certificate(
+                stream, Role.ACCEPTOR, started_at, own_issuer
+            )
             await session.handshake()
         except NovaCronError as exc:
-            reason, error = _failure_label(exc, session), self.translate_error(exc)
+            reason, error = _handshake_failure_metric_label(exc, session), self.translate_error(exc)
             HANDSHAKE_FAILURES.inc(Role.ACCEPTOR, reason)
             # Only info: anyone who reaches the port can cause these, and a metric counts them.
             logger.info(
@@ -74,7 +76,7 @@ class Handshakes:
                 extra={"reason": reason},
             )
             if isinstance(exc, ViolationError) and exc.error_code is ErrorCode.IN_USE:
-                self._claims.record_conflict(incoming.peer_host)
+                self._claims.record_duplicate_at_address(incoming.peer_host)
             await record_rejection(self._security.audit, incoming.peer_address, exc)
         finally:
             if session is None:
@@ -97,7 +99,9 @@ class Handshakes:
                 own_issuer = self._security.certificates.issuer_hash()
                 stream = await self._dialer.dial(host, port)
                 now = trio.current_time()
-                session = await self._authenticate(stream, Role.INITIATOR, now, own_issuer)
+                session = await self._verify_peer_certificate(
+                    stream, Role.INITIATOR, now, own_issuer
+                )
                 await session.handshake()
                 return session
             raise SessionTimeoutError(
@@ -106,7 +110,7 @@ class Handshakes:
                 key="network.connect_timeout",
             )
         except NovaCronError as exc:
-            HANDSHAKE_FAILURES.inc(Role.INITIATOR, _failure_label(exc, session))
+            HANDSHAKE_FAILURES.inc(Role.INITIATOR, _handshake_failure_metric_label(exc, session))
             if (
                 session is not None
                 and session.node_id == self._local.node_id
@@ -115,7 +119,7 @@ class Handshakes:
                 if isinstance(exc, RefusedError) and exc.error_code == ErrorCode.SELF:
                     raise SelfDialledError from exc
                 # This node would have recognised itself, so another node has the same id.
-                self._claims.record_conflict(address)
+                self._claims.record_duplicate_at_address(address)
                 raise NodeIdInUseError(session.node_id, address) from exc
             if (explained := self.translate_error(exc)) is not exc:
                 raise explained from exc
@@ -129,7 +133,7 @@ class Handshakes:
                 error = ReplacedAuthorityError(
                     f"cannot connect to {address}",
                     why="the cluster's CA was replaced while this node was offline, so its certificate is no longer accepted",
-                    remedy=self._rejoin_remedy(),
+                    remedy=self._rejoin_instructions(),
                 )
                 self.rejection_reason = f"{error.why}; {error.remedy}"
                 raise error from exc
@@ -138,7 +142,7 @@ class Handshakes:
             if session is not None and session.peer is None:
                 await session.close()
 
-    async def _authenticate(
+    async def _verify_peer_certificate(
         self, stream: TlsStream, role: Role, started_at: float, own_issuer: str
     ) -> PeerSession:
         try:
@@ -172,18 +176,18 @@ class Handshakes:
         revoked = RevokedError(
             "the cluster has revoked this node",
             why=f"its certificate {error.why}",
-            remedy=f"to bring this node back, {self._rejoin_remedy()}",
+            remedy=f"to bring this node back, {self._rejoin_instructions()}",
         )
         self.rejection_reason = f"{revoked.why}; {revoked.remedy}"
         return revoked
 
-    def _rejoin_remedy(self) -> str:
+    def _rejoin_instructions(self) -> str:
         from novacron.security.pki.joined_material import REJOIN_REMEDY  # keeps it out of the boot
 
         return REJOIN_REMEDY.format(node_id=self._local.node_id)
 
 
-def _failure_label(exc: NovaCronError, session: PeerSession | None) -> str:
+def _handshake_failure_metric_label(exc: NovaCronError, session: PeerSession | None) -> str:
     if isinstance(exc, TlsError):
         return exc.reason
     if isinstance(exc, SecurityError):

@@ -44,15 +44,15 @@ class IdConflictMonitor:
         """Start monitoring *node_id* in the background if several processes use it."""
         if node_id not in self._watched and len(self._registry.sessions_with(node_id)) > 1:
             self._watched.add(node_id)
-            self._nursery.start_soon(self._watch, node_id)
+            self._nursery.start_soon(self._monitor_duplicate_id, node_id)
 
-    async def _watch(self, node_id: str) -> None:
+    async def _monitor_duplicate_id(self, node_id: str) -> None:
         registry = self._registry
         try:
             while len(holders := registry.sessions_with(node_id)) > 1:
                 async with trio.open_nursery() as nursery:
                     for session in holders:
-                        nursery.start_soon(_abort_if_dead, session)
+                        nursery.start_soon(_abort_session_if_ping_fails, session)
                 if any(session.outcome is not None for session in holders):
                     await _wait_until_removed(registry, holders)
                     continue
@@ -79,7 +79,7 @@ class IdConflictMonitor:
                 logger.info("node id %s is no longer duplicated", node_id, extra={"peer": node_id})
 
 
-async def _abort_if_dead(session: PeerSession) -> None:
+async def _abort_session_if_ping_fails(session: PeerSession) -> None:
     if not await session.ping(PING_TIMEOUT_SECONDS):
         session.abort()
 
@@ -106,8 +106,8 @@ class OwnIdConflicts:
         self._node_id = node_id
         self._until: dict[str, float] = {}
 
-    def record_conflict(self, address: str) -> None:
-        if not self.addresses():
+    def record_duplicate_at_address(self, address: str) -> None:
+        if not self.conflicting_addresses():
             logger.error("%s", self.describe_conflict(address), extra={"address": address})
         if address in self._until or len(self._until) < MAX_CLAIMS:
             self._until[address] = trio.current_time() + REPORT_TTL_SECONDS
@@ -118,10 +118,10 @@ class OwnIdConflicts:
         address = fields.get("address") if isinstance(fields, dict) else None
         if not isinstance(address, str) or not 0 < len(address) <= MAX_ADDRESS_CHARS:
             raise ViolationError(ErrorCode.MESSAGE, "the id conflict report has no valid address")
-        self.record_conflict(address)
+        self.record_duplicate_at_address(address)
         return b""
 
-    def addresses(self) -> list[str]:
+    def conflicting_addresses(self) -> list[str]:
         now = trio.current_time()
         self._until = {address: until for address, until in self._until.items() if now < until}
         return list(self._until)

@@ -51,20 +51,20 @@ class AcceptLoop:
         self._probes: dict[str, trio.Event] = {}
 
     @property
-    def connections(self) -> int:
+    def open_connection_count(self) -> int:
         return sum(self._hosts.values())
 
     @property
-    def saturated(self) -> bool:
-        return self.connections >= self._max_connections
+    def at_connection_limit(self) -> bool:
+        return self.open_connection_count >= self._max_connections
 
     def statistics(self) -> dict[str, Any]:
         """Return the listener's connection counts and whether it is accepting."""
         return {
             "accepting": self.accepting,
-            "connections": self.connections,
+            "connections": self.open_connection_count,
             "max_connections": self._max_connections,
-            "saturated": self.saturated,
+            "saturated": self.at_connection_limit,
             "accepted": self.accepted,
         }
 
@@ -107,35 +107,35 @@ class AcceptLoop:
             while True:
                 if self._slots.value == 0:
                     PAUSES.inc("max_connections")
-                    self._warn_rate_limited(
+                    self._log_throttled_warning(
                         "peer connection limit reached; new connections wait until one closes",
                         {"key": "network.max_connections", "limit": self._max_connections},
                     )
                 await self._slots.acquire()
                 try:
-                    incoming = await self._accept()
+                    incoming = await self._accept_with_retry()
                 except trio.ClosedResourceError:
                     return
-                if not self._admit(incoming):
+                if not self._admit_within_host_limit(incoming):
                     self._slots.release()
                     continue
-                handlers.start_soon(self._serve, incoming)
+                handlers.start_soon(self._handle_and_release_slot, incoming)
         finally:
             self.accepting = False
             self.listener.close()
 
-    async def _accept(self) -> TlsIncoming:
+    async def _accept_with_retry(self) -> TlsIncoming:
         while True:
             try:
                 return await self.listener.accept()
             except AcceptExhaustedError as exc:
                 PAUSES.inc("exhausted")
-                self._warn_rate_limited(str(exc), {"key": exc.key})
+                self._log_throttled_warning(str(exc), {"key": exc.key})
                 await trio.sleep(EXHAUSTED_PAUSE_SECONDS)
             except AcceptAbortedError:
                 await trio.sleep(ABORTED_PAUSE_SECONDS)
 
-    def _admit(self, incoming: TlsIncoming) -> bool:
+    def _admit_within_host_limit(self, incoming: TlsIncoming) -> bool:
         probe = self._probes.pop(incoming.peer_address, None)
         if probe is not None:
             probe.set()
@@ -146,17 +146,17 @@ class AcceptLoop:
         if count >= self._max_per_host:
             REFUSED.inc("per_address")
             incoming.close()
-            self._warn_rate_limited(
+            self._log_throttled_warning(
                 f"refused a connection: {host} already has {count} connections",
                 {"key": "network.max_connections_per_peer", "limit": self._max_per_host},
             )
             return False
         self._hosts[host] = count + 1
         self.accepted += 1
-        CONNECTIONS.set(self.connections)
+        CONNECTIONS.set(self.open_connection_count)
         return True
 
-    async def _serve(self, incoming: TlsIncoming) -> None:
+    async def _handle_and_release_slot(self, incoming: TlsIncoming) -> None:
         host = incoming.peer_host
         try:
             await self._handle(incoming)
@@ -168,10 +168,10 @@ class AcceptLoop:
                 self._hosts[host] = count
             else:
                 del self._hosts[host]
-            CONNECTIONS.set(self.connections)
+            CONNECTIONS.set(self.open_connection_count)
             self._slots.release()
 
-    def _warn_rate_limited(self, message: str, fields: dict[str, Any]) -> None:
+    def _log_throttled_warning(self, message: str, fields: dict[str, Any]) -> None:
         now = trio.current_time()
         if now - self._last_logged >= LOG_INTERVAL_SECONDS:
             self._last_logged = now

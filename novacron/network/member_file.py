@@ -12,7 +12,7 @@ from typing import Any, Final
 import trio
 
 from novacron.durable import write_durably
-from novacron.network.members import MAX_INCARNATION, Members, is_member_row
+from novacron.network.members import MAX_INCARNATION, Members, is_valid_member_row
 
 logger = logging.getLogger("novacron.network")
 
@@ -44,7 +44,7 @@ class MemberFile:
                 return
             since, rows = int(stored["since"]), stored["members"]
             age_seconds = max(0, int(time.time() - stored["saved_at"]))
-            if not all(map(is_member_row, rows)) or not 0 <= since <= MAX_INCARNATION:
+            if not all(map(is_valid_member_row, rows)) or not 0 <= since <= MAX_INCARNATION:
                 raise ValueError("invalid member entry")
         except (OSError, ValueError, KeyError, TypeError, OverflowError) as exc:
             logger.warning("cannot read the cluster's members from %s: %r", self._path, exc)

@@ -91,10 +91,12 @@ class Members:
                 self._add_connected_nodes()
                 self._remove_replaced()
                 while self._removals_to_probe:
-                    nursery.start_soon(self._remove_if_dead, *self._removals_to_probe.popitem()[1])
+                    nursery.start_soon(
+                        self._remove_if_ping_fails, *self._removals_to_probe.popitem()[1]
+                    )
                 now_disputed = frozenset(self._registry.duplicate_ids)
                 for node_id in disputed ^ now_disputed:
-                    self._mark_changed(node_id)
+                    self._mark_member_changed(node_id)
                 disputed = now_disputed
                 version, present = self.version, set(self._registry)
                 self._sent_version = {
@@ -102,7 +104,7 @@ class Members:
                 }
                 for session in present - self._in_flight:
                     if self._sent_version.get(session, -1) < version:
-                        nursery.start_soon(self._exchange, session)
+                        nursery.start_soon(self._exchange_member_lists, session)
                 # Sleep after the exchange, so that a new peer is updated at once.
                 await trio.sleep(GOSSIP_DELAY_SECONDS)
                 with trio.move_on_after(PUSH_PULL_INTERVAL_SECONDS) as waiting:
@@ -116,11 +118,11 @@ class Members:
                         self._sent_version.pop(session, None)
                     # Repeated, or the peers would let the conflict expire.
                     for node_id in disputed:
-                        self._mark_changed(node_id)
+                        self._mark_member_changed(node_id)
 
     async def handle_gossip(self, session: PeerSession, body: bytes) -> bytes:
         """Handle ``peers.members``: merge the peer's list and return local changes."""
-        self._merge_message(session, body)
+        self._merge_peer_member_list(session, body)
         return self._encode_changes_for(session)
 
     def ids_by_name(self, name: str) -> list[str]:
@@ -142,7 +144,7 @@ class Members:
         member = self._known.get(node_id) or self._removed.get(node_id)
         return member.name if member is not None and member.name else node_id[:8]
 
-    def address(self, node_id: str) -> str:
+    def address_of(self, node_id: str) -> str:
         member = self._known.get(node_id)
         return member.address if member is not None else ""
 
@@ -195,7 +197,7 @@ class Members:
         """Send the changes to all peers now, and wait for their responses."""
         async with trio.open_nursery() as nursery:
             for session in self._registry:
-                nursery.start_soon(self._exchange, session)
+                nursery.start_soon(self._exchange_member_lists, session)
 
     def _remove_replaced(self) -> None:
         """Remove the old identities of reinstalled hosts; a shared name alone is not enough."""
@@ -220,7 +222,7 @@ class Members:
                 )
                 self._mark_removed(old, by_operator=False)
 
-    async def _remove_if_dead(self, member: Member, by_operator: bool) -> None:
+    async def _remove_if_ping_fails(self, member: Member, by_operator: bool) -> None:
         if not await is_alive(self._registry, member.node_id):
             self._mark_removed(member, by_operator)
 
@@ -248,18 +250,18 @@ class Members:
             oldest = next(iter(self._removed))
             del self._removed[oldest], self._changed[oldest]
             self.removed_by_operator.discard(oldest)
-        self._mark_changed(node_id)
+        self._mark_member_changed(node_id)
 
     def seen_seconds(self, node_id: str) -> float:
         """Return the seconds since any node last had a session with *node_id*."""
         return trio.current_time() - self._seen_at[node_id]
 
-    async def _exchange(self, session: PeerSession) -> None:
+    async def _exchange_member_lists(self, session: PeerSession) -> None:
         self._in_flight.add(session)
         try:
             async with self._limiter:
                 changes = self._encode_changes_for(session)
-                self._merge_message(
+                self._merge_peer_member_list(
                     session, await session.request(MEMBERS, changes, within=REQUEST_TIMEOUT_SECONDS)
                 )
         except NetworkError as exc:
@@ -280,17 +282,17 @@ class Members:
             for node_id, version in self._changed.items()
             if version > known and node_id != session.node_id
         ]
-        rows = [{**self.own._asdict(), "seen_seconds": 0}, *map(self._encode_row, changed)]
+        rows = [{**self.own._asdict(), "seen_seconds": 0}, *map(self._encode_member_row, changed)]
         return encode_payload({"members": rows[:MAX_MEMBERS]})
 
     def rows(self) -> list[dict[str, Any]]:
         """Serialise all other members and tombstones, for :meth:`merge_row`."""
-        return [self._encode_row(node_id) for node_id in self._changed]
+        return [self._encode_member_row(node_id) for node_id in self._changed]
 
-    def _encode_row(self, node_id: str) -> dict[str, Any]:
-        if (gone := self._removed.get(node_id)) is not None:
+    def _encode_member_row(self, node_id: str) -> dict[str, Any]:
+        if (tombstone := self._removed.get(node_id)) is not None:
             marks = {"removed": True, "by_operator": node_id in self.removed_by_operator}
-            return {**gone._asdict(), "seen_seconds": EXPIRED_SECONDS, **marks}
+            return {**tombstone._asdict(), "seen_seconds": EXPIRED_SECONDS, **marks}
         here = self._registry.find(node_id) is not None
         seen = 0 if here else min(int(self.seen_seconds(node_id)), MAX_INCARNATION)
         row = {**self._known[node_id]._asdict(), "seen_seconds": seen}
@@ -298,12 +300,12 @@ class Members:
             row["in_use"] = self._registry.format_addresses(node_id)
         return row
 
-    def _merge_message(self, session: PeerSession, body: bytes) -> None:
+    def _merge_peer_member_list(self, session: PeerSession, body: bytes) -> None:
         now = trio.current_time()
         for row in _decode_rows(body):
             first_hand = row["node_id"] == session.node_id
             if first_hand:
-                row["address"] = _complete_address(row["address"], session)
+                row["address"] = _add_host_to_bare_port(row["address"], session)
             self.merge_row(row, first_hand=first_hand)
             places = row.get("in_use")
             if isinstance(places, str) and places and row["node_id"] in self._known:
@@ -333,8 +335,8 @@ class Members:
         a third at different addresses would correct each other forever.
         """
         known = self._known.get(member.node_id)
-        if (gone := self._removed.get(member.node_id)) is not None:
-            if member.since <= gone.since and not has_session(self._registry, member.node_id):
+        if (tombstone := self._removed.get(member.node_id)) is not None:
+            if member.since <= tombstone.since and not has_session(self._registry, member.node_id):
                 return
             if len(self._known) >= MAX_MEMBERS:
                 return
@@ -357,9 +359,9 @@ class Members:
             member = member._replace(address=known.address)
         if member != known:
             self._known[member.node_id] = member
-            self._mark_changed(member.node_id)
+            self._mark_member_changed(member.node_id)
 
-    def _mark_changed(self, node_id: str) -> None:
+    def _mark_member_changed(self, node_id: str) -> None:
         if node_id in self._known or node_id in self._removed:
             self.version += 1
             self._changed[node_id] = self.version
@@ -376,7 +378,7 @@ def _member_from_session(session: PeerSession) -> Member:
     return Member(session.node_id, "", advertised, 0)
 
 
-def _complete_address(address: str, session: PeerSession) -> str:
+def _add_host_to_bare_port(address: str, session: PeerSession) -> str:
     if not address.startswith(":"):
         return address
     whole = join_address(host_of(session.stream.peer_address), None) + address
@@ -387,12 +389,16 @@ def _decode_rows(body: bytes) -> list[dict[str, Any]]:
     """Decode and validate a peer's member list. Raises ViolationError."""
     fields = decode_payload(body)
     rows = fields.get("members") if isinstance(fields, dict) else None
-    if not isinstance(rows, list) or len(rows) > MAX_MEMBERS or not all(map(is_member_row, rows)):
+    if (
+        not isinstance(rows, list)
+        or len(rows) > MAX_MEMBERS
+        or not all(map(is_valid_member_row, rows))
+    ):
         raise ViolationError(ErrorCode.MESSAGE, "the peer sent an invalid member list")
     return rows
 
 
-def is_member_row(row: object) -> bool:
+def is_valid_member_row(row: object) -> bool:
     return (
         isinstance(row, dict)
         and all(

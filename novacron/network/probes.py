@@ -24,13 +24,13 @@ RESPONSE_TIMEOUT_SECONDS: Final = PING_TIMEOUT_SECONDS + 3.0
 async def is_alive(registry: SessionRegistry, node_id: str) -> bool:
     """Return whether a node responds to a ping, closing the sessions on which it does not."""
 
-    async def ping(session: PeerSession) -> None:
+    async def abort_session_if_ping_fails(session: PeerSession) -> None:
         if not await session.ping(PING_TIMEOUT_SECONDS):
             session.abort()
 
     async with trio.open_nursery() as nursery:
         for session in registry.sessions_with(node_id):
-            nursery.start_soon(ping, session)
+            nursery.start_soon(abort_session_if_ping_fails, session)
     return has_session(registry, node_id)
 
 
@@ -52,7 +52,7 @@ async def find_witnesses(registry: SessionRegistry, own_id: str, node_id: str) -
     """Return the ids of the nodes, among this one and its peers, that can ping *node_id*."""
     found = []
 
-    async def probe_through(session: PeerSession) -> None:
+    async def ask_peer_to_ping_node(session: PeerSession) -> None:
         body = encode_payload({"node_id": node_id})
         try:
             response = decode_payload(
@@ -68,7 +68,7 @@ async def find_witnesses(registry: SessionRegistry, own_id: str, node_id: str) -
     async with trio.open_nursery() as nursery:
         for session in registry:
             if session.node_id != node_id:
-                nursery.start_soon(probe_through, session)
+                nursery.start_soon(ask_peer_to_ping_node, session)
         if await is_alive(registry, node_id):
             found.append(own_id)
     return found

@@ -111,6 +111,6 @@ class SessionRegistry:
         """Wait until a session opens or closes, or :meth:`wake` is called."""
         await self._changed.park()
 
-    async def wait_empty(self) -> None:
+    async def wait_all_sessions_closed(self) -> None:
         while self._all:
             await self._changed.park()

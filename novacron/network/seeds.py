@@ -41,7 +41,7 @@ class SelfDialledError(Exception):
     """Raised by :data:`Dial` when the other end turned out to be this node."""
 
 
-class Seed:
+class SeedDialer:
     """Maintains a session with one configured address, whichever side dialled it.
 
     *dial* has another task serve the session: a node that stops ends its dialling before its
@@ -94,7 +94,7 @@ class Seed:
                 logger.info("skipping seed %s, which is this node", self.name)
                 return
             except NovaCronError as exc:
-                self._record_failure(exc)
+                self._record_dial_failure(exc)
             else:
                 self.last_error = None
                 self.node_id = session.node_id
@@ -113,7 +113,7 @@ class Seed:
         self._backoff.note_ready(trio.current_time())
         SEED_CONNECTED.set(1, self.name)
 
-    def _record_failure(self, exc: NovaCronError) -> None:
+    def _record_dial_failure(self, exc: NovaCronError) -> None:
         text = str(exc)
         # Warn only once about a repeating failure.
         level = logging.DEBUG if text == self.last_error else logging.WARNING
@@ -123,7 +123,7 @@ class Seed:
         self.last_error = text
 
     async def _wait_while_connected(self) -> None:
-        while session := self._session():
+        while session := self._current_session():
             if session.seed_name != self.name:
                 self._mark_connected(session)
                 self.last_error = None
@@ -131,7 +131,7 @@ class Seed:
         SEED_CONNECTED.set(0, self.name)
         SEED_ROUND_TRIP.remove(self.name)
 
-    def _session(self) -> PeerSession | None:
+    def _current_session(self) -> PeerSession | None:
         return self._registry.find(self.node_id) if self.node_id is not None else None
 
     async def _wait_backoff(self) -> None:
@@ -139,7 +139,7 @@ class Seed:
         self.state = SeedState.WAITING
         self._next_attempt = trio.current_time() + delay
         with trio.move_on_at(self._next_attempt):
-            while self._session() is None:
+            while self._current_session() is None:
                 await self._registry.wait_changed()
 
     def statistics(self) -> dict[str, Any]:

@@ -35,7 +35,7 @@ from novacron.protocol.events import (
 )
 from novacron.protocol.measure import LinkStatistics
 from novacron.protocol.messages import Error, Goodbye, Ping, Request, Response
-from novacron.protocol.session import LocalParty, SessionMachine
+from novacron.protocol.session import LocalParty, SessionStateMachine
 from novacron.protocol.states import ENDED, Role, State
 from novacron.record import Record
 
@@ -72,7 +72,7 @@ class RttSample(Record):
     """The kernel's measurements at that moment."""
 
 
-class _Reply:
+class _PendingReply:
     __slots__ = ("done", "response")
 
     def __init__(self) -> None:
@@ -113,7 +113,7 @@ class PeerSession:
         """Hash of the CA key that issued the peer's certificate."""
         self.own_issuer = own_issuer
         """Hash of the CA key that issued the certificate this node presented."""
-        self.protocol = SessionMachine(role, local, certified_id=certified_id, now=started_at)
+        self.protocol = SessionStateMachine(role, local, certified_id=certified_id, now=started_at)
         self.opened_at = started_at
         self.seed_name: str | None = None
         """The configured seed that the peer is, if any; labels the round-trip metric."""
@@ -132,7 +132,7 @@ class PeerSession:
         self._queue_space = trio.lowlevel.ParkingLot()
         self._slots = trio.lowlevel.ParkingLot()
         self._pong_waiters = trio.lowlevel.ParkingLot()
-        self._replies: dict[int, _Reply] = {}
+        self._replies: dict[int, _PendingReply] = {}
         self._reading: trio.CancelScope | None = None
 
     @property
@@ -209,17 +209,17 @@ class PeerSession:
         protocol = self.protocol
         try:
             if self.role is Role.INITIATOR:
-                self._queue_frame(protocol.start())
+                self._queue_outgoing_frame(protocol.start())
             while self.peer is None and self.outcome is None:
                 with trio.move_on_at(protocol.next_deadline()) as wait:
                     await self._flush()
-                    await self._receive()
+                    await self._receive_and_process_bytes()
                 if wait.cancelled_caught:
-                    self._handle_events(protocol.tick(trio.current_time()))
+                    self._handle_protocol_events(protocol.tick(trio.current_time()))
         except TlsError as exc:
-            self._set_outcome(Failed(exc.reason, exc))
+            self._end_session(Failed(exc.reason, exc))
         except NetworkError as exc:
-            self._set_outcome(Failed("lost", exc))
+            self._end_session(Failed("lost", exc))
         if self.peer is not None:
             return self.peer
         with trio.move_on_after(FLUSH_TIMEOUT_SECONDS), contextlib.suppress(NetworkError):
@@ -233,7 +233,7 @@ class PeerSession:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._write_loop)
                 with trio.CancelScope() as self._reading:
-                    await self._read_loop(nursery)
+                    await self._read_and_dispatch_requests(nursery)
                 # Let the writer flush the final frames, then cancel the handlers.
                 await self._flushed.wait()
                 nursery.cancel_scope.cancel()
@@ -250,21 +250,21 @@ class PeerSession:
 
     def abort(self) -> None:
         """End the session without waiting for the peer; :meth:`run` returns soon."""
-        self._set_outcome(Failed("closed", ConnectionLostError("this node closed the session")))
+        self._end_session(Failed("closed", ConnectionLostError("this node closed the session")))
 
     def expel(self, error: NovaCronError, notice: str = "") -> None:
         """End the session with an untrusted peer at once, sending any revocation *notice*."""
         if notice and self.outcome is None and self.protocol.state not in ENDED:
-            self._queue_frame(self.protocol.send(Error(ErrorCode.REVOKED, notice)))
+            self._queue_outgoing_frame(self.protocol.send(Error(ErrorCode.REVOKED, notice)))
         lost = ConnectionLostError("this node terminated the session", why=str(error))
-        self._set_outcome(Failed("revoked", lost))
+        self._end_session(Failed("revoked", lost))
 
     def leave(self, reason: GoodbyeReason, message: str) -> None:
         """Send Goodbye without waiting; the session ends once in-flight requests complete."""
         if self.protocol.state is State.OPEN:
-            self._queue_frame(self.protocol.send(Goodbye(reason, message)))
-            self._handle_events(self.protocol.close_if_drained())
-            self._wake_requesters()
+            self._queue_outgoing_frame(self.protocol.send(Goodbye(reason, message)))
+            self._handle_protocol_events(self.protocol.close_if_drained())
+            self._wake_blocked_senders()
 
     async def request(self, method: str, body: bytes, *, within: float) -> bytes:
         """Call *method* on the peer and return the response body, *within* that many seconds.
@@ -278,16 +278,18 @@ class PeerSession:
         with spans.child_span(method, "client") as span:
             understood = self.peer and self.peer.features & FEATURE_TRACES
             field = messages.with_span(method, span.context) if span and understood else method
-            return await self._send_request(method, field, body, within)
+            return await self._send_request_and_wait(method, field, body, within)
 
-    async def _send_request(self, method: str, field: str, body: bytes, within: float) -> bytes:
-        reply = _Reply()
+    async def _send_request_and_wait(
+        self, method: str, field: str, body: bytes, within: float
+    ) -> bytes:
+        reply = _PendingReply()
         request_id: int | None = None
         try:
             with trio.move_on_after(within):
                 await self._wait_request_slot()
                 request_id = self.protocol.next_request_id()
-                self._queue_frame(self.protocol.send(Request(request_id, field, body)))
+                self._queue_outgoing_frame(self.protocol.send(Request(request_id, field, body)))
                 self._replies[request_id] = reply
                 await reply.done.wait()
         finally:
@@ -322,29 +324,29 @@ class PeerSession:
             "the peer session ended", why="one of the nodes closed it normally"
         )
 
-    async def _handle_request(self, request: Request) -> None:
+    async def _run_handler_and_respond(self, request: Request) -> None:
         method, parent = messages.split_span(request.method)
         handler = self._handlers.get(method)
         if handler is None:
-            await self._respond(request.id, STATUS_UNKNOWN_METHOD, "no such method")
+            await self._send_response(request.id, STATUS_UNKNOWN_METHOD, "no such method")
             return
         try:
             with (parent and spans.begin(method, "server", parent)) or spans.UNTRACED:
                 body = await handler(self, request.body)
         except PeerForbiddenError as exc:
-            await self._respond(request.id, STATUS_DENIED, exc.what)
+            await self._send_response(request.id, STATUS_DENIED, exc.what)
         except NovaCronError as exc:
-            await self._respond(request.id, STATUS_FAILED, exc.what)
+            await self._send_response(request.id, STATUS_FAILED, exc.what)
         except Exception:
             logger.exception(
                 "a peer request handler failed", extra={"peer": self.node_id, "method": method}
             )
-            await self._respond(request.id, STATUS_INTERNAL, "internal error")
+            await self._send_response(request.id, STATUS_INTERNAL, "internal error")
         else:
-            await self._respond(request.id, STATUS_OK, "", body)
+            await self._send_response(request.id, STATUS_OK, "", body)
 
-    async def _respond(self, id: int, status: int, message: str, body: bytes = b"") -> None:
-        await self._wait_queue_space()
+    async def _send_response(self, id: int, status: int, message: str, body: bytes = b"") -> None:
+        await self._wait_send_queue_space()
         protocol = self.protocol
         if protocol.state in ENDED:
             return
@@ -356,28 +358,28 @@ class PeerSession:
                 "a response to a peer exceeded the frame limit", extra={"peer": self.node_id}
             )
             data = protocol.send(Response(id, STATUS_INTERNAL, "the response is too large", b""))
-        self._queue_frame(data)
-        self._handle_events(protocol.close_if_drained())
+        self._queue_outgoing_frame(data)
+        self._handle_protocol_events(protocol.close_if_drained())
 
-    async def _receive(self) -> None:
+    async def _receive_and_process_bytes(self) -> None:
         data = await self.stream.receive_some()
         BYTES.inc("received", by=len(data))
         protocol = self.protocol
-        self._handle_events(
+        self._handle_protocol_events(
             protocol.receive(data, trio.current_time()) if data else protocol.receive_eof()
         )
 
-    async def _read_loop(self, nursery: trio.Nursery) -> None:
+    async def _read_and_dispatch_requests(self, nursery: trio.Nursery) -> None:
         try:
             while True:
                 while self._requests:  # bounded by the in-flight request limit
-                    nursery.start_soon(self._handle_request, self._requests.popleft())
-                await self._wait_queue_space()
+                    nursery.start_soon(self._run_handler_and_respond, self._requests.popleft())
+                await self._wait_send_queue_space()
                 if self.outcome is not None:
                     return
-                await self._receive()
+                await self._receive_and_process_bytes()
         except NetworkError as exc:
-            self._set_outcome(Failed("lost", exc))
+            self._end_session(Failed("lost", exc))
 
     async def _write_loop(self) -> None:
         """Write queued frames and run the timers until the session has ended and is flushed."""
@@ -385,7 +387,7 @@ class PeerSession:
         try:
             while self.outcome is None:
                 await self._flush()
-                self._handle_events(protocol.tick(trio.current_time()))
+                self._handle_protocol_events(protocol.tick(trio.current_time()))
                 if self._outgoing or self.outcome is not None:
                     continue
                 self._wake = trio.Event()
@@ -394,9 +396,9 @@ class PeerSession:
             with trio.move_on_after(FLUSH_TIMEOUT_SECONDS):
                 await self._flush()
         except SessionTimeoutError as exc:
-            self._set_outcome(Failed("write_timeout", exc))
+            self._end_session(Failed("write_timeout", exc))
         except NetworkError as exc:
-            self._set_outcome(Failed("lost", exc))
+            self._end_session(Failed("lost", exc))
         finally:
             self._flushed.set()
 
@@ -419,19 +421,19 @@ class PeerSession:
                 )
             BYTES.inc("sent", by=size)
 
-    async def _wait_queue_space(self) -> None:
+    async def _wait_send_queue_space(self) -> None:
         while len(self._outgoing) >= MAX_QUEUED_FRAMES and self.outcome is None:
             await self._queue_space.park()
 
-    def _queue_frame(self, data: bytes) -> None:
+    def _queue_outgoing_frame(self, data: bytes) -> None:
         self._outgoing.append(data)
         FRAMES.inc("sent", _FRAME_NAMES[data[5]])
         self._wake.set()
 
-    def _handle_events(self, events: list[Event]) -> None:
+    def _handle_protocol_events(self, events: list[Event]) -> None:
         for event in events:
             if isinstance(event, Transmit):
-                self._queue_frame(event.data)
+                self._queue_outgoing_frame(event.data)
             elif isinstance(event, Ping):
                 FRAMES.inc("received", "ping")
             elif isinstance(event, Measured):
@@ -456,25 +458,27 @@ class PeerSession:
                 FRAMES.inc("received", "goodbye")
                 self.goodbye = event
                 if self.protocol.state is State.LEFT:
-                    self._queue_frame(self.protocol.send(Goodbye(GoodbyeReason.UNNEEDED, "")))
-                    self._handle_events(self.protocol.close_if_drained())
-                self._wake_requesters()
+                    self._queue_outgoing_frame(
+                        self.protocol.send(Goodbye(GoodbyeReason.UNNEEDED, ""))
+                    )
+                    self._handle_protocol_events(self.protocol.close_if_drained())
+                self._wake_blocked_senders()
             elif isinstance(event, Established):
                 self.peer = event
             elif isinstance(event, (Closed, Failed)):
-                self._set_outcome(event)
+                self._end_session(event)
 
-    def _wake_requesters(self) -> None:
+    def _wake_blocked_senders(self) -> None:
         self._slots.unpark_all()
         self._queue_space.unpark_all()
 
-    def _set_outcome(self, outcome: Closed | Failed) -> None:
+    def _end_session(self, outcome: Closed | Failed) -> None:
         if self.outcome is not None:
             return
         self.outcome = outcome
         for reply in self._replies.values():
             reply.done.set()
-        self._wake_requesters()
+        self._wake_blocked_senders()
         self._pong_waiters.unpark_all()
         self._wake.set()
         if self._reading is not None:

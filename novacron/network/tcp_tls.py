@@ -65,7 +65,7 @@ class _AlertCapture:
         self._tls = self._context.wrap_bio(incoming, outgoing, **options)
         return self._tls
 
-    def unsent_bytes(self) -> bytes:
+    def unsent_alert_bytes(self) -> bytes:
         return self._outgoing.read() if self._outgoing is not None else b""
 
     def peer_chain(self) -> tuple[bytes, ...]:
@@ -133,7 +133,7 @@ class TlsStream:
             raise _connection_lost_error(exc) from exc
         except trio.BrokenResourceError as exc:
             if isinstance(exc.__cause__, ssl.SSLError):
-                raise _tls_error(exc.__cause__) from exc
+                raise _translate_ssl_error(exc.__cause__) from exc
             raise _connection_lost_error(exc) from exc
 
     async def aclose(self) -> None:
@@ -192,7 +192,7 @@ async def _handshake(
         try:
             await stream.do_handshake()
         except trio.BrokenResourceError as exc:
-            alert = tap.unsent_bytes()
+            alert = tap.unsent_alert_bytes()
             if alert:
                 with contextlib.suppress(trio.BrokenResourceError, trio.ClosedResourceError):
                     await transport.send_all(alert)
@@ -201,7 +201,7 @@ async def _handshake(
             ended = isinstance(exc.__cause__, ssl.SSLEOFError | ssl.SSLZeroReturnError)
             if ended or not isinstance(exc.__cause__, ssl.SSLError):
                 raise _connection_lost_error(exc) from exc
-            raise _tls_error(exc.__cause__) from exc
+            raise _translate_ssl_error(exc.__cause__) from exc
         certificate = stream.getpeercert(True)
         if certificate is None:
             # Possible only if the context does not require one; never admit such a peer.
@@ -285,11 +285,13 @@ class TlsDialer:
         try:
             transport = await trio.open_tcp_stream(host, port)
         except OSError as exc:
-            raise ConnectError(f"cannot connect to {where}", why=_connect_reason(exc)) from exc
+            raise ConnectError(
+                f"cannot connect to {where}", why=_describe_connect_failure(exc)
+            ) from exc
         return await _handshake(transport, self._contexts, where, server=False)
 
 
-def _connect_reason(exc: BaseException) -> str:
+def _describe_connect_failure(exc: BaseException) -> str:
     # With several addresses, Trio raises one OSError caused by a group with one error each.
     cause = exc.__cause__
     if isinstance(cause, BaseExceptionGroup) and cause.exceptions:
@@ -319,7 +321,7 @@ _REASONS: Final = {
 _TRUST_REMEDY: Final = "check that both nodes trust the same CA (security.ca_certificate), that their certificates are valid, and that their clocks are correct"
 
 
-def _tls_error(exc: ssl.SSLError) -> TlsError:
+def _translate_ssl_error(exc: ssl.SSLError) -> TlsError:
     name = exc.reason or ""
     if isinstance(exc, ssl.SSLCertVerificationError):
         expired = exc.verify_code == 10  # X509_V_ERR_CERT_HAS_EXPIRED

@@ -8,7 +8,7 @@ from typing import Any
 
 from novacron.boot.node_view import EngineView
 from novacron.boot.options import EngineOptions, HealthOptions, StopBudget
-from novacron.boot.registry import Definition, construct
+from novacron.boot.registry import ComponentDefinition, construct
 from novacron.component import (
     Component,
     NodeView,
@@ -32,9 +32,9 @@ def component_classes() -> list[type[Component]]:
     """Return every component class of a node, in tie-breaking order."""
     from novacron.api import Api
     from novacron.cache import Cache
-    from novacron.cluster.anchoring.checkpointer import Checkpointer
-    from novacron.cluster.state.component import State
-    from novacron.cluster.trust.component import Trust
+    from novacron.cluster.anchoring.checkpointer import AuditCheckpointer
+    from novacron.cluster.state.component import StateComponent
+    from novacron.cluster.trust.component import ClusterTrust
     from novacron.database import Database
     from novacron.dwcp import Dwcp
     from novacron.environment import Environment, Identity, Resources
@@ -55,9 +55,9 @@ def component_classes() -> list[type[Component]]:
         Database,
         Cache,
         Network,
-        Trust,
-        Checkpointer,
-        State,
+        ClusterTrust,
+        AuditCheckpointer,
+        StateComponent,
         Dwcp,
         Ml,
         Orchestration,
@@ -71,7 +71,7 @@ def component_classes() -> list[type[Component]]:
     ]
 
 
-def engine_options(settings: Settings) -> EngineOptions:
+def boot_engine_options(settings: Settings) -> EngineOptions:
     boot = settings.boot
     return EngineOptions(
         schedule=boot.schedule,
@@ -87,7 +87,7 @@ def engine_options(settings: Settings) -> EngineOptions:
 
 def resolve(
     loaded: LoadedConfiguration, data: DataDirectory, values: dict[Any, object] | None = None
-) -> list[Definition]:
+) -> list[ComponentDefinition]:
     """Construct every component, startable only with the engine's *values*. Raises GraphError."""
     settings = loaded.settings
     inert = EngineView("", os.getpid(), 0.0)
@@ -105,7 +105,7 @@ def check_component_names(loaded: LoadedConfiguration) -> None:
     }
     if not any(named.values()):
         return
-    from novacron.config.errors import ConfigInvalidError, Problem, closest_match
+    from novacron.config.errors import ConfigInvalidError, ConfigProblem, closest_match
 
     known = sorted(component.name for component in component_classes())
     problems = []
@@ -115,7 +115,7 @@ def check_component_names(loaded: LoadedConfiguration) -> None:
                 key = f"boot.{field}.{name}"
                 guess = closest_match(name, known)
                 problems.append(
-                    Problem(
+                    ConfigProblem(
                         key,
                         loaded.source(key),
                         "unknown component",

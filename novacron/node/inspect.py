@@ -10,16 +10,16 @@ from pathlib import Path
 
 from novacron import exits
 from novacron.boot.plan import as_text, plan
-from novacron.boot.registry import Definition
+from novacron.boot.registry import ComponentDefinition
 from novacron.boot.report_store import ReportStore
 from novacron.component import Criticality, JsonObject
 from novacron.config import LoadedConfiguration, data_directory_for
-from novacron.config.errors import Problem
+from novacron.config.errors import ConfigProblem
 from novacron.config.options import load_for_command, load_from
 from novacron.data_directory import DataDirectory
 from novacron.errors import BootError, ConfigError, NovaCronError
 from novacron.lock import check_usable
-from novacron.node.composition import check_component_names, engine_options, resolve
+from novacron.node.composition import boot_engine_options, check_component_names, resolve
 from novacron.node.failures import explain
 from novacron.node.ready.signal import ReadyFile
 
@@ -66,7 +66,7 @@ def check(args: argparse.Namespace) -> int:
 
 
 def _preflight(
-    args: argparse.Namespace, data: DataDirectory, definitions: Iterable[Definition]
+    args: argparse.Namespace, data: DataDirectory, definitions: Iterable[ComponentDefinition]
 ) -> tuple[list[NovaCronError], list[NovaCronError]]:
     """Return the errors that would fail the boot, and those that would degrade the node."""
     failures: list[NovaCronError] = []
@@ -93,7 +93,7 @@ def _error_to_json(error: NovaCronError) -> list[JsonObject]:
     ]
 
 
-def _problems_to_json(problems: Iterable[Problem]) -> list[JsonObject]:
+def _problems_to_json(problems: Iterable[ConfigProblem]) -> list[JsonObject]:
     return [
         {
             "key": problem.key,
@@ -106,7 +106,7 @@ def _problems_to_json(problems: Iterable[Problem]) -> list[JsonObject]:
     ]
 
 
-def show_plan(args: argparse.Namespace) -> int:
+def show_boot_plan(args: argparse.Namespace) -> int:
     try:
         loaded = load_from(args)
         check_component_names(loaded)
@@ -115,7 +115,9 @@ def show_plan(args: argparse.Namespace) -> int:
     except (ConfigError, BootError) as exc:
         sys.stderr.write(explain(exc))
         return exits.CONFIG
-    value = plan(definitions, engine_options(loaded.settings), _last_boot_durations(data, loaded))
+    value = plan(
+        definitions, boot_engine_options(loaded.settings), _last_boot_durations(data, loaded)
+    )
     print(
         json.dumps(value, indent=2) if args.json else as_text(value), end="\n" if args.json else ""
     )
@@ -138,7 +140,7 @@ def _last_boot_durations(data: DataDirectory, loaded: LoadedConfiguration) -> di
     return {}
 
 
-def analyze(args: argparse.Namespace) -> int:
+def analyze_earlier_boot(args: argparse.Namespace) -> int:
     from novacron.boot import analysis
 
     try:

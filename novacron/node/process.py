@@ -17,9 +17,9 @@ import trio
 from novacron import exits
 from novacron.boot import events
 from novacron.boot.checkpoint import BootState
-from novacron.boot.engine import Engine
+from novacron.boot.engine import BootEngine
 from novacron.boot.events import Event
-from novacron.boot.notify import Notifier
+from novacron.boot.notify import SystemdNotifier
 from novacron.boot.process_start import ProcessStart, span
 from novacron.boot.undo import JournalledUndoLog
 from novacron.boot.view import log_event, open_view
@@ -33,7 +33,7 @@ from novacron.http import preload_imports
 from novacron.lock import DataDirectoryLock
 from novacron.log import bind
 from novacron.log.early import configure
-from novacron.node.composition import engine_options, resolve
+from novacron.node.composition import boot_engine_options, resolve
 from novacron.node.failures import early_report, new_view, write_report
 from novacron.node.process_state import ProcessState
 from novacron.node.ready.signal import ReadyFile
@@ -59,7 +59,7 @@ class NodeProcess:
         self._node = new_view(start)
         self._node.prelude = list(prelude)
         self._process_state = ProcessState(data, self._node.boot_id)
-        self._notifier = Notifier.from_environment()
+        self._notifier = SystemdNotifier.from_environment()
         system = loaded.settings.system
         configure(system.log_level, system.log_format)
         bind(boot_id=self._node.boot_id)
@@ -77,32 +77,32 @@ class NodeProcess:
                 ready_file.clear()
                 self._state = BootState(self._data, self._node.boot_id)
                 stack.callback(self._state.close)
-                return self._boot(ready_file)
+                return self._run_boot_engine(ready_file)
         except BootError as exc:
             # Before the engine runs nothing was entered, so there is nothing to roll back.
             report = early_report(self._node, self._start, exc)
             if self._args.report:
                 write_report(Path(self._args.report), report)
-            self._publish(events.BootFailed(report["seconds"], report["failure"]))
+            self._dispatch_boot_event(events.BootFailed(report["seconds"], report["failure"]))
             return exits.FAILED
         finally:
             self._view.close()
             self._notifier.close()
 
-    def _boot(self, ready_file: ReadyFile) -> int:
+    def _run_boot_engine(self, ready_file: ReadyFile) -> int:
         loaded, data, node = self._loaded, self._data, self._node
         undo = JournalledUndoLog(self._state)
         node.configuration_digest = loaded.digest
         self._state.set_configuration(loaded.digest, loaded.as_dict())
-        self._engine = Engine(
+        self._engine = BootEngine(
             resolve(
                 loaded, data, {NodeView: node, Progress: node, UndoLog: undo, ReadyFile: ready_file}
             ),
-            engine_options(loaded.settings),
+            boot_engine_options(loaded.settings),
             node,
-            publish=self._publish,
+            publish=self._dispatch_boot_event,
             state=self._state,
-            save_report=self._save_report,
+            save_report=self._save_boot_report,
             elapsed=self._start.elapsed,
             data_dir=str(data.root),
             log_file=str(data.log / "novacron.log") if loaded.settings.system.log_file else None,
@@ -115,9 +115,9 @@ class NodeProcess:
             span("libraries", began, self._start.elapsed()),
         ]
         try:
-            code = trio.run(self._serve)
+            code = trio.run(self._run_engine_with_signals)
         finally:
-            self._process_state.clear()
+            self._process_state.delete_file()
         # Only cleanup remains: a late signal must not change the exit status.
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             signal.signal(number, signal.SIG_IGN)
@@ -131,7 +131,7 @@ class NodeProcess:
             return exits.FAILED
         return exits.DEGRADED if code == 0 and self._degraded else code
 
-    async def _serve(self) -> int:
+    async def _run_engine_with_signals(self) -> int:
         async with trio.open_nursery() as nursery:
             await nursery.start(self._handle_signals)
             nursery.start_soon(self._notifier.run, self._node.alive)
@@ -146,7 +146,7 @@ class NodeProcess:
             async for number in received:
                 name = signal.Signals(number).name
                 if number == signal.SIGHUP:
-                    await self._reload()
+                    await self._reload_configuration()
                 elif stopping:
                     _log.warning("received %s again: forcing the shutdown", name)
                     self._engine.request_force()
@@ -155,7 +155,7 @@ class NodeProcess:
                     self._engine.request_stop(name)
                     await self._process_state.record_stopping()
 
-    async def _reload(self) -> None:
+    async def _reload_configuration(self) -> None:
         from novacron.node.reload import Outcome, reload
 
         if self._node.stage is NodeState.READY:
@@ -167,7 +167,7 @@ class NodeProcess:
             outcome = Outcome(problem="the node is not READY")
         await self._process_state.record_reload(outcome._asdict())
 
-    def _publish(self, event: Event) -> None:
+    def _dispatch_boot_event(self, event: Event) -> None:
         if isinstance(event, events.NodeStopped):
             event = events.NodeStopped(event.at, self._exit_code(event.code))
         self._view.listen(event)
@@ -177,7 +177,7 @@ class NodeProcess:
             stop = self._loaded.settings.boot.stop
             self._notifier.extend_timeout(stop.drain + stop.cleanup + stop.force)
         if isinstance(event, events.NodeReady):
-            self._on_ready(event)
+            self._finish_boot_when_ready(event)
         elif isinstance(event, events.ComponentReady) and event.name == Identity.name:
             self._bind_node_id()
 
@@ -187,7 +187,7 @@ class NodeProcess:
         assert isinstance(identity, Identity)
         bind(node_id=identity.node_id)
 
-    def _on_ready(self, event: events.NodeReady) -> None:
+    def _finish_boot_when_ready(self, event: events.NodeReady) -> None:
         self._degraded = bool(event.degraded)
         if self._args.modules:
             names = json.dumps(sorted(sys.modules)).encode()
@@ -198,13 +198,15 @@ class NodeProcess:
         if self._args.exit_when_ready:
             self._engine.request_stop("--exit-when-ready")
 
-    def _save_report(self, report: JsonObject) -> str | None:
+    def _save_boot_report(self, report: JsonObject) -> str | None:
         if self._args.report:
             write_report(Path(self._args.report), report)
         # Imported here, after READY.
-        from novacron.boot.report import Report
+        from novacron.boot.report import BootReport
         from novacron.boot.report_store import ReportStore
 
         return str(
-            ReportStore(self._data, self._loaded.settings.boot.keep_reports).write(Report(report))
+            ReportStore(self._data, self._loaded.settings.boot.keep_reports).write(
+                BootReport(report)
+            )
         )

@@ -25,17 +25,17 @@ class ProcessState:
 
     async def record_reload(self, outcome: JsonObject) -> None:
         """Publish the fields of a :class:`novacron.node.reload.Outcome`."""
-        await self._write(reloads=self._state["reloads"] + 1, reload=outcome)
+        await self._write_state_file(reloads=self._state["reloads"] + 1, reload=outcome)
 
     async def record_stopping(self) -> None:
         """Record that the node is stopping, so that no command forces it with a second signal."""
-        await self._write(stopping=True)
+        await self._write_state_file(stopping=True)
 
-    def clear(self) -> None:
+    def delete_file(self) -> None:
         with contextlib.suppress(OSError):
             self._path.unlink()
 
-    async def _write(self, **changes: Any) -> None:
+    async def _write_state_file(self, **changes: Any) -> None:
         import trio  # Commands that only read the file avoid this import.
 
         self._state |= changes

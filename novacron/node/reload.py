@@ -12,7 +12,7 @@ from collections.abc import Collection, Mapping, Sequence
 import trio
 
 from novacron.boot.checkpoint import BootState, StateWriteError
-from novacron.boot.engine import Engine
+from novacron.boot.engine import BootEngine
 from novacron.boot.options import HealthOptions
 from novacron.component import ReloadableComponent
 from novacron.config import LoadedConfiguration
@@ -47,7 +47,7 @@ class Outcome(Record):
         return found
 
 
-async def reload(engine: Engine, state: BootState) -> Outcome:
+async def reload(engine: BootEngine, state: BootState) -> Outcome:
     """Reload the configuration and return the outcome. An invalid one changes nothing."""
     components = {name: unit.component for name, unit in engine.runtime.units.items()}
     configuration = components[Configuration.name]
@@ -57,7 +57,7 @@ async def reload(engine: Engine, state: BootState) -> Outcome:
         check_component_names(requested)
     except ConfigError as exc:
         return _report_unapplied(Outcome(problem=str(exc)), engine, configuration)
-    attempt = _Attempt(configuration.loaded, requested)
+    attempt = _ReloadAttempt(configuration.loaded, requested)
     for component in components.values():
         if isinstance(component, ReloadableComponent):
             await attempt.apply_keys(component)
@@ -77,7 +77,9 @@ async def reload(engine: Engine, state: BootState) -> Outcome:
     return outcome
 
 
-def _report_unapplied(outcome: Outcome, engine: Engine, configuration: Configuration) -> Outcome:
+def _report_unapplied(
+    outcome: Outcome, engine: BootEngine, configuration: Configuration
+) -> Outcome:
     """Report unapplied changes in the log, the status and the deep health check."""
     for sentence in configuration.unapplied_changes:
         engine.view.withdraw_warning(sentence)
@@ -88,7 +90,7 @@ def _report_unapplied(outcome: Outcome, engine: Engine, configuration: Configura
     return outcome
 
 
-class _Attempt:
+class _ReloadAttempt:
     """One reload, from the previous configuration towards the requested one."""
 
     def __init__(self, before: LoadedConfiguration, requested: LoadedConfiguration) -> None:
@@ -113,14 +115,14 @@ class _Attempt:
         if not keys:
             return
         try:
-            await _reload_sections(component, self.running, keys)
+            await _reload_config_sections(component, self.running, keys)
         except Exception as exc:
-            self._note_failure(component, keys, exc)
+            self._record_failure(component, keys, exc)
             self._accepted = [key for key in self._accepted if key not in keys]
             self.running = apply_changes(self._before, self._requested, self._accepted)
             try:
                 # The component may have applied some keys before it failed.
-                await _reload_sections(component, self.running, keys)
+                await _reload_config_sections(component, self.running, keys)
             except Exception:
                 _log.exception(
                     "a component did not return to its previous settings; restart the node",
@@ -134,12 +136,12 @@ class _Attempt:
             try:
                 change = await component.reread(key)
             except Exception as exc:
-                self._note_failure(component, [key], exc)
+                self._record_failure(component, [key], exc)
             else:
                 self._reread += change.applied
                 self._refused += change.need_restart
 
-    def _note_failure(
+    def _record_failure(
         self, component: ReloadableComponent, keys: Sequence[str], error: Exception
     ) -> None:
         if not isinstance(error, NovaCronError):
@@ -150,7 +152,7 @@ class _Attempt:
         self._errors = dict.fromkeys(keys, str(error) or type(error).__name__) | self._errors
 
 
-async def _reload_sections(
+async def _reload_config_sections(
     component: ReloadableComponent, running: LoadedConfiguration, keys: Collection[str]
 ) -> None:
     for section in sorted({key.partition(".")[0] for key in keys}):

@@ -8,33 +8,33 @@ from typing import TYPE_CHECKING
 import trio
 
 from novacron.config.schema import OrchestrationSettings
-from novacron.orchestration.catalog.service import Catalog
-from novacron.orchestration.failover.forecast import Forecast
+from novacron.orchestration.catalog.service import VmCatalog
+from novacron.orchestration.failover.forecast import FailoverForecast
 from novacron.orchestration.failover.hosted import HostedVms
-from novacron.orchestration.failover.ownership import Ownership
-from novacron.orchestration.failover.recovery import Recovery
+from novacron.orchestration.failover.ownership import VmOwnership
+from novacron.orchestration.failover.recovery import VmRecovery
 from novacron.orchestration.failover.service import FailoverService
 from novacron.orchestration.failover.stranded import StrandedVms
 from novacron.orchestration.hosts.calls import HostQuery, HostReport
 from novacron.orchestration.hosts.forwarder import Forwarder
-from novacron.orchestration.hosts.names import NameRegistry
+from novacron.orchestration.hosts.names import VmNameRegistry
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.images.service import ClusterImages
 from novacron.orchestration.images.uses import ImageUses
-from novacron.orchestration.parts import Parts
+from novacron.orchestration.parts import NodeServices
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.replication.replica_store import ReplicaStore
 from novacron.orchestration.replication.replicas import Replicas
 from novacron.orchestration.replication.service import Replication
-from novacron.orchestration.scheduler.drains import Drains
+from novacron.orchestration.scheduler.drains import NodeDrainer
 from novacron.orchestration.scheduler.image_fetcher import ImageFetcher
 from novacron.orchestration.scheduler.rebalancer import Rebalancer
 from novacron.orchestration.scheduler.renames import follow_renames
 from novacron.orchestration.scheduler.service import Scheduler
 
 if TYPE_CHECKING:
-    from novacron.cluster.state.component import State
+    from novacron.cluster.state.component import StateComponent
 
 
 class ClusterServices:
@@ -47,12 +47,12 @@ class ClusterServices:
     def __init__(
         self,
         own: Node,
-        parts: Parts,
+        parts: NodeServices,
         peers: Peers,
         settings: OrchestrationSettings,
         mode: Callable[[], str],
         wait_open: Callable[[], Awaitable[None]],
-        state: State | None = None,
+        state: StateComponent | None = None,
         wait_for_peer: Callable[[], Awaitable[None]] = trio.sleep_forever,
     ) -> None:
         self._wait_open = wait_open
@@ -74,13 +74,13 @@ class ClusterServices:
             settings.labels,
             mode,
         )
-        self.neighbours = Neighbours(own, peers, self._report)
-        self.names = NameRegistry(parts.inventory, parts.admission.names, self.neighbours, peers)
+        self.neighbours = Neighbours(own, peers, self._build_host_report)
+        self.names = VmNameRegistry(parts.inventory, parts.admission.names, self.neighbours, peers)
         parts.admission.names.cluster = self.names
         self.forwarder = Forwarder(
             peers, self.neighbours, self.names, parts.vms, parts.tasks, parts.trash
         )
-        parts.image_catalog.join(self.neighbours)
+        parts.image_catalog.set_neighbours(self.neighbours)
         self.cluster_images = ClusterImages(
             parts.inventory,
             parts.pools,
@@ -117,7 +117,7 @@ class ClusterServices:
             self.forwarder,
             settings.fill_to,
         )
-        self.drains = Drains(
+        self.drains = NodeDrainer(
             parts.inventory,
             parts.tasks,
             parts.predictor,
@@ -161,7 +161,7 @@ class ClusterServices:
             parts.admission,
             replica_store,
         )
-        self.catalog = Catalog(
+        self.catalog = VmCatalog(
             own,
             parts.records,
             parts.events,
@@ -190,7 +190,7 @@ class ClusterServices:
             settings,
             self.catalog,
         )
-        ownership = Ownership(
+        ownership = VmOwnership(
             self.catalog,
             parts.inventory,
             parts.pools,
@@ -199,7 +199,7 @@ class ClusterServices:
             hosted.marked_ids,
             hosted.drop,
         )
-        recovery = Recovery(
+        recovery = VmRecovery(
             self.catalog,
             parts.inventory,
             parts.pools,
@@ -212,7 +212,7 @@ class ClusterServices:
             self.neighbours,
             replica_store,
         )
-        forecast = Forecast(
+        forecast = FailoverForecast(
             self.catalog,
             parts.pools,
             parts.admission,
@@ -258,9 +258,9 @@ class ClusterServices:
         await self._wait_for_peer()
         store = await self._state.store()
         # Imported late: a standalone node does not need it.
-        from novacron.orchestration.hosts.reports import Reports
+        from novacron.orchestration.hosts.reports import HostGossip
 
-        await Reports(store, self.neighbours, self._events, self._report).run()
+        await HostGossip(store, self.neighbours, self._events, self._build_host_report).run()
 
     async def share_names(self) -> None:
         """Publish the names of this node's VMs in the cluster state."""
@@ -272,6 +272,6 @@ class ClusterServices:
         await self._wait_for_peer()
         await follow_renames(self._inventory, self.neighbours)
 
-    async def _report(self, query: HostQuery) -> HostReport:
+    async def _build_host_report(self, query: HostQuery) -> HostReport:
         await self._wait_open()
         return await self.host.report(query)

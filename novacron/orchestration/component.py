@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import trio
 
-from novacron.cluster.state.component import State
+from novacron.cluster.state.component import StateComponent
 from novacron.component import (
     HEALTHY,
     Announcer,
@@ -39,17 +39,17 @@ if TYPE_CHECKING:
     from novacron.orchestration.doctor.service import Doctor
     from novacron.orchestration.failover.service import FailoverService
     from novacron.orchestration.hosts.forwarder import Forwarder
-    from novacron.orchestration.hosts.names import NameRegistry
+    from novacron.orchestration.hosts.names import VmNameRegistry
     from novacron.orchestration.hosts.neighbours import Neighbours
     from novacron.orchestration.hosts.own import OwnHost
     from novacron.orchestration.images.service import ClusterImages
-    from novacron.orchestration.metrics.usage import Usage
+    from novacron.orchestration.metrics.usage import UsageSampler
     from novacron.orchestration.migration.source import MigrationSource
-    from novacron.orchestration.parts import Parts
+    from novacron.orchestration.parts import NodeServices
     from novacron.orchestration.peers import Peers
     from novacron.orchestration.pools.service import PoolService
     from novacron.orchestration.replication.replicas import Replicas
-    from novacron.orchestration.scheduler.drains import Drains
+    from novacron.orchestration.scheduler.drains import NodeDrainer
     from novacron.orchestration.scheduler.rebalancer import Rebalancer
     from novacron.orchestration.scheduler.service import Scheduler
     from novacron.orchestration.vms.agent import Agent
@@ -84,15 +84,15 @@ class Orchestration(Announcer, ObservableComponent):
     tasks: Tasks
     predictor: LifetimePredictor
     events: Events
-    usage: Usage
+    usage: UsageSampler
     peers: Peers
     host: OwnHost
     neighbours: Neighbours
-    names: NameRegistry
+    names: VmNameRegistry
     forwarder: Forwarder
     scheduler: Scheduler
     rebalancer: Rebalancer
-    drains: Drains
+    drains: NodeDrainer
     replicas: Replicas
     failover: FailoverService
     doctor: Doctor
@@ -107,7 +107,7 @@ class Orchestration(Announcer, ObservableComponent):
         network: Network,
         dwcp: Dwcp | None,
         environment: Environment | None = None,
-        state: State | None = None,
+        state: StateComponent | None = None,
         ml: Ml | None = None,
     ) -> None:
         self._identity = identity
@@ -120,7 +120,7 @@ class Orchestration(Announcer, ObservableComponent):
         self._vm_settings = vm_settings
         self._data = data
         self._node = node
-        self._parts: Parts | None = None
+        self._parts: NodeServices | None = None
         self._ready = trio.Event()
         self._opened = trio.Event()
         self._disk_full_error: DatabaseFullError | None = None
@@ -144,7 +144,7 @@ class Orchestration(Announcer, ObservableComponent):
         await trio.sleep(IMPORT_DELAY_SECONDS)
         if self._node.state is NodeState.STOPPING:
             await trio.sleep_forever()
-        parts = await trio.to_thread.run_sync(self._assemble)
+        parts = await trio.to_thread.run_sync(self._construct_services)
         self._parts = parts
         for notice in await self._open(parts):
             self._node.warn(notice)
@@ -188,39 +188,41 @@ class Orchestration(Announcer, ObservableComponent):
                 # A node without QEMU is healthy; VM requests report the error.
                 await parts.hypervisor.probe_host()
 
-    async def _clear_pool_warning(self, parts: Parts, pool: str, warning: str) -> None:
+    async def _clear_pool_warning(self, parts: NodeServices, pool: str, warning: str) -> None:
         with contained("wait for a pool"):
             await parts.pools.wait_usable(pool)
             self._node.withdraw_warning(warning)
 
-    def _assemble(self) -> Parts:
+    def _construct_services(self) -> NodeServices:
         from novacron.orchestration.cluster_services import ClusterServices
         from novacron.orchestration.doctor.service import Doctor
-        from novacron.orchestration.parts import Parts
+        from novacron.orchestration.parts import NodeServices
         from novacron.orchestration.peers import Node, NodePeers
 
         own = Node(self._identity.node_id, self._identity.node_name)
         self.peers = NodePeers(self._network, self._dwcp)
-        parts = Parts(self._vm_settings, self._settings, self._data, self.peers, own.name, self._ml)
+        parts = NodeServices(
+            self._vm_settings, self._settings, self._data, self.peers, own.name, self._ml
+        )
         self.predictor = parts.predictor
-        swarm = ClusterServices(
+        cluster = ClusterServices(
             own,
             parts,
             self.peers,
             self._settings,
-            self._mode,
+            self._network_mode,
             self.wait_open,
             self._state,
             self._network.wait_for_member,
         )
-        self._gossip, self._follow_renames = swarm.gossip, swarm.follow_renames
-        self.host, self.neighbours = swarm.host, swarm.neighbours
-        self.forwarder, self.scheduler = swarm.forwarder, swarm.scheduler
-        self.names, self._share_names = swarm.names, swarm.share_names
-        self.replicas = swarm.replicas
-        self.cluster_images = swarm.cluster_images
-        self.rebalancer, self.drains = swarm.rebalancer, swarm.drains
-        self.failover = swarm.failover
+        self._gossip, self._follow_renames = cluster.gossip, cluster.follow_renames
+        self.host, self.neighbours = cluster.host, cluster.neighbours
+        self.forwarder, self.scheduler = cluster.forwarder, cluster.scheduler
+        self.names, self._share_names = cluster.names, cluster.share_names
+        self.replicas = cluster.replicas
+        self.cluster_images = cluster.cluster_images
+        self.rebalancer, self.drains = cluster.rebalancer, cluster.drains
+        self.failover = cluster.failover
         self.doctor = Doctor(
             own,
             self._node,
@@ -233,11 +235,11 @@ class Orchestration(Announcer, ObservableComponent):
         )
         return parts
 
-    def _mode(self) -> str:
+    def _network_mode(self) -> str:
         environment = self._environment
         return environment.mode.name if environment is not None and environment.available else ""
 
-    async def _open(self, parts: Parts) -> Sequence[str]:
+    async def _open(self, parts: NodeServices) -> Sequence[str]:
         """Load the records, retrying while the disk is full; the VMs keep running meanwhile."""
         from novacron.database.store import DatabaseFullError
 
@@ -313,7 +315,7 @@ class Orchestration(Announcer, ObservableComponent):
     async def pools(self) -> JsonObject:
         """Return the storage pools with their capacity and the nodes that use them."""
         assert self._parts is not None
-        views = await self.pool_service.views()
+        views = await self.pool_service.describe_pools()
         nodes_of = self.cluster_images.pool_nodes
         return {"pools": [view | {"nodes": nodes_of(view["id"])} for view in views]}
 

@@ -18,34 +18,34 @@ from novacron.orchestration.failover.fence import ClusterFence
 from novacron.orchestration.images.catalog import ImageCatalog
 from novacron.orchestration.images.names import ClusterImageNames
 from novacron.orchestration.metrics.faults import FaultMetrics
-from novacron.orchestration.metrics.usage import Usage
+from novacron.orchestration.metrics.usage import UsageSampler
 from novacron.orchestration.migration.destination import MigrationDestination
-from novacron.orchestration.migration.history import HistoryCarrier
+from novacron.orchestration.migration.history import VmHistoryTransfer
 from novacron.orchestration.migration.indexer import ImageIndexer
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.pools.evidence import NodeEvidence
-from novacron.orchestration.pools.proofs import SharingProofs
+from novacron.orchestration.pools.proofs import PoolSharingProofs
 from novacron.orchestration.pools.service import PoolService
 from novacron.orchestration.pools.sharing import PoolSharing
 from novacron.orchestration.replication.replica_index import ReplicaIndex
 from novacron.orchestration.replication.status import ReplicationStatus
 from novacron.orchestration.spec_versions import serve_spec_version
-from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.vms.admission import VmAdmission
 from novacron.orchestration.vms.agent import Agent
 from novacron.orchestration.vms.clones import Clones
 from novacron.orchestration.vms.disks import Disks
-from novacron.orchestration.vms.exports import Exports
+from novacron.orchestration.vms.exports import VmExports
 from novacron.orchestration.vms.guest_access import GuestAccess
 from novacron.orchestration.vms.images import FetchTask, Images
-from novacron.orchestration.vms.imports import Imports
+from novacron.orchestration.vms.imports import VmImports
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.lifetimes import LifetimePredictor
 from novacron.orchestration.vms.overlays import Overlays
-from novacron.orchestration.vms.power import Power
-from novacron.orchestration.vms.power_commands import PowerCommands
-from novacron.orchestration.vms.provisioner import Provisioner
-from novacron.orchestration.vms.restores import Restores
+from novacron.orchestration.vms.power import VmPower
+from novacron.orchestration.vms.power_commands import VmPowerCommands
+from novacron.orchestration.vms.provisioner import VmProvisioner
+from novacron.orchestration.vms.restores import VmRestores
 from novacron.orchestration.vms.service import VmService
 from novacron.orchestration.vms.snapshots import Snapshots
 from novacron.orchestration.vms.trash.recovery import FolderRecovery
@@ -59,7 +59,7 @@ from novacron.vm.spec import Image, Vm
 from novacron.vm.storage.pools import Pool, Pools, pools_of
 
 
-class Parts:
+class NodeServices:
     def __init__(
         self,
         vm_settings: VmSettings,
@@ -77,10 +77,10 @@ class Parts:
             vm_settings,
             data,
             NodeEvidence(self.inventory, self.tasks, peers),
-            trash_entries=self._trash_entries_in,
+            trash_entries=self._count_trash_entries,
         )
         self.pool_sharing = PoolSharing(self.pools, peers)
-        self.sharing_proofs = SharingProofs(self.records, self.pools, self.pool_sharing, peers)
+        self.sharing_proofs = PoolSharingProofs(self.records, self.pools, self.pool_sharing, peers)
         self.trash_store: TrashStore = TrashStore(
             self.records, self.inventory, self.pools, settings.trash_retention
         )
@@ -90,11 +90,16 @@ class Parts:
         self.replica_index = ReplicaIndex(self.records)
         self.replication_status = ReplicationStatus(self.records)
         self.fence = ClusterFence(self.records, self.inventory, self.pools, self.replication_status)
-        self.hypervisor = Hypervisor(vm_settings, data, self.pools, self._on_guest_changed)
-        self.admission = Admission(
-            vm_settings, self.records, self.inventory, self.pools, self.hypervisor, self._running
+        self.hypervisor = Hypervisor(vm_settings, data, self.pools, self._publish_guest_state)
+        self.admission = VmAdmission(
+            vm_settings,
+            self.records,
+            self.inventory,
+            self.pools,
+            self.hypervisor,
+            self._running_vms,
         )
-        self.power = Power(
+        self.power = VmPower(
             self.inventory,
             self.hypervisor,
             self.admission,
@@ -104,7 +109,7 @@ class Parts:
             self.pools,
             self.fence,
         )
-        self.provisioner = Provisioner(
+        self.provisioner = VmProvisioner(
             self.inventory,
             self.pools,
             self.hypervisor,
@@ -116,7 +121,7 @@ class Parts:
         self.overlays = Overlays(
             self.inventory, self.pools, self.hypervisor, self.power, self.tasks
         )
-        restores = Restores(
+        restores = VmRestores(
             self.inventory,
             self.pools,
             self.hypervisor,
@@ -170,10 +175,10 @@ class Parts:
             self.overlays,
             self.snapshots,
         )
-        self.exports = Exports(self.inventory, self.pools, self.tasks, self.overlays)
+        self.exports = VmExports(self.inventory, self.pools, self.tasks, self.overlays)
         self.image_catalog = ImageCatalog(self.inventory, self.pools, peers)
         image_names = ClusterImageNames(self.inventory, self.image_catalog)
-        self.imports = Imports(
+        self.imports = VmImports(
             self.inventory, self.pools, self.power, self.admission, self.tasks, image_names
         )
         self.vms: VmService = VmService(
@@ -189,7 +194,7 @@ class Parts:
             self.clones,
             self.exports,
             self.imports,
-            PowerCommands(self.inventory, self.power, self.tasks, self.fence),
+            VmPowerCommands(self.inventory, self.power, self.tasks, self.fence),
             GuestAccess(self.inventory, self.hypervisor, self.power),
             node_name,
             self.fence,
@@ -198,7 +203,7 @@ class Parts:
             self.inventory,
             self.pools,
             self.tasks,
-            self._other_image_users,
+            self._replica_and_trash_image_users,
             self.hypervisor,
             self.power,
             image_names,
@@ -214,8 +219,8 @@ class Parts:
             peers,
             self.fence,
         )
-        self.usage = Usage(self.power, data.root / "vm" / "usage")
-        self.history = HistoryCarrier(
+        self.usage = UsageSampler(self.power, data.root / "vm" / "usage")
+        self.history = VmHistoryTransfer(
             self.inventory, self.hypervisor, self.power, self.usage, self.replication_status, peers
         )
         self.migration = MigrationSource(
@@ -260,16 +265,16 @@ class Parts:
             self.fence,
         )
 
-    def _running(self) -> Sequence[Vm]:
+    def _running_vms(self) -> Sequence[Vm]:
         return self.power.running()
 
-    def _trash_entries_in(self, pool: str) -> int:
+    def _count_trash_entries(self, pool: str) -> int:
         return self.trash_store.count_in(pool)
 
-    def _other_image_users(self, image: Image) -> list[str]:
+    def _replica_and_trash_image_users(self, image: Image) -> list[str]:
         return self.replica_index.users(image) + self.trash_store.image_users(image)
 
-    def _on_guest_changed(self, guest: Guest) -> None:
+    def _publish_guest_state(self, guest: Guest) -> None:
         self.power.publish_state(guest)
 
     async def open(self) -> Sequence[str]:
@@ -302,11 +307,11 @@ class Parts:
         nursery.start_soon(
             keep_running,
             "monitor the storage pools",
-            partial(self.pools.monitor, self._on_pool_changed),
+            partial(self.pools.monitor, self._notify_vms_of_pool_change),
         )
         return problems
 
-    def _on_pool_changed(self, pool: Pool) -> None:
+    def _notify_vms_of_pool_change(self, pool: Pool) -> None:
         for vm in self.inventory.vms.values():
             if pool.name in pools_of(vm, self.inventory.images):
                 self.events.publish("vm", vm.id, vm.name)

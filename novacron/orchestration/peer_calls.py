@@ -49,18 +49,22 @@ class PeerCall(Generic[Request, Response]):
         Raises NetworkError on timeout (the request may have been carried out), UnknownRequestError
         if the node's release lacks the method, and VmError for a refusal or an invalid response.
         """
-        body = await peers.request(node, self.method, self._encode(request), within=timeout_seconds)
-        return self._decode(self._response, body, "response")
+        body = await peers.request(
+            node, self.method, self._message_to_json(request), within=timeout_seconds
+        )
+        return self._parse_message(self._response, body, "response")
 
     def serve(self, peers: Peers, handler: Callable[[str, Request], Awaitable[Response]]) -> None:
         """Register *handler*, which gets the calling node's id and its request."""
 
-        async def serve_body(node: str, body: JsonObject) -> JsonObject:
-            return self._encode(await handler(node, self._decode(self._request, body, "request")))
+        async def handle_json_request(node: str, body: JsonObject) -> JsonObject:
+            return self._message_to_json(
+                await handler(node, self._parse_message(self._request, body, "request"))
+            )
 
-        peers.register_handler(self.method, serve_body)
+        peers.register_handler(self.method, handle_json_request)
 
-    def _decode(self, model: type[Message], body: JsonObject, role: str) -> Message:
+    def _parse_message(self, model: type[Message], body: JsonObject, role: str) -> Message:
         try:
             return model.model_validate(body)
         except ValidationError as exc:
@@ -72,5 +76,5 @@ class PeerCall(Generic[Request, Response]):
                 remedy="run the same release on both nodes; `novacron doctor` compares them",
             ) from exc
 
-    def _encode(self, message: BaseModel) -> JsonObject:
+    def _message_to_json(self, message: BaseModel) -> JsonObject:
         return message.model_dump(mode="json", by_alias=True, exclude_none=self._omit_none)

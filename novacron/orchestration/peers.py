@@ -13,7 +13,7 @@ from novacron.component import JsonObject
 from novacron.dwcp import Dwcp
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream, StreamHandler
 from novacron.dwcp.amst.transfers.transfers import Transfers
-from novacron.dwcp.pba.service import Pba
+from novacron.dwcp.pba.service import BandwidthService
 from novacron.errors import NetworkError, NovaCronError
 from novacron.network import Network
 from novacron.network.errors import RequestFailedError
@@ -63,13 +63,13 @@ class Peers(Protocol):
     """Requests and streams to other nodes. A peer's errors are raised here as if local."""
 
     @property
-    def pba(self) -> Pba | None:
+    def pba(self) -> BandwidthService | None:
         """The service that predicts and allocates link bandwidth, if it is running."""
 
-    async def find(self, reference: str) -> Node:
+    async def find_node(self, reference: str) -> Node:
         """Resolve a node by name, id or address. Raises NetworkError or VmNotFoundError."""
 
-    def all(self) -> list[Node]:
+    def all_nodes(self) -> list[Node]:
         """Return all other known nodes."""
 
     def round_trips(self) -> dict[str, float | None]:
@@ -92,7 +92,7 @@ class Peers(Protocol):
 
     def serve_streams(self, service: str, handler: StreamHandler) -> None: ...
 
-    def stop_streams(self, service: str) -> None: ...
+    def stop_serving_streams(self, service: str) -> None: ...
 
 
 class NodePeers:
@@ -105,11 +105,11 @@ class NodePeers:
         network.remove_handler(CONTINUATION_METHOD)
         network.register_handler(CONTINUATION_METHOD, self._fragments.serve_fragment)
 
-    async def find(self, reference: str) -> Node:
+    async def find_node(self, reference: str) -> Node:
         try:
             session = await self._network.reach(reference)
         except NetworkError as exc:
-            if ":" in reference or any(reference in (one.name, one.id) for one in self.all()):
+            if ":" in reference or any(reference in (one.name, one.id) for one in self.all_nodes()):
                 raise
             # An unknown node name was tried as a host name.
             raise VmNotFoundError(
@@ -127,7 +127,7 @@ class NodePeers:
         session = self._network.session(node) or await self._network.reach(node)
         try:
             response = await session.request(
-                method, self._encode(session, method, body), within=within
+                method, self._encode_message(session, method, body), within=within
             )
         except RequestFailedError as exc:
             if exc.status == STATUS_UNKNOWN_METHOD:
@@ -141,23 +141,23 @@ class NodePeers:
             peer_messages.decode(await self._fragments.reassemble(session, response, within))
         )
 
-    def _encode(self, session: PeerSession, method: str, content: JsonObject) -> bytes:
+    def _encode_message(self, session: PeerSession, method: str, content: JsonObject) -> bytes:
         message = json.dumps(content).encode()
         if method in COMPRESSED_METHODS or len(message) > max_fragment_bytes(session):
             message = peer_messages.encode(content)
         return self._fragments.split(session, message)
 
     def register_handler(self, method: str, handler: RequestHandler) -> None:
-        async def serve(session: PeerSession, body: bytes) -> bytes:
+        async def handle_peer_request(session: PeerSession, body: bytes) -> bytes:
             request = peer_messages.decode(
                 await self._fragments.reassemble(session, body, TIMEOUT_SECONDS)
             )
             response = await call_handler(handler, session.node_id, request)
-            return self._encode(session, method, response)
+            return self._encode_message(session, method, response)
 
         # The component may be restarted while the node runs.
         self._network.remove_handler(method)
-        self._network.register_handler(method, serve)
+        self._network.register_handler(method, handle_peer_request)
 
     def round_trips(self) -> dict[str, float | None]:
         """Return the round-trip time in seconds to each responsive peer, by node id."""
@@ -170,7 +170,7 @@ class NodePeers:
             < MAX_SILENT_PINGS * session.protocol.local.ping_interval
         }
 
-    def all(self) -> list[Node]:
+    def all_nodes(self) -> list[Node]:
         return [
             Node(node["node_id"], node["name"] or node["node_id"][:8])
             for node in self._network.nodes()[1:]
@@ -185,16 +185,16 @@ class NodePeers:
         return stream
 
     @property
-    def pba(self) -> Pba | None:
+    def pba(self) -> BandwidthService | None:
         """The service that predicts and allocates link bandwidth, if it is running."""
         return self._dwcp.pba if self._dwcp is not None else None
 
     def serve_streams(self, service: str, handler: StreamHandler) -> None:
         self._transfers.streams.register(service, handler)
 
-    def stop_streams(self, service: str) -> None:
+    def stop_serving_streams(self, service: str) -> None:
         with contextlib.suppress(NovaCronError):
-            self._transfers.streams.remove(service)
+            self._transfers.streams.remove_handler(service)
 
     @property
     def _transfers(self) -> Transfers:

@@ -48,25 +48,25 @@ class PublishedPort(Request):
     host_port: int = Field(ge=1, le=65535, description="Host port to listen on.")
     guest_port: int = Field(ge=1, le=65535, description="Guest port to forward to.")
 
-    def stored(self) -> Publish:
+    def to_stored_port(self) -> Publish:
         return Publish(**self.model_dump())
 
 
-def _field_type(one: Declaration) -> Any:
+def _setting_field_type(one: Declaration) -> Any:
     if one.setting.item_limits is None:
         return one.type
     item: Any = Annotated[get_args(one.type)[0], Field(**one.setting.item_limits)]
     return tuple[item, ...]
 
 
-def _field(one: Declaration, default: object, description: str) -> Any:
+def _setting_field(one: Declaration, default: object, description: str) -> Any:
     return Field(default, description=description, **one.setting.limits)
 
 
 def _auto_field(name: str, choice: str) -> Any:
     """Return the field of a setting that the node chooses for a new VM unless it is given."""
     one = SETTINGS[name]
-    return _field(one, None, f"{one.setting.description} Null: {choice}.")
+    return _setting_field(one, None, f"{one.setting.description} Null: {choice}.")
 
 
 if TYPE_CHECKING:
@@ -81,7 +81,10 @@ else:
         "_NewSettings",
         __base__=Request,
         **{
-            name: (_field_type(one), _field(one, one.default, one.setting.description))
+            name: (
+                _setting_field_type(one),
+                _setting_field(one, one.default, one.setting.description),
+            )
             for name, one in SETTINGS.items()
         },
     )
@@ -89,7 +92,7 @@ else:
         "_ChangedSettings",
         __base__=OfVm,
         **{
-            name: (_field_type(one) | None, _field(one, None, one.setting.in_edit))
+            name: (_setting_field_type(one) | None, _setting_field(one, None, one.setting.in_edit))
             for name, one in SETTINGS.items()
             if one.setting.editable
         },

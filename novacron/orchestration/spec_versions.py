@@ -16,10 +16,10 @@ SPEC_VERSION_CALL = PeerCall("vm.spec_version", Empty, SpecVersion)
 
 
 def serve_spec_version(peers: Peers) -> None:
-    async def respond(node: str, request: Empty) -> SpecVersion:
+    async def report_spec_version(node: str, request: Empty) -> SpecVersion:
         return SpecVersion(version=SPEC_VERSION)
 
-    SPEC_VERSION_CALL.serve(peers, respond)
+    SPEC_VERSION_CALL.serve(peers, report_spec_version)
 
 
 async def check_spec_supported(peers: Peers, node: Node, vm: Vm, what: str) -> None:

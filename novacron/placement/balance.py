@@ -40,19 +40,21 @@ def best_step(
     """Return the most worthwhile migration, if any; *without* excludes (VM name, host id) pairs."""
     best: Step | None = None
     for placed in vms:
-        step = _best_step_for_vm(
+        step = _best_migration_for_vm(
             fleet, placed, {host for name, host in without if name == placed.need.name}
         )
-        if step is not None and (best is None or _step_sort_key(step) > _step_sort_key(best)):
+        if step is not None and (
+            best is None or _migration_sort_key(step) > _migration_sort_key(best)
+        ):
             best = step
     return best
 
 
-def _step_sort_key(step: Step) -> tuple[float, float]:
+def _migration_sort_key(step: Step) -> tuple[float, float]:
     return round(step.gain, 3), -sum(step.placed.need.amounts.values())
 
 
-def _best_step_for_vm(fleet: Fleet, placed: Placed, without: Collection[str]) -> Step | None:
+def _best_migration_for_vm(fleet: Fleet, placed: Placed, without: Collection[str]) -> Step | None:
     need, here = placed
     full = fleet.share(here)
     fleet.remove_vm(need, here)
@@ -62,7 +64,7 @@ def _best_step_for_vm(fleet: Fleet, placed: Placed, without: Collection[str]) ->
             return None
         there = fleet.choose(need)
         if there is not None and fleet.hosts[there].id in without:
-            others = (fleet.index(one.host.id) for one in fleet.decide(need).candidates)
+            others = (fleet.host_index(one.host.id) for one in fleet.decide(need).candidates)
             there = next((one for one in others if fleet.hosts[one].id not in without), None)
         if there is None or there == here:
             return None

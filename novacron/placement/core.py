@@ -14,7 +14,7 @@ import numpy
 from numpy.typing import NDArray
 
 from novacron.placement.hosts import CPUS, MEMORY, Demands, Host, Need
-from novacron.placement.lifetimes import Outlook
+from novacron.placement.lifetimes import HostEmptyForecast
 from novacron.placement.rules import find_shortage, why_unfit
 from novacron.record import Record
 
@@ -48,7 +48,7 @@ class Candidate(Record):
     """Utilisation with the VM; see :meth:`Fleet.share`."""
 
 
-class Decision(Record):
+class PlacementDecision(Record):
     """The ranked hosts for a VM, and why the others are excluded."""
 
     candidates: Sequence[Candidate]
@@ -57,7 +57,7 @@ class Decision(Record):
     """The reason for each excluded host, by id."""
 
     @property
-    def host(self) -> Host | None:
+    def best_host(self) -> Host | None:
         return self.candidates[0].host if self.candidates else None
 
     @property
@@ -83,22 +83,25 @@ class Fleet:
     ) -> None:
         self.hosts = list(hosts)
         self.full = full
-        self.outlook: Outlook | None = None
+        self.outlook: HostEmptyForecast | None = None
         """Updated by :meth:`add_vm`. Replace it after time has passed or VMs have left."""
         self._terms = TERMS if terms is None else terms
         names = {name for host in self.hosts for name in host.free}
         self.free = {
-            name: self._column(host.free.get(name, -1.0) for host in self.hosts) for name in names
+            name: self._per_host_array(host.free.get(name, -1.0) for host in self.hosts)
+            for name in names
         }
         self._steps_per_unit = {
-            CPUS: self._column(FULLNESS_STEPS / max(host.cpus, 1e-9) for host in self.hosts),
-            MEMORY: self._column(
+            CPUS: self._per_host_array(
+                FULLNESS_STEPS / max(host.cpus, 1e-9) for host in self.hosts
+            ),
+            MEMORY: self._per_host_array(
                 FULLNESS_STEPS / max(host.memory_bytes, 1e-9) for host in self.hosts
             ),
         }
         self.used = {
-            CPUS: self._column(host.used_cpus for host in self.hosts),
-            MEMORY: self._column(host.used_memory for host in self.hosts),
+            CPUS: self._per_host_array(host.used_cpus for host in self.hosts),
+            MEMORY: self._per_host_array(host.used_memory for host in self.hosts),
         }
         self._fit: dict[Demands, Column] = {}
         self._hosts_by_vm: dict[str, set[int]] = defaultdict(set)
@@ -106,9 +109,9 @@ class Fleet:
         """By VM name: the host and name of each VM with an anti-affinity rule against it."""
         for index, host in enumerate(self.hosts):
             for name, away in host.vms.items():
-                self._index_affinity(name, away, index)
+                self._record_affinity_rules(name, away, index)
 
-    def _column(self, values: Iterable[float]) -> Column:
+    def _per_host_array(self, values: Iterable[float]) -> Column:
         return numpy.fromiter(values, float, len(self.hosts))
 
     def choose(self, need: Need) -> int | None:
@@ -116,7 +119,7 @@ class Fleet:
         left = self._fitting_hosts(need)
         if not len(left) or not left[left.argmax()]:
             return None
-        if self._uses_lifetimes(need):
+        if self._has_lifetime_prediction(need):
             # Fullness takes half of the time, and changes nothing if the best host is not too full.
             terms = (term for term in self._terms.values() if term is not Fleet.fullness)
             best = self._cheapest_host(need, left, terms)
@@ -137,14 +140,14 @@ class Fleet:
                 left = left & (costs == least)
         return int(left.argmax())
 
-    def decide(self, need: Need) -> Decision:
+    def decide(self, need: Need) -> PlacementDecision:
         """Rank the hosts for a VM, and give the reason for each excluded host."""
         fitting = self._fitting_hosts(need)
         judged = {name: term(self, need) for name, term in self._terms.items()}
         costs = {name: column for name, column in judged.items() if column is not None}
         shares = self._shares(need)
         order = numpy.arange(len(self.hosts))
-        return Decision(
+        return PlacementDecision(
             [
                 Candidate(
                     self.hosts[index],
@@ -225,7 +228,7 @@ class Fleet:
         share -= self.full * FULLNESS_STEPS + EPSILON
         room = (
             numpy.zeros_like(share)
-            if self._uses_lifetimes(need)
+            if self._has_lifetime_prediction(need)
             else share * (-FULLNESS_GROUPS / FULLNESS_STEPS)
         )
         numpy.floor(room, out=room)
@@ -240,22 +243,22 @@ class Fleet:
         return numpy.maximum(share, memory, out=share)
 
     def lifetime(self, need: Need) -> Column | None:
-        """Return how likely the VM alone is to keep each host in use; see :meth:`Outlook.costs`."""
+        """Return how likely the VM alone is to keep each host in use; see :meth:`HostEmptyForecast.costs`."""
         return self.outlook.costs(*need.life) if self.outlook and need.life else None
 
-    def _uses_lifetimes(self, need: Need) -> bool:
+    def _has_lifetime_prediction(self, need: Need) -> bool:
         return self.outlook is not None and need.life is not None
 
     def fetching(self, need: Need) -> Column | None:
         """Return the bytes of images and disks that each host would have to fetch."""
         if not need.data:
             return None
-        return self._column(
+        return self._per_host_array(
             sum(size for key, size in need.data.items() if key not in host.data)
             for host in self.hosts
         )
 
-    def index(self, id: str) -> int:
+    def host_index(self, id: str) -> int:
         return next(index for index, host in enumerate(self.hosts) if host.id == id)
 
     def share(self, index: int) -> float:
@@ -270,26 +273,26 @@ class Fleet:
 
     def add_vm(self, need: Need, index: int) -> None:
         """Account for a VM on the host with this index."""
-        self._adjust_usage(need, index, 1)
-        self._index_affinity(need.name, need.away, index)
+        self._adjust_host_usage(need, index, 1)
+        self._record_affinity_rules(need.name, need.away, index)
         if self.outlook and need.life:
-            self.outlook.put(*need.life, index)
+            self.outlook.add_vm(*need.life, index)
 
     def remove_vm(self, need: Need, index: int) -> None:
         """Release a VM's resources on the host with this index."""
-        self._adjust_usage(need, index, -1)
+        self._adjust_host_usage(need, index, -1)
         self._hosts_by_vm[need.name].discard(index)
         for name in need.away:
             self._avoided_by[name].discard((index, need.name))
 
-    def _adjust_usage(self, need: Need, index: int, sign: int) -> None:
+    def _adjust_host_usage(self, need: Need, index: int, sign: int) -> None:
         for name, amount in need.amounts.items():
             if name in self.free:
                 self.free[name][index] -= sign * amount
             if name in self.used:
                 self.used[name][index] += sign * amount
 
-    def _index_affinity(self, vm: str, away: Iterable[str], index: int) -> None:
+    def _record_affinity_rules(self, vm: str, away: Iterable[str], index: int) -> None:
         self._hosts_by_vm[vm].add(index)
         for name in away:
             self._avoided_by[name].add((index, vm))

@@ -40,7 +40,7 @@ def kind_of(cpus: float, memory_bytes: float, rank: int) -> int:
     return (size * SIZE_CLASSES + memory) * (len(RANKS) + 1) + sum(rank >= least for least in RANKS)
 
 
-class Lives(Record):
+class VmLifetimes(Record):
     """Observed VM lifetimes, as parallel arrays."""
 
     kinds: Array
@@ -49,12 +49,12 @@ class Lives(Record):
     """False if the VM still exists."""
 
     @classmethod
-    def of(cls, rows: Sequence[Sequence[float]]) -> Lives:
+    def from_rows(cls, rows: Sequence[Sequence[float]]) -> VmLifetimes:
         kinds, seconds, ended = numpy.array(rows, float).reshape(-1, 3).T
         return cls(kinds.astype(int), seconds.clip(0, AGES_SECONDS[-1]), ended > 0)
 
 
-class Curves:
+class SurvivalCurves:
     """Survival curves: for each kind of VM, the cumulative hazard in each age interval."""
 
     def __init__(self, hazards: Array) -> None:
@@ -62,7 +62,7 @@ class Curves:
         self._before = hazards.cumsum(axis=1) - hazards
 
     @classmethod
-    def fit(cls, lives: Lives) -> Curves:
+    def fit(cls, lives: VmLifetimes) -> SurvivalCurves:
         interval, part = _locate_ages(lives.seconds)
         ends, last, exposure = numpy.zeros((3, KIND_COUNT, len(WIDTHS_SECONDS)))
         for table, amounts in ((ends, lives.ended * 1.0), (last, 1.0), (exposure, part)):
@@ -72,19 +72,19 @@ class Curves:
         return cls((ends + PRIOR_VMS * pooled) / (exposure + PRIOR_VMS))
 
     @classmethod
-    def ageless(cls, lives: Lives) -> Curves:
+    def ageless(cls, lives: VmLifetimes) -> SurvivalCurves:
         """Fit the baseline: one constant hazard, regardless of kind and age."""
         rate = (lives.ended.sum() + PRIOR_HAZARD) / (lives.seconds.sum() + AGES_SECONDS[1])
         return cls(numpy.tile(rate * WIDTHS_SECONDS, (KIND_COUNT, 1)))
 
     @classmethod
-    def from_arrays(cls, arrays: Mapping[str, Array]) -> Curves:
+    def from_arrays(cls, arrays: Mapping[str, Array]) -> SurvivalCurves:
         """Load survival curves from stored arrays. Raises ValueError if they are invalid."""
         if "hazards" not in arrays or arrays["hazards"].shape != (KIND_COUNT, len(WIDTHS_SECONDS)):
             raise ValueError("the model has no survival curves for this release")
         return cls(arrays["hazards"].astype(float))
 
-    def arrays(self) -> dict[str, Array]:
+    def copy_weights(self) -> dict[str, Array]:
         """Return the curves as named arrays for storage."""
         return {"hazards": self._hazards.astype(numpy.float32)}
 
@@ -102,7 +102,7 @@ class Curves:
         )
         return found
 
-    def loss(self, lives: Lives) -> float:
+    def loss(self, lives: VmLifetimes) -> float:
         """Return the mean negative log-likelihood of the observed lifetimes."""
         at = (lives.kinds, _locate_ages(lives.seconds)[0])
         ending = self._before[at] - numpy.log(-numpy.expm1(-self._hazards[at]))
@@ -131,11 +131,11 @@ WEIGHTS = PROBABILITY_STEPS * HORIZONS_SECONDS**2 / (HORIZONS_SECONDS**2).sum() 
 """Late horizons weigh most: a host that empties soon is refilled. Empty hosts cost a step more."""
 
 
-class Outlook:
+class HostEmptyForecast:
     """Predicts when each host will be empty, from the kind, age and host index of each VM."""
 
     def __init__(
-        self, curves: Curves, hosts: int, kinds: Array, ages: Array, places: Array
+        self, curves: SurvivalCurves, hosts: int, kinds: Array, ages: Array, places: Array
     ) -> None:
         self._curves = curves
         self._new = curves.survival(
@@ -154,7 +154,7 @@ class Outlook:
         )
         return found
 
-    def put(self, kind: int, age: float, place: int) -> None:
+    def add_vm(self, kind: int, age: float, place: int) -> None:
         self._empty[:, place] *= 1 - self._survival_at_horizons(kind, age)
 
     def _survival_at_horizons(self, kind: int, age: float) -> Array:

@@ -27,9 +27,9 @@ AUTO = "auto"
 
 def highest_model(hosts: Iterable[Set[str]]) -> str:
     """Return QEMU's ``-cpu`` for the best CPU that all *hosts* (feature sets) support."""
-    everywhere = _common_features(hosts)
+    everywhere = _common_cpu_features(hosts)
     level = next(one for one in NAMED_LEVELS.values() if everywhere.issuperset(one))
-    return _with_mitigations(level, everywhere)
+    return _cpu_model_with_mitigations(level, everywhere)
 
 
 def expand_model(model: str, hosts: Iterable[Set[str]]) -> str:
@@ -40,13 +40,13 @@ def expand_model(model: str, hosts: Iterable[Set[str]]) -> str:
     if name == AUTO:
         expanded = highest_model(hosts)
     elif name in NAMED_LEVELS:
-        expanded = _with_mitigations(NAMED_LEVELS[name], _common_features(hosts))
+        expanded = _cpu_model_with_mitigations(NAMED_LEVELS[name], _common_cpu_features(hosts))
     else:
         return model
     # In QEMU +flag overrides flag=off, but the operator's flags must win.
     named = {flag.lower().replace("_", "-").lstrip("+-").partition("=")[0] for flag in flags}
-    kept = [part for part in expanded.split(",") if part.lstrip("+") not in named]
-    return ",".join((*kept, *flags))
+    remaining = [part for part in expanded.split(",") if part.lstrip("+") not in named]
+    return ",".join((*remaining, *flags))
 
 
 def level_of(model: str) -> str:
@@ -59,9 +59,9 @@ def features(model: str) -> frozenset[str]:
     return frozenset(part[1:] for part in model.split(",") if part.startswith("+"))
 
 
-def _common_features(hosts: Iterable[Set[str]]) -> set[str]:
+def _common_cpu_features(hosts: Iterable[Set[str]]) -> set[str]:
     return set.intersection(*map(set, hosts), {*LEVELS[0], *MITIGATIONS})
 
 
-def _with_mitigations(level: Iterable[str], everywhere: Set[str]) -> str:
+def _cpu_model_with_mitigations(level: Iterable[str], everywhere: Set[str]) -> str:
     return ",+".join((BASE, *level, *(flag for flag in MITIGATIONS if flag in everywhere)))

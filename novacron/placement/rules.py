@@ -29,11 +29,11 @@ def find_shortage(free: Mapping[str, float], amounts: Mapping[str, float]) -> st
     for name, amount in amounts.items():
         left = free.get(name, -1.0)
         if left < amount:
-            return _describe_shortage(name, amount, left)
+            return _describe_resource_shortage(name, amount, left)
     return ""
 
 
-def _describe_shortage(name: str, amount: float, left: float) -> str:
+def _describe_resource_shortage(name: str, amount: float, left: float) -> str:
     if name == CPUS:
         return f"not enough vCPUs: {amount:g} needed, {max(left, 0):g} free"
     if name == MEMORY:

@@ -214,7 +214,7 @@ def _check_limits(payload: bytes) -> None:
         if items > MAX_ITEMS:
             raise ViolationError(ErrorCode.LIMIT, f"a payload holds more than {MAX_ITEMS} values")
         if position >= end:
-            raise _truncated_error()
+            raise _truncated_payload_error()
         size_bytes, size, category = _SHAPES[payload[position]]
         position += 1
         if category == _FORBIDDEN:
@@ -223,7 +223,7 @@ def _check_limits(payload: bytes) -> None:
             )
         if size_bytes:
             if position + size_bytes > end:
-                raise _truncated_error()
+                raise _truncated_payload_error()
             size = int.from_bytes(payload[position : position + size_bytes], "big")
             position += size_bytes
         if is_map[-1] and not left % 2 and category != _TEXT:
@@ -240,10 +240,10 @@ def _check_limits(payload: bytes) -> None:
             raise ViolationError(ErrorCode.LIMIT, f"a string is longer than {MAX_TEXT_BYTES} bytes")
         position += size
         if position > end:
-            raise _truncated_error()
+            raise _truncated_payload_error()
     if position != end:
         raise ViolationError(ErrorCode.ENCODING, "a payload has trailing bytes")
 
 
-def _truncated_error() -> ViolationError:
+def _truncated_payload_error() -> ViolationError:
     return ViolationError(ErrorCode.ENCODING, "a payload is truncated")

@@ -30,7 +30,7 @@ class RoundTrip:
         self.variation: float | None = None
         self.timeout = MIN_RTO_SECONDS
 
-    def sample(self, seconds: float) -> None:
+    def add_rtt_sample(self, seconds: float) -> None:
         if self.smoothed is None or self.variation is None:
             self.smoothed = seconds
             self.variation = seconds / 2
@@ -50,7 +50,7 @@ class Jitter:
         self.value: float | None = None
         self._last: float | None = None
 
-    def sample(self, seconds: float) -> None:
+    def add_rtt_sample(self, seconds: float) -> None:
         if self._last is not None:
             difference = abs(seconds - self._last)
             value = self.value or 0.0
@@ -76,7 +76,7 @@ class _SentPing:
         self.answered = False
 
 
-class Link:
+class PingTracker:
     """Pings sent and answered on one session."""
 
     def __init__(self) -> None:
@@ -86,7 +86,7 @@ class Link:
         self._window: deque[_SentPing] = deque(maxlen=LOSS_WINDOW_PINGS)
         self._clock_offset: float | None = None
 
-    def ping_sent(self, sequence: int, now: float) -> None:
+    def record_ping_sent(self, sequence: int, now: float) -> None:
         self._window.append(_SentPing(sequence, now))
 
     def pong_received(self, sequence: int, now: float) -> float | None:
@@ -101,8 +101,8 @@ class Link:
         sent.answered = True
         seconds = max(now - sent.at, 0.0)
         self.samples += 1
-        self.round_trip.sample(seconds)
-        self.jitter.sample(seconds)
+        self.round_trip.add_rtt_sample(seconds)
+        self.jitter.add_rtt_sample(seconds)
         return seconds
 
     def update_clock_offset(self, sent_ns: int, remote_ns: int, received_ns: int) -> None:

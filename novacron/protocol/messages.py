@@ -26,35 +26,35 @@ Check = Callable[[Any], str]
 """Returns what is wrong with a value, or an empty string."""
 
 
-def _unsigned_check(bits: int, minimum: int = 0) -> Check:
+def _uint_validator(bits: int, minimum: int = 0) -> Check:
     top = (1 << bits) - 1
 
-    def check(value: Any) -> str:
+    def validate_integer_range(value: Any) -> str:
         if isinstance(value, int) and type(value) is not bool and minimum <= value <= top:
             return ""
         return f"must be an integer from {minimum} to {top}"
 
-    return check
+    return validate_integer_range
 
 
-def _text_check(max_bytes: int) -> Check:
-    def check(value: Any) -> str:
+def _text_validator(max_bytes: int) -> Check:
+    def validate_text_length(value: Any) -> str:
         # surrogateescape'd text cannot be encoded; it counts as too long rather than raising.
         if type(value) is str and len(value.encode("utf-8", "replace")) <= max_bytes:
             return ""
         return f"must be a string of at most {max_bytes} bytes"
 
-    return check
+    return validate_text_length
 
 
-def _check_binary(value: Any) -> str:
+def _validate_bytes_field(value: Any) -> str:
     return "" if type(value) is bytes else "must be a byte string"
 
 
 _HEX = frozenset("0123456789abcdef")
 
 
-def _check_node_id(value: Any) -> str:
+def _validate_node_uuid(value: Any) -> str:
     if type(value) is str and len(value) == 36:
         parts = value.split("-")
         if [len(part) for part in parts] == [8, 4, 4, 4, 12] and _HEX.issuperset("".join(parts)):
@@ -63,20 +63,20 @@ def _check_node_id(value: Any) -> str:
 
 
 # The types of fields, each with the check that both sender and receiver apply.
-Version = Annotated[int, _unsigned_check(8, 1)]
-U16 = Annotated[int, _unsigned_check(16)]
-U32 = Annotated[int, _unsigned_check(32)]
-U63 = Annotated[int, _unsigned_check(63)]
-U64 = Annotated[int, _unsigned_check(64)]
-FrameLimit = Annotated[int, _unsigned_check(32, 1024)]
-RequestLimit = Annotated[int, _unsigned_check(16, 1)]
-Uuid = Annotated[str, _check_node_id]
-Method = Annotated[str, _text_check(MAX_METHOD_BYTES)]
-Text64 = Annotated[str, _text_check(64)]
-Text256 = Annotated[str, _text_check(256)]
-Text300 = Annotated[str, _text_check(300)]
-Text512 = Annotated[str, _text_check(512)]
-Binary = Annotated[bytes, _check_binary]
+Version = Annotated[int, _uint_validator(8, 1)]
+U16 = Annotated[int, _uint_validator(16)]
+U32 = Annotated[int, _uint_validator(32)]
+U63 = Annotated[int, _uint_validator(63)]
+U64 = Annotated[int, _uint_validator(64)]
+FrameLimit = Annotated[int, _uint_validator(32, 1024)]
+RequestLimit = Annotated[int, _uint_validator(16, 1)]
+Uuid = Annotated[str, _validate_node_uuid]
+Method = Annotated[str, _text_validator(MAX_METHOD_BYTES)]
+Text64 = Annotated[str, _text_validator(64)]
+Text256 = Annotated[str, _text_validator(256)]
+Text300 = Annotated[str, _text_validator(300)]
+Text512 = Annotated[str, _text_validator(512)]
+Binary = Annotated[bytes, _validate_bytes_field]
 
 
 class Message(Record):

@@ -35,7 +35,7 @@ from novacron.protocol.events import (
     Transmit,
 )
 from novacron.protocol.frames import FrameDecoder
-from novacron.protocol.measure import Link
+from novacron.protocol.measure import PingTracker
 from novacron.protocol.messages import (
     Error,
     Goodbye,
@@ -78,7 +78,7 @@ class LocalParty(Record):
     maximum_version: int = MAX_PROTOCOL_VERSION
 
 
-class SessionMachine:
+class SessionStateMachine:
     """The protocol state machine for one end of a session; *now* starts the handshake timeout.
 
     *certified_id* is the node id in the peer's certificate; None only in tests without TLS.
@@ -97,7 +97,7 @@ class SessionMachine:
         self.local = local
         self.state = State.START if role is Role.INITIATOR else State.AWAIT_HELLO
         self.peer: Established | None = None
-        self.link = Link()
+        self.link = PingTracker()
         self._certified_id = certified_id
         self._wall_clock_ns = wall_clock_ns
         self._decoder = FrameDecoder(MAX_HANDSHAKE_BYTES)
@@ -202,10 +202,10 @@ class SessionMachine:
                 if frame is None:
                     break
                 self._last_frame = now
-                self._handle_message(decode(frame), now, events)
+                self._handle_received_message(decode(frame), now, events)
                 events += self.close_if_drained()
         except ViolationError as violation:
-            self._fail(violation, events)
+            self._fail_on_protocol_violation(violation, events)
         return events
 
     def receive_eof(self) -> list[Event]:
@@ -217,7 +217,7 @@ class SessionMachine:
         why = f"the peer disconnected {where}, without a Goodbye"
         return [Failed("lost", ConnectionLostError("the connection was lost", why=why))]
 
-    def _handle_message(self, message: Message, now: float, events: list[Event]) -> None:
+    def _handle_received_message(self, message: Message, now: float, events: list[Event]) -> None:
         kind = type(message)
         successor = RECEIVE[self.state].get(kind)
         if successor is None:
@@ -225,14 +225,14 @@ class SessionMachine:
                 ErrorCode.STATE, f"the peer sent {kind.__name__} in state {self.state}"
             )
         if isinstance(message, Ping):
-            self._enforce_ping_rate(now)
+            self._reject_ping_flood(now)
             self.state = successor
             pong = Pong(message.sequence, message.clock_ns, self._wall_clock_ns())
             events += (message, Transmit(self.send(pong)))
         elif isinstance(message, Pong):
             self._handle_pong(message, now, events)
         elif isinstance(message, Request):
-            self._handle_request(message, events)
+            self._admit_peer_request(message, events)
         elif isinstance(message, Response):
             if message.id not in self.outgoing_ids:
                 raise ViolationError(
@@ -249,11 +249,11 @@ class SessionMachine:
             self._handle_hello(message, successor, now, events)
             return
         elif isinstance(message, Welcome):
-            self._check_welcome(message)
-            self._establish(Established._read(message._asdict()), now, events)
+            self._validate_welcome_message(message)
+            self._complete_handshake(Established._read(message._asdict()), now, events)
         self.state = successor
 
-    def _enforce_ping_rate(self, now: float) -> None:
+    def _reject_ping_flood(self, now: float) -> None:
         if now - self._ping_window >= 1.0:
             # Pings delayed by an outage arrive all at once, and are not a flood.
             silence = now - self._ping_window - 1.0
@@ -280,7 +280,7 @@ class SessionMachine:
             self.link.update_clock_offset(pong.ping_clock_ns, pong.clock_ns, self._wall_clock_ns())
             events.append(Measured(round_trip))
 
-    def _handle_request(self, request: Request, events: list[Event]) -> None:
+    def _admit_peer_request(self, request: Request, events: list[Event]) -> None:
         if not self.supports_requests:
             raise ViolationError(
                 ErrorCode.STATE, "the peer sent a request, but requests were not negotiated"
@@ -298,7 +298,7 @@ class SessionMachine:
     def _handle_hello(
         self, hello: Hello, successor: State, now: float, events: list[Event]
     ) -> None:
-        self._check_identity(hello)
+        self._verify_peer_node_id(hello)
         local = self.local
         version = min(hello.maximum_version, local.maximum_version)
         if version < max(hello.minimum_version, local.minimum_version):
@@ -311,15 +311,19 @@ class SessionMachine:
             )
         offered = hello.required | hello.optional
         known = local.required | local.optional
-        self._check_features(hello.required & ~known, "the peer requires", "this node lacks")
-        self._check_features(local.required & ~offered, "this node requires", "the peer lacks")
+        self._raise_if_features_missing(
+            hello.required & ~known, "the peer requires", "this node lacks"
+        )
+        self._raise_if_features_missing(
+            local.required & ~offered, "this node requires", "the peer lacks"
+        )
         self.state = successor
         agreed = {"version": version, "features": offered & known}
         events.append(Transmit(self.send(Welcome._read(self._handshake_fields() | agreed))))
-        self._establish(Established._read(hello._asdict() | agreed), now, events)
+        self._complete_handshake(Established._read(hello._asdict() | agreed), now, events)
 
-    def _check_welcome(self, welcome: Welcome) -> None:
-        self._check_identity(welcome)
+    def _validate_welcome_message(self, welcome: Welcome) -> None:
+        self._verify_peer_node_id(welcome)
         local = self.local
         if not local.minimum_version <= welcome.version <= local.maximum_version:
             raise ViolationError(
@@ -328,12 +332,14 @@ class SessionMachine:
                 why=f"this node offered {local.minimum_version} to {local.maximum_version}",
             )
         known = local.required | local.optional
-        self._check_features(welcome.features & ~known, "the peer uses", "this node did not offer")
-        self._check_features(
+        self._raise_if_features_missing(
+            welcome.features & ~known, "the peer uses", "this node did not offer"
+        )
+        self._raise_if_features_missing(
             local.required & ~welcome.features, "this node requires", "the peer lacks"
         )
 
-    def _check_features(self, missing: int, who: str, verdict: str) -> None:
+    def _raise_if_features_missing(self, missing: int, who: str, verdict: str) -> None:
         if missing:
             raise ViolationError(
                 ErrorCode.FEATURE,
@@ -342,7 +348,7 @@ class SessionMachine:
                 remedy="upgrade the older node",
             )
 
-    def _check_identity(self, peer: Hello | Welcome) -> None:
+    def _verify_peer_node_id(self, peer: Hello | Welcome) -> None:
         node_id = peer.node_id
         if node_id == self.local.node_id and peer.boot_id != self.local.boot_id:
             raise ViolationError(
@@ -364,7 +370,7 @@ class SessionMachine:
                 why=f"its certificate was issued for {self._certified_id}",
             )
 
-    def _establish(self, peer: Established, now: float, events: list[Event]) -> None:
+    def _complete_handshake(self, peer: Established, now: float, events: list[Event]) -> None:
         self.peer = peer
         self._decoder.max_payload = self.local.max_frame_bytes
         self._next_ping = now
@@ -413,7 +419,7 @@ class SessionMachine:
             sequence = self._ping_sequence
             self._ping_sequence = (sequence + 1) & 0xFFFFFFFF
             events.append(Transmit(self.send(Ping(sequence, self._wall_clock_ns()))))
-            self.link.ping_sent(sequence, now)
+            self.link.record_ping_sent(sequence, now)
             self._last_ping = now
             self._extra_pings = max(self._extra_pings - 1, 0)
             self._next_ping = now + (
@@ -427,7 +433,7 @@ class SessionMachine:
         events.append(Transmit(self.send(Error(ErrorCode.TIMEOUT, what))))
         events.append(Failed(reason, SessionTimeoutError(what, key=key)))
 
-    def _fail(self, violation: ViolationError, events: list[Event]) -> None:
+    def _fail_on_protocol_violation(self, violation: ViolationError, events: list[Event]) -> None:
         # The text sent to the peer is our own: it contains none of its bytes and no secrets.
         text = violation.what + (f": {violation.why}" if violation.why else "")
         code = violation.error_code

@@ -56,13 +56,13 @@ class ClockStepDetector:
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self._offset = self._read_offset()
+        self._offset = self._wall_clock_minus_boottime()
 
     def measure_step(self) -> float:
         """Return the clock step since the last call in seconds: negative if back, 0 if none."""
-        before, self._offset = self._offset, self._read_offset()
+        before, self._offset = self._offset, self._wall_clock_minus_boottime()
         step = self._offset - before
         return step if abs(step) >= MIN_STEP_SECONDS else 0.0
 
-    def _read_offset(self) -> float:
+    def _wall_clock_minus_boottime(self) -> float:
         return self._now() - time.clock_gettime(time.CLOCK_BOOTTIME)

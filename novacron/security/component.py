@@ -38,18 +38,18 @@ from novacron.config.schema import ApiSettings, NetworkSettings, SecuritySetting
 from novacron.data_directory import DataDirectory
 from novacron.environment.identity import Identity
 from novacron.observe import Gauge
-from novacron.security.access.tokens import Tokens
+from novacron.security.access.tokens import NodeTokens
 from novacron.security.audit.log import AuditLog
 from novacron.security.clock import ClockRecord, ClockStepDetector
 from novacron.security.errors import AuditUnavailableError, ClockSetBackError, StorageFailedError
 from novacron.security.keys.keyring import Keyring
-from novacron.security.keys.master import ModuleOptions
+from novacron.security.keys.master import Pkcs11Options
 from novacron.security.pki.certificates import Certificates
 from novacron.security.pki.names import certificate_names
 from novacron.security.storage import make_directories
 
 if TYPE_CHECKING:
-    from novacron.security.pki.issuer import Issuer
+    from novacron.security.pki.issuer import CertificateIssuer
     from novacron.security.pki.join_tokens import JoinTokens
 
 MAINTENANCE_INTERVAL_SECONDS = 3600.0
@@ -105,7 +105,7 @@ class Security(ObservableComponent, ReloadableComponent):
             network.listen_address, network.advertise_address, api.listen_address
         )
         self.certificates = Certificates(directory, settings, self.keyring, names, now=now)
-        self.tokens = Tokens(directory, now=now)
+        self.tokens = NodeTokens(directory, now=now)
         self.audit = AuditLog.from_settings(settings, directory, now=now)
         self.clock = ClockRecord(directory, now=now)
         self._steps = ClockStepDetector(now)
@@ -143,7 +143,7 @@ class Security(ObservableComponent, ReloadableComponent):
         """
         node_id = str(self._identity.node_id)
         created, warnings = await trio.to_thread.run_sync(self._open, node_id)
-        self._warn(warnings)
+        self._report_new_warnings(warnings)
         self._set_warning("set back", self._set_back_warning)
         self._set_warning("audit", self._audit_warning)
         self._set_warning("expiry", self.certificates.expiry_warning)
@@ -156,7 +156,7 @@ class Security(ObservableComponent, ReloadableComponent):
             )
         self._boot_recorded = trio.Event()
         self._maintenance_scope = trio.CancelScope()
-        nursery.start_soon(self._record_boot, created, warnings)
+        nursery.start_soon(self._audit_node_start, created, warnings)
         nursery.start_soon(self._maintenance_loop, self.certificates.material.certificate)
 
     @cached_property
@@ -170,11 +170,11 @@ class Security(ObservableComponent, ReloadableComponent):
     def master_key_in_hsm(self) -> bool:
         return self._settings.master_key.startswith("pkcs11:")
 
-    def issuer(self) -> Issuer:
+    def issuer(self) -> CertificateIssuer:
         """Return the node certificate issuer. Use a thread: the first call imports X.509."""
-        from novacron.security.pki.issuer import Issuer
+        from novacron.security.pki.issuer import CertificateIssuer
 
-        return Issuer(
+        return CertificateIssuer(
             self._directory,
             self._settings,
             self.keyring,
@@ -188,9 +188,9 @@ class Security(ObservableComponent, ReloadableComponent):
         """Do all the disk I/O of a boot, in a single worker thread call."""
         first = documents.file_stamp(self.keyring.path) is None
         with _preload_x509() if first else contextlib.nullcontext():
-            return self._open_files(node_id)
+            return self._load_credentials_and_audit_log(node_id)
 
-    def _open_files(self, node_id: str) -> tuple[bool, list[str]]:
+    def _load_credentials_and_audit_log(self, node_id: str) -> tuple[bool, list[str]]:
         if not self._settings.core_dumps:
             _disable_core_dumps()
         for path in make_directories(self._directory):
@@ -224,7 +224,7 @@ class Security(ObservableComponent, ReloadableComponent):
         self._audit_warning = more[-1] if more and self.audit.failure else ""
         return created, warnings + more
 
-    async def _record_boot(self, created: bool, warnings: list[str]) -> None:
+    async def _audit_node_start(self, created: bool, warnings: list[str]) -> None:
         boot_id = self._node.boot_id
         try:
             await self.record(
@@ -254,14 +254,14 @@ class Security(ObservableComponent, ReloadableComponent):
                         await self.audit.retry()
                 with contextlib.suppress(AuditUnavailableError):  # reported by health
                     await self.audit.flush_denials()
-                present = documents.file_stamp(path)
+                stamp = documents.file_stamp(path)
                 # Always retry after a failure: the files may have been only partly replaced.
-                troubled = self._maintenance_error or self._was_invalid
-                if troubled or present != seen or trio.current_time() >= self._maintenance_due:
+                needs_retry = self._maintenance_error or self._was_invalid
+                if needs_retry or stamp != seen or trio.current_time() >= self._maintenance_due:
                     self._maintenance_due = trio.current_time() + MAINTENANCE_INTERVAL_SECONDS
                     async with self._lock:
                         await self.run_maintenance()
-                    seen = present
+                    seen = stamp
 
     def _check_clock(self) -> None:
         """Report clock steps, and trigger maintenance when the certificate's validity changes.
@@ -372,7 +372,7 @@ class Security(ObservableComponent, ReloadableComponent):
 
     async def _switch_master_key(self, settings: SecuritySettings) -> None:
         """Switch to the configured master key. On error, the previous key stays in use."""
-        options = ModuleOptions.from_settings(settings, self._directory)
+        options = Pkcs11Options.from_settings(settings, self._directory)
         stamp = await trio.to_thread.run_sync(_master_key_stamp, settings)
         await trio.to_thread.run_sync(
             lambda: self.keyring.switch_master_key(settings.master_key, options, finish=False)
@@ -389,14 +389,14 @@ class Security(ObservableComponent, ReloadableComponent):
         if not self.keyring.is_rotation_pending():
             return
         try:
-            settled = await trio.to_thread.run_sync(self.keyring.finish_rotation)
+            retired = await trio.to_thread.run_sync(self.keyring.finish_rotation)
         except Exception as exc:
             _LOG.warning(
                 "cannot retire the previous master key, which still opens the keyring; will retry",
                 extra={"why": str(exc)},
             )
             return
-        if settled:
+        if retired:
             _LOG.info("retired the previous master key")
             await self.record("key.settle", "keyring")
 
@@ -408,7 +408,7 @@ class Security(ObservableComponent, ReloadableComponent):
         material, warnings = await trio.to_thread.run_sync(
             lambda: self.certificates.find_renewal(force=force)
         )
-        self._warn(warnings)
+        self._report_new_warnings(warnings)
         self._set_warning("expiry", self.certificates.expiry_warning)
         if material is None:
             return False
@@ -424,7 +424,7 @@ class Security(ObservableComponent, ReloadableComponent):
         """Write an audit record with this node as the actor."""
         await self.audit.append(action, f"node:{self._identity.node_id}", target, details=details)
 
-    def _warn(self, warnings: list[str]) -> None:
+    def _report_new_warnings(self, warnings: list[str]) -> None:
         for warning in warnings:
             if warning not in self._warned:
                 self._warned.add(warning)
@@ -437,7 +437,7 @@ class Security(ObservableComponent, ReloadableComponent):
             self._warned.discard(before)
             self._node.withdraw_warning(before)
         if warning:
-            self._warn([warning])
+            self._report_new_warnings([warning])
 
     async def health_check(self, depth: HealthDepth) -> Health:
         """Report degraded if the certificate is invalid, or the audit log or maintenance fails."""
@@ -484,9 +484,9 @@ class Security(ObservableComponent, ReloadableComponent):
         self._maintenance_scope.cancel()
         # Wait for the maintenance thread before closing its files.
         async with self._lock:
-            await trio.to_thread.run_sync(self._close, opened)
+            await trio.to_thread.run_sync(self._audit_stop_and_close, opened)
 
-    def _close(self, opened: bool) -> None:
+    def _audit_stop_and_close(self, opened: bool) -> None:
         try:
             if opened:
                 self.audit.flush_denials_blocking()
@@ -535,12 +535,12 @@ def _remove_stale_temp_files(directory: Path) -> None:
 def _preload_x509() -> Iterator[None]:
     """Import X.509 (30 ms) in a background thread while the first boot waits for the disk."""
 
-    def load() -> None:
+    def import_x509() -> None:
         # The code that needs it reports why it cannot be imported.
         with contextlib.suppress(ImportError):
             import cryptography.x509  # noqa: F401
 
-    thread = threading.Thread(target=load, name="novacron import x509", daemon=True)
+    thread = threading.Thread(target=import_x509, name="novacron import x509", daemon=True)
     try:
         thread.start()
     except RuntimeError:

@@ -12,7 +12,7 @@ from novacron.tasks.record import Task
 from novacron.tasks.trace import TaskTrace
 
 
-class Entry:
+class TaskEntry:
     __slots__ = (
         "cancel_requested",
         "changed",
@@ -42,7 +42,7 @@ class Entry:
         """Whether the finished task holds its resources again to retry its rollback."""
 
     @classmethod
-    def restored(cls, task: Task) -> Entry:
+    def restored(cls, task: Task) -> TaskEntry:
         """Load a stored task; its age in milliseconds exceeds any version that clients saw."""
         entry = cls(task)
         entry.version += max(0, int((time.time() - task.created_at) * 1000))

@@ -21,12 +21,12 @@ from novacron.component import JsonObject
 from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.errors import DatabaseError, NovaCronError, VmConflictError
-from novacron.tasks.entry import Entry
+from novacron.tasks.entry import TaskEntry
 from novacron.tasks.events import Events
 from novacron.tasks.progress import Progress, Speed
 from novacron.tasks.record import Task, TaskArguments, Undo, UndoStep
 from novacron.tasks.references import find, matching_ids
-from novacron.tasks.rollback import Rollbacks, Trashed, blocked_error, with_trashed
+from novacron.tasks.rollback import Rollbacks, Trashed, pending_rollback_error, with_trashed
 from novacron.tasks.stored_records import UnreadableRecord, load_records
 
 __all__ = ["ENDED", "Task", "TaskContext", "Tasks"]
@@ -43,7 +43,7 @@ RETRY_DELAY_SECONDS = 2.0
 class TaskContext:
     """A handler's interface to one attempt of a task."""
 
-    def __init__(self, tasks: Tasks, entry: Entry) -> None:
+    def __init__(self, tasks: Tasks, entry: TaskEntry) -> None:
         self._tasks = tasks
         self._entry = entry
 
@@ -73,11 +73,11 @@ class TaskContext:
         """Store an undo step before causing its effect, in one transaction with *changes*."""
         stored = Undo(kind=step.KIND, arguments=step.model_dump(mode="json"))
         task = self.task.model_copy(update={"undo": (*self.task.undo, stored)})
-        await self._tasks._save(self._entry, task, changes)
+        await self._tasks._save_task(self._entry, task, changes)
 
     async def commit(self, *changes: Change, result: Mapping[str, Any] | None = None) -> None:
         """Atomically apply *changes*, mark the task done and discard its undo steps."""
-        await self._tasks._finish(self._entry, "done", changes, result=result or {})
+        await self._tasks._mark_task_ended(self._entry, "done", changes, result=result or {})
 
 
 Arguments = TypeVar("Arguments", bound=TaskArguments)
@@ -96,11 +96,11 @@ class Tasks:
         self._records = records
         self._events = events
         self._settings = settings
-        self._entries: dict[str, Entry] = {}
-        self._unfinished: dict[str, Entry] = {}
+        self._entries: dict[str, TaskEntry] = {}
+        self._unfinished: dict[str, TaskEntry] = {}
         """Tasks that are waiting, running or pending rollback, oldest first."""
         self._handlers: dict[str, Handler] = {}
-        self._rollbacks = Rollbacks(self._save)
+        self._rollbacks = Rollbacks(self._save_task)
         self._held: set[str] = set()
         self._idle: set[str] = set()
         self._despite_rollback: set[str] = set()
@@ -123,10 +123,10 @@ class Tasks:
         *despite_rollback*: it runs even if an earlier rollback fails again, as a stop must.
         """
 
-        async def run(context: TaskContext) -> None:
+        async def call_task_handler(context: TaskContext) -> None:
             await handler(context, kind.model_validate(context.task.arguments))
 
-        self._handlers[kind.KIND] = run
+        self._handlers[kind.KIND] = call_task_handler
         if idle:
             self._idle.add(kind.KIND)
         if despite_rollback:
@@ -146,10 +146,10 @@ class Tasks:
         ca96932b, which reused file names; other steps of that release's finished tasks are dropped.
         """
 
-        async def run(**arguments: Any) -> Trashed:
+        async def call_undo_handler(**arguments: Any) -> Trashed:
             return await handler(kind.model_validate(arguments))
 
-        self._rollbacks.register(kind.KIND, run, safe_later=safe_later)
+        self._rollbacks.register_undo_handler(kind.KIND, call_undo_handler, safe_later=safe_later)
 
     async def enqueue(
         self,
@@ -175,14 +175,14 @@ class Tasks:
             overtakes=overtakes,
             deadline=deadline_seconds,
         )
-        entry = Entry(task)
+        entry = TaskEntry(task)
         await trio.lowlevel.checkpoint_if_cancelled()
         # A task that is stored but unknown here would run unexpectedly after the next restart.
         with trio.CancelScope(shield=True):
-            await self._records.apply(self._to_record(task))
+            await self._records.apply(self._task_to_db_record(task))
         self._entries[task.id] = self._unfinished[task.id] = entry
-        self._publish(entry)
-        self._start_waiting()
+        self._publish_task_event(entry)
+        self._start_waiting_tasks()
         return task
 
     def active(self, id: str) -> Sequence[Task]:
@@ -206,7 +206,7 @@ class Tasks:
         """Load the stored tasks. :meth:`run` rolls back those that were interrupted."""
         tasks, self.unreadable = await load_records(self._records, "task", Task, "task")
         for task in sorted(tasks, key=lambda task: task.created_at):
-            entry = self._entries[task.id] = Entry.restored(task)
+            entry = self._entries[task.id] = TaskEntry.restored(task)
             if task.state not in ENDED or task.undo:
                 self._unfinished[task.id] = entry
 
@@ -219,7 +219,7 @@ class Tasks:
         for entry in self._entries.values():
             if entry.task.kind == kind and (task := change(entry.task)) != entry.task:
                 entry.task = task
-                changes.append(self._to_record(task))
+                changes.append(self._task_to_db_record(task))
         if changes:
             await self._records.apply(*changes)
         return bool(changes)
@@ -239,7 +239,7 @@ class Tasks:
             task = entry.task
             if task.state == "running":
                 if task.resumes:
-                    await self._save(entry, task.model_copy(update={"state": "waiting"}))
+                    await self._save_task(entry, task.model_copy(update={"state": "waiting"}))
                     continue
                 error = {
                     "what": f"{task.kind} of {task.subject} was interrupted",
@@ -248,10 +248,10 @@ class Tasks:
                     "remedy": "run the operation again",
                     "code": "task.cut_off",
                 }
-                await self._finish(entry, "failed", (), error=error)
+                await self._mark_task_ended(entry, "failed", (), error=error)
         self._nursery = nursery
         nursery.start_soon(self._retry_rollbacks)
-        self._start_waiting()
+        self._start_waiting_tasks()
 
     def close(self) -> None:
         """Stop starting tasks. Running ones are rolled back when the node next starts."""
@@ -267,13 +267,13 @@ class Tasks:
 
     def view(self, reference: str) -> JsonObject:
         """Return a task as JSON. Raises VmNotFoundError."""
-        return self._find(reference).view()
+        return self._find_task(reference).view()
 
     async def watch(
         self, reference: str, version: int = 0, wait_seconds: float = 0.0
     ) -> JsonObject:
         """Return the task once its version exceeds *version*, or after *wait_seconds*."""
-        entry = self._find(reference)
+        entry = self._find_task(reference)
         with trio.move_on_after(wait_seconds):
             while entry.version <= version and entry.task.state not in ENDED:
                 await entry.changed.wait()
@@ -288,7 +288,7 @@ class Tasks:
 
     async def cancel(self, reference: str) -> JsonObject:
         """Cancel a task and await its rollback, or abandon a failing one. Raises VmConflictError."""
-        entry = self._find(reference)
+        entry = self._find_task(reference)
         if entry.task.state in ENDED and entry.task.rollback_error:
             await self._rollbacks.abandon(entry)
             return entry.view()
@@ -303,9 +303,9 @@ class Tasks:
             await self.wait_ended(entry.task.id)
         else:
             with trio.CancelScope(shield=True):
-                await self._finish(entry, "cancelled", ())
+                await self._mark_task_ended(entry, "cancelled", ())
             # It may have blocked later tasks from the resources that it was waiting for.
-            self._start_waiting()
+            self._start_waiting_tasks()
         return entry.view()
 
     def busy(self, id: str) -> str:
@@ -329,7 +329,7 @@ class Tasks:
             for id in entry.task.holds[:1]
         }
 
-    def _start_waiting(self) -> None:
+    def _start_waiting_tasks(self) -> None:
         if self._nursery is None:
             return
         # First in, first out: a waiting task blocks later ones from the resources it needs.
@@ -340,7 +340,9 @@ class Tasks:
                 continue
             if task.overtakes:
                 entry.scope = trio.CancelScope()
-                spans.context_with(entry.trace.span).run(self._nursery.start_soon, self._run, entry)
+                spans.context_with(entry.trace.span).run(
+                    self._nursery.start_soon, self._run_task_with_retries, entry
+                )
                 continue
             idle = task.kind in self._idle
             if self._running >= self._settings.parallel_tasks and not idle:
@@ -349,13 +351,15 @@ class Tasks:
                 self._running += not idle
                 self._held.update(task.holds)
                 entry.scope = trio.CancelScope()
-                spans.context_with(entry.trace.span).run(self._nursery.start_soon, self._run, entry)
+                spans.context_with(entry.trace.span).run(
+                    self._nursery.start_soon, self._run_task_with_retries, entry
+                )
             needed.update(task.holds)
 
-    async def _run(self, entry: Entry) -> None:
+    async def _run_task_with_retries(self, entry: TaskEntry) -> None:
         try:
             while entry.task.state not in ENDED:
-                await self._attempt(entry)
+                await self._run_one_attempt(entry)
         except DatabaseError as exc:
             # The records cannot be written: the node rolls the task back at its next start.
             log.error("cannot save task %s: %s", entry.task.id, exc)
@@ -365,9 +369,9 @@ class Tasks:
                 self._held.difference_update(entry.task.holds)
             entry.scope = None
         # Not in `finally`: when the node stops, each task would be cancelled and start the next.
-        self._start_waiting()
+        self._start_waiting_tasks()
 
-    async def _attempt(self, entry: Entry) -> None:
+    async def _run_one_attempt(self, entry: TaskEntry) -> None:
         task = entry.task
         scope = entry.scope = trio.CancelScope()
         if entry.cancel_requested:
@@ -384,7 +388,7 @@ class Tasks:
                 "attempts": task.attempts + 1,
                 "started_at": task.started_at or now,
             }
-            await self._save(entry, task.model_copy(update=changes))
+            await self._save_task(entry, task.model_copy(update=changes))
             try:
                 handler = self._handlers.get(task.kind)
                 if handler is None:
@@ -424,19 +428,19 @@ class Tasks:
             if error is None:
                 await self._end_cancelled(entry)
             elif not retry:
-                await self._finish(entry, "failed", (), error=error)
+                await self._mark_task_ended(entry, "failed", (), error=error)
         if retry:
             entry.scope = trio.CancelScope()
             with entry.scope:
                 await trio.sleep(RETRY_DELAY_SECONDS * 2 ** (entry.task.attempts - 1))
             if entry.cancel_requested:
-                await self._finish(entry, "cancelled", ())
+                await self._mark_task_ended(entry, "cancelled", ())
 
-    async def _end_cancelled(self, entry: Entry) -> None:
+    async def _end_cancelled(self, entry: TaskEntry) -> None:
         """Finish a task that was cancelled on request or by its deadline, not by a node stop."""
         task = entry.task
         if entry.cancel_requested:
-            await self._finish(entry, "cancelled", ())
+            await self._mark_task_ended(entry, "cancelled", ())
         else:
             error = {
                 "what": f"{task.kind} of {task.subject} timed out",
@@ -444,9 +448,9 @@ class Tasks:
                 "remedy": "",
                 "code": "task.deadline",
             }
-            await self._finish(entry, "failed", (), error=error)
+            await self._mark_task_ended(entry, "failed", (), error=error)
 
-    async def _finish_rollbacks(self, entry: Entry) -> None:
+    async def _finish_rollbacks(self, entry: TaskEntry) -> None:
         """Retry pending rollbacks on the task's resources, newest first. Raises VmConflictError."""
         task = entry.task
         for other in reversed(list(self._unfinished.values())):
@@ -454,7 +458,7 @@ class Tasks:
             if other.task.rollback_error and related:
                 done = await self._rollbacks.run(other)
                 if not done and (other is entry or task.kind not in self._despite_rollback):
-                    raise blocked_error(other.task, task)
+                    raise pending_rollback_error(other.task, task)
 
     async def _retry_rollbacks(self) -> None:
         """Periodically retry failed rollbacks: a cause such as an unmounted pool may clear up."""
@@ -469,7 +473,7 @@ class Tasks:
                 ):
                     await self._retry_rollback(entry)
 
-    async def _retry_rollback(self, entry: Entry) -> None:
+    async def _retry_rollback(self, entry: TaskEntry) -> None:
         holds = entry.task.holds
         if self._nursery is None or not self._held.isdisjoint(holds):
             return
@@ -483,24 +487,26 @@ class Tasks:
         finally:
             entry.retrying_rollback = False
             self._held.difference_update(holds)
-        self._start_waiting()
+        self._start_waiting_tasks()
 
-    def _to_record(self, task: Task) -> Put:
+    def _task_to_db_record(self, task: Task) -> Put:
         return Put("task", task.id, None, task.model_dump_json())
 
-    async def _save(self, entry: Entry, task: Task, changes: Iterable[Change] = ()) -> None:
+    async def _save_task(
+        self, entry: TaskEntry, task: Task, changes: Iterable[Change] = ()
+    ) -> None:
         await trio.lowlevel.checkpoint_if_cancelled()
         # Once a commit is stored, a cancellation must not make the task roll back.
         with trio.CancelScope(shield=True):
-            await self._records.apply(*changes, self._to_record(task))
+            await self._records.apply(*changes, self._task_to_db_record(task))
         entry.task = task
         if task.state in ENDED and not task.undo:
             self._unfinished.pop(task.id, None)
-        self._publish(entry)
+        self._publish_task_event(entry)
 
-    async def _finish(
+    async def _mark_task_ended(
         self,
-        entry: Entry,
+        entry: TaskEntry,
         state: str,
         changes: Iterable[Change],
         *,
@@ -515,12 +521,12 @@ class Tasks:
         }
         if state == "done":
             ended["undo"] = ()
-        await self._save(
+        await self._save_task(
             entry, entry.task.model_copy(update=ended), [*changes, *self._prune_history()]
         )
         if error is not None:
             log.warning("%s of %s failed: %s", entry.task.kind, entry.task.subject, error["what"])
-        entry.trace.end(entry.task)
+        entry.trace.end_spans(entry.task)
 
     def _prune_history(self) -> Sequence[Change]:
         """Drop the oldest ended tasks beyond the history limit, and return the database changes."""
@@ -531,15 +537,15 @@ class Tasks:
             del self._entries[id]
         return [Remove("task", id) for id in surplus]
 
-    def _set_progress(self, entry: Entry, progress: Progress) -> None:
+    def _set_progress(self, entry: TaskEntry, progress: Progress) -> None:
         entry.progress = progress
         entry.trace.step(progress.text)
         now = trio.current_time()
         if now - entry.published_at >= PROGRESS_INTERVAL_SECONDS or progress.done == progress.total:
             entry.published_at = now
-            self._publish(entry)
+            self._publish_task_event(entry)
 
-    def _publish(self, entry: Entry) -> None:
+    def _publish_task_event(self, entry: TaskEntry) -> None:
         entry.version += 1
         entry.changed.set()
         entry.changed = trio.Event()
@@ -550,7 +556,7 @@ class Tasks:
         """Return whether *reference* matches a task on this node."""
         return bool(matching_ids(reference, self._entries))
 
-    def _find(self, reference: str) -> Entry:
+    def _find_task(self, reference: str) -> TaskEntry:
         return find(reference, self._entries, lambda entry: "", "task", "novacron task list")
 
 

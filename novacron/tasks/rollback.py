@@ -8,7 +8,7 @@ from typing import Any
 
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError, VmConflictError
-from novacron.tasks.entry import Entry
+from novacron.tasks.entry import TaskEntry
 from novacron.tasks.record import Task
 
 log = logging.getLogger("novacron.tasks")
@@ -21,43 +21,43 @@ UndoHandler = Callable[..., Awaitable[Trashed]]
 class Rollbacks:
     """Runs the undo steps of tasks. *save* stores a new version of an entry's task."""
 
-    def __init__(self, save: Callable[[Entry, Task], Awaitable[None]]) -> None:
+    def __init__(self, save: Callable[[TaskEntry, Task], Awaitable[None]]) -> None:
         self._save = save
         self._handlers: dict[str, UndoHandler] = {}
         self._safe_later: set[str] = set()
         self.before_step: Callable[[Task], Awaitable[None]] | None = None
         """If it raises, the step stays pending."""
 
-    def register(self, kind: str, handler: UndoHandler, *, safe_later: bool) -> None:
+    def register_undo_handler(self, kind: str, handler: UndoHandler, *, safe_later: bool) -> None:
         self._handlers[kind] = handler
         if safe_later:
             self._safe_later.add(kind)
 
-    async def run(self, entry: Entry) -> bool:
+    async def run(self, entry: TaskEntry) -> bool:
         """Run the undo steps in reverse order. Return False if one fails; it stays stored."""
         async with entry.rollback_lock:
             while entry.task.undo:
                 error, trashed = await self._undo_last_step(entry.task)
                 if error:
                     if error != entry.task.rollback_error:
-                        await self._update(entry, rollback_error=error)
+                        await self._save_task_changes(entry, rollback_error=error)
                     return False
                 rest = entry.task.undo[:-1]
                 error = entry.task.rollback_error if rest else ""
                 result = with_trashed(entry.task.result, trashed)
-                await self._update(entry, undo=rest, rollback_error=error, result=result)
+                await self._save_task_changes(entry, undo=rest, rollback_error=error, result=result)
             return True
 
-    async def abandon(self, entry: Entry) -> None:
+    async def abandon(self, entry: TaskEntry) -> None:
         """Give up a rollback that keeps failing, at an operator's request."""
         async with entry.rollback_lock:
-            await self._update(entry, undo=(), rollback_error="")
+            await self._save_task_changes(entry, undo=(), rollback_error="")
         log.warning(
             "abandoned the rollback of %s; `novacron pool check` lists leftover files",
-            _label(entry.task),
+            _task_label(entry.task),
         )
 
-    async def drop_stale_steps(self, entry: Entry) -> None:
+    async def drop_stale_steps(self, entry: TaskEntry) -> None:
         """Drop an ended task's undo steps that are unsafe to replay.
 
         Release ca96932b left failed steps without a reason, ran later tasks and reused file names,
@@ -68,11 +68,11 @@ class Rollbacks:
         if stale and not task.rollback_error:
             log.warning(
                 "not retrying the failed rollback of %s (%s), because the VM may have been used since; `novacron pool check` lists leftover files",
-                _label(task),
+                _task_label(task),
                 ", ".join(stale),
             )
             safe = tuple(step for step in task.undo if step.kind in self._safe_later)
-            await self._update(entry, undo=safe)
+            await self._save_task_changes(entry, undo=safe)
 
     async def _undo_last_step(self, task: Task) -> tuple[str, Trashed]:
         """Run the last undo step; return its error (empty on success) and what it trashed."""
@@ -86,11 +86,13 @@ class Rollbacks:
             expected = isinstance(exc, NovaCronError)
             error = str(exc) if expected else f"{type(exc).__name__}: {exc}"
             if error != task.rollback_error:
-                log.error("cannot roll back %s: %s", _label(task), error, exc_info=not expected)
+                log.error(
+                    "cannot roll back %s: %s", _task_label(task), error, exc_info=not expected
+                )
             return error, None
         return "", None
 
-    async def _update(self, entry: Entry, **changes: object) -> None:
+    async def _save_task_changes(self, entry: TaskEntry, **changes: object) -> None:
         await self._save(entry, entry.task.model_copy(update=changes))
 
 
@@ -101,10 +103,10 @@ def with_trashed(result: Mapping[str, Any], trashed: Trashed) -> dict[str, Any]:
 
 def describe_pending(task: Task) -> str:
     """Describe the pending rollback of *task*, for display on its VM."""
-    return f"{_label(task)} is not rolled back yet: {task.rollback_error}"
+    return f"{_task_label(task)} is not rolled back yet: {task.rollback_error}"
 
 
-def blocked_error(pending: Task, task: Task) -> VmConflictError:
+def pending_rollback_error(pending: Task, task: Task) -> VmConflictError:
     return VmConflictError(
         f"cannot run {task.kind} of {task.subject} now",
         why=describe_pending(pending),
@@ -112,5 +114,5 @@ def blocked_error(pending: Task, task: Task) -> VmConflictError:
     )
 
 
-def _label(task: Task) -> str:
+def _task_label(task: Task) -> str:
     return f"task {task.id[:8]} ({task.kind} of {task.subject})"

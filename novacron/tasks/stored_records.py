@@ -25,18 +25,18 @@ class UnreadableRecord(Record):
     @property
     def id(self) -> str:
         """The record's id, or empty if it cannot be extracted."""
-        return self._field("id")
+        return self._extract_field("id")
 
     @property
     def name(self) -> str:
-        return self._field("name") or self.id or "without a name"
+        return self._extract_field("name") or self.id or "without a name"
 
     @property
     def notice(self) -> str:
         """The warning that tells the operator why the record is unreadable and what to do."""
         return f"the record of {self.subject} {self.name} cannot be read ({self.why}); it is retained but not used. Run the release that wrote it, or restore vm/state.db from a backup"
 
-    def _field(self, name: str) -> str:
+    def _extract_field(self, name: str) -> str:
         found = re.search(rf'"{name}":\s*"([\w.-]{{1,64}})"', self.body)
         return found[1] if found else ""
 

@@ -21,7 +21,7 @@ class TaskTrace:
             self._step.end()
         self._step = spans.Span(text, self.span.context) if text else None
 
-    def end(self, task: Task) -> None:
+    def end_spans(self, task: Task) -> None:
         if self.span is None:
             return
         self.step("")

@@ -64,10 +64,10 @@ async def export(
       VmCapacityError: there is too little space to compress a disk.
       VmNotFoundError: an ISO, the kernel or the initrd is missing.
     """
-    vm = _portable(vm)
+    vm = _portable_spec(vm)
     media = await _media_paths(pools, vm, images)
     stream = _TarWriter(send, progress)
-    await stream.add_bytes(SPEC_MEMBER, _encode_spec(vm))
+    await stream.add_bytes(SPEC_MEMBER, _encode_vm_spec_json(vm))
     for disk in registry.writable_disks(vm):
         async with driver_for(pools, disk.pool).as_qcow2(disk.file) as path:
             await stream.add_file(_disk_member_name(disk), path)
@@ -75,23 +75,26 @@ async def export(
         await stream.add_file(member, path)
     for member, content in state.items():
         await stream.add_bytes(member, content)
-    return await stream.finish()
+    return await stream.finish_archive()
 
 
-def _portable(vm: Vm) -> Vm:
+def _portable_spec(vm: Vm) -> Vm:
     """Return *vm* without its host-specific status and without empty drives."""
-    disks = [disk for disk in vm.disks if registry.drive_of(disk).copied_to(vm.id, disk.pool)]
+    disks = [
+        disk for disk in vm.disks if registry.drive_of(disk).spec_for_vm_copy(vm.id, disk.pool)
+    ]
     fields = vm.model_dump(include={*VmSpec.model_fields, "id", "created_at"})
     return Vm.model_validate(fields | {"disks": disks})
 
 
-async def _media_paths(pools: Pools, vm: Vm, known: Mapping[str, Image]) -> dict[str, Path]:
+async def _media_paths(pools: Pools, vm: Vm, images: Mapping[str, Image]) -> dict[str, Path]:
     """Return the paths of the VM's ISOs, kernel and initrd, by archive member name."""
     found = {
-        _iso_member_name(one): pools.get(one.pool).path_of(one.file) for one in registry.cdroms(vm)
+        _iso_member_name(one): pools.get(one.pool).path_of(one.file)
+        for one in registry.cdrom_drives(vm)
     }
     for part in BOOT_PARTS:
-        if (image := known.get(getattr(vm, part))) is not None:
+        if (image := images.get(getattr(vm, part))) is not None:
             found[part] = pools.get(image.pool).path_of(store.image_file(image))
     for member in _media_member_names(vm):
         if member not in found or not await trio.Path(found[member]).exists():
@@ -113,14 +116,14 @@ def _iso_member_name(drive: Disk) -> str:
 
 def _media_member_names(vm: Vm) -> list[str]:
     return [
-        *map(_iso_member_name, registry.cdroms(vm)),
+        *map(_iso_member_name, registry.cdrom_drives(vm)),
         *(part for part in BOOT_PARTS if getattr(vm, part)),
     ]
 
 
-def _encode_spec(vm: Vm) -> bytes:
+def _encode_vm_spec_json(vm: Vm) -> bytes:
     vm = vm.model_copy(update={part: part for part in BOOT_PARTS if getattr(vm, part)})
-    plain = not registry.cdroms(vm) and required_version(vm) == FIRST_SPEC_VERSION
+    plain = not registry.cdrom_drives(vm) and required_version(vm) == FIRST_SPEC_VERSION
     document = {"format": FIRST_FORMAT if plain else FORMAT, "machine": vm.model_dump(mode="json")}
     return json.dumps(document, indent=1, ensure_ascii=False).encode() + b"\n"
 
@@ -136,9 +139,9 @@ class _TarWriter:
         self._sums: list[str] = []
 
     async def add_bytes(self, name: str, data: bytes) -> None:
-        await self._begin_member(name, len(data))
-        await self._send(data)
-        await self._end_member(name, len(data), hashlib.sha256(data).hexdigest())
+        await self._write_member_header(name, len(data))
+        await self._send_and_hash(data)
+        await self._record_checksum_and_pad(name, len(data), hashlib.sha256(data).hexdigest())
 
     async def add_file(self, name: str, path: Path) -> None:
         digest = hashlib.sha256()
@@ -146,11 +149,11 @@ class _TarWriter:
         try:
             size = await trio.to_thread.run_sync(file.seek, 0, 2)
             await trio.to_thread.run_sync(file.seek, 0)
-            await self._begin_member(name, size)
+            await self._write_member_header(name, size)
             left = size
             while left:
                 data = await trio.to_thread.run_sync(
-                    _read_and_hash, file, min(CHUNK_BYTES, left), digest
+                    _read_and_hash_chunk, file, min(CHUNK_BYTES, left), digest
                 )
                 if not data:
                     raise VmInvalidError(
@@ -159,28 +162,28 @@ class _TarWriter:
                         remedy="try again",
                     )
                 left -= len(data)
-                await self._send(data)
+                await self._send_and_hash(data)
         finally:
             file.close()
-        await self._end_member(name, size, digest.hexdigest())
+        await self._record_checksum_and_pad(name, size, digest.hexdigest())
 
-    async def finish(self) -> str:
+    async def finish_archive(self) -> str:
         await self.add_bytes(CHECKSUMS_MEMBER, "".join(self._sums).encode())
-        await self._send(bytes(tarfile.BLOCKSIZE * 2))
+        await self._send_and_hash(bytes(tarfile.BLOCKSIZE * 2))
         return self._hash.hexdigest()
 
-    async def _begin_member(self, name: str, size: int) -> None:
+    async def _write_member_header(self, name: str, size: int) -> None:
         member = tarfile.TarInfo(name)
         member.size = size
         member.mode = 0o600
-        await self._send(member.tobuf(tarfile.GNU_FORMAT))
+        await self._send_and_hash(member.tobuf(tarfile.GNU_FORMAT))
 
-    async def _end_member(self, name: str, size: int, digest: str) -> None:
+    async def _record_checksum_and_pad(self, name: str, size: int, digest: str) -> None:
         self._sums.append(f"{digest}  {name}\n")
         if size % tarfile.BLOCKSIZE:
-            await self._send(bytes(-size % tarfile.BLOCKSIZE))
+            await self._send_and_hash(bytes(-size % tarfile.BLOCKSIZE))
 
-    async def _send(self, data: bytes) -> None:
+    async def _send_and_hash(self, data: bytes) -> None:
         self._hash.update(data)
         await self._sink(data)
         self._sent_bytes += len(data)
@@ -188,14 +191,14 @@ class _TarWriter:
             self._progress(self._sent_bytes, 0)
 
 
-def _read_and_hash(file: BinaryIO, size: int, digest: Any) -> bytes:
+def _read_and_hash_chunk(file: BinaryIO, size: int, digest: Any) -> bytes:
     data = file.read(size)
     digest.update(data)
     return data
 
 
-class Unpacked(Record):
-    machine: Vm
+class UnpackedVm(Record):
+    vm: Vm
     """Under its new id, with its files in place."""
     images: tuple[Image, ...]
     """The VM's ISOs, kernel and initrd, not yet registered."""
@@ -205,11 +208,11 @@ StoredUpload = dict[str, str | int]
 """An uploaded archive in the form that a task stores."""
 
 
-def store_upload(received: Received) -> StoredUpload:
+def upload_to_dict(received: Received) -> StoredUpload:
     return received._asdict() | {"path": str(received.path)}
 
 
-def load_upload(stored: StoredUpload) -> Received:
+def upload_from_dict(stored: StoredUpload) -> Received:
     return Received._read({**stored, "path": Path(str(stored["path"]))})
 
 
@@ -232,7 +235,7 @@ async def unpack(
     id: str,
     adapt: Callable[[Vm], Awaitable[Vm]],
     progress: Progress | None = None,
-) -> Unpacked:
+) -> UnpackedVm:
     """Create the VM *id* in *pool* from a received archive, which is then removed.
 
     *adapt* modifies or rejects the VM, with the original's instance id, before any extraction.
@@ -248,70 +251,72 @@ async def unpack(
         vm, media = _relocate_vm(contents, pool, id, name)
         vm = await adapt(vm)
         async with pools.changing(pool), contextlib.AsyncExitStack() as stack:
-            place = pool.new_temp_path()
-            await trio.to_thread.run_sync(place.mkdir, 0o700)
-            stack.push_async_callback(_remove_tree, place)
-            await _extract(received.path, contents, place, name, progress)
-            vm = await _with_checked_disks(vm, place, name)
+            temp_dir = pool.new_temp_path()
+            await trio.to_thread.run_sync(temp_dir.mkdir, 0o700)
+            stack.push_async_callback(_remove_directory_tree, temp_dir)
+            await _extract(received.path, contents, temp_dir, name, progress)
+            vm = await _with_checked_disks(vm, temp_dir, name)
             await registry.create_files(pools, vm)
             written = {_disk_member_name(disk): disk.file for disk in registry.writable_disks(vm)}
             written |= {file.name: file.file for file in registry.state_files(vm)}
             files = written | {member: store.image_file(one) for member, one in media.items()}
             for member in files.keys() & contents.members.keys():
-                move = partial(publish, written=member in written, replace=True)
-                await trio.to_thread.run_sync(move, pool, place / member, files[member])
-            return Unpacked(vm, tuple(media.values()))
+                publish_file = partial(publish, written=member in written, replace=True)
+                await trio.to_thread.run_sync(publish_file, pool, temp_dir / member, files[member])
+            return UnpackedVm(vm, tuple(media.values()))
     finally:
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(store.discard, received)
 
 
-class _Contents(Record):
-    machine: Vm
+class _ArchiveIndex(Record):
+    vm: Vm
     members: Mapping[str, tuple[int, int]]  # offset and size by member name
     sums: Mapping[str, str]
 
 
-def _read_contents(path: Path, name: str) -> _Contents:
+def _read_contents(path: Path, name: str) -> _ArchiveIndex:
     """Index the archive and check its members against its VM spec. Blocks."""
     with open(path, "rb") as file:
         head = file.read(512)
         for magic, title, command in COMPRESSION_FORMATS:
             if head.startswith(magic):
-                raise _import_error(
+                raise _vm_import_error(
                     name, f"the archive is compressed ({title})", f"run `{command} {name}`"
                 )
         file.seek(0)
-        members = _index_members(file, path.stat().st_size, name)
+        members = _index_tar_members(file, path.stat().st_size, name)
         if SPEC_MEMBER not in members:
-            raise _import_error(name, "machine.json is missing", "use an archive from `vm export`")
+            raise _vm_import_error(
+                name, "machine.json is missing", "use an archive from `vm export`"
+            )
         if CHECKSUMS_MEMBER not in members:
-            raise _truncated_error(name)
+            raise _truncated_archive_error(name)
         small = {}
         for member in (SPEC_MEMBER, CHECKSUMS_MEMBER):
             at, size = members[member]
             if size > MAX_METADATA_BYTES:
-                raise _import_error(name, f"{member} is too large", "export the VM again")
+                raise _vm_import_error(name, f"{member} is too large", "export the VM again")
             file.seek(at)
             small[member] = file.read(size)
     sums = {
         found[2].removeprefix("./"): found[1]
         for found in re.finditer(r"^([0-9a-f]{64}) [ *](.+?)\r?$", small[CHECKSUMS_MEMBER].decode(errors="replace"), re.M)
     }  # fmt: skip
-    machine = _decode_spec(small[SPEC_MEMBER], name)
-    expected = {SPEC_MEMBER, *map(_disk_member_name, registry.writable_disks(machine))}
-    expected.update(_media_member_names(machine))
-    optional = {CHECKSUMS_MEMBER, *(file.name for file in registry.state_files(machine))}
+    vm = _decode_vm_spec_json(small[SPEC_MEMBER], name)
+    expected = {SPEC_MEMBER, *map(_disk_member_name, registry.writable_disks(vm))}
+    expected.update(_media_member_names(vm))
+    optional = {CHECKSUMS_MEMBER, *(file.name for file in registry.state_files(vm))}
     for missing in expected - set(members):
-        raise _import_error(name, f"{missing} is missing", "export the VM again")
+        raise _vm_import_error(name, f"{missing} is missing", "export the VM again")
     for unknown in set(members) - expected - optional:
-        raise _import_error(name, f"unexpected file {unknown}", "remove it from the archive")
+        raise _vm_import_error(name, f"unexpected file {unknown}", "remove it from the archive")
     for unsummed in set(members) - set(sums) - {CHECKSUMS_MEMBER}:
-        raise _import_error(name, f"SHA256SUMS has no entry for {unsummed}", "add its checksum")
-    return _Contents(machine, members, sums)
+        raise _vm_import_error(name, f"SHA256SUMS has no entry for {unsummed}", "add its checksum")
+    return _ArchiveIndex(vm, members, sums)
 
 
-def _index_members(file: BinaryIO, total_bytes: int, name: str) -> dict[str, tuple[int, int]]:
+def _index_tar_members(file: BinaryIO, total_bytes: int, name: str) -> dict[str, tuple[int, int]]:
     members: dict[str, tuple[int, int]] = {}
     try:
         with tarfile.open(fileobj=file, mode="r:") as archive:
@@ -320,81 +325,85 @@ def _index_members(file: BinaryIO, total_bytes: int, name: str) -> dict[str, tup
                     continue
                 plain = member.name.removeprefix("./")
                 if member.type not in REGULAR_TYPES or "/" in plain or plain in members:
-                    raise _import_error(
+                    raise _vm_import_error(
                         name, f"{member.name!r} is not a regular top-level file", "remove the entry"
                     )
                 if member.offset_data + member.size > total_bytes:
-                    raise _truncated_error(name)
+                    raise _truncated_archive_error(name)
                 members[plain] = member.offset_data, member.size
     except tarfile.ReadError as exc:
         if members:
-            raise _truncated_error(name) from exc
-        raise _import_error(name, "not a tar archive", "use an archive from `vm export`") from exc
+            raise _truncated_archive_error(name) from exc
+        raise _vm_import_error(
+            name, "not a tar archive", "use an archive from `vm export`"
+        ) from exc
     except (tarfile.TarError, ValueError, OverflowError) as exc:
-        raise _import_error(name, f"the archive is corrupt: {exc}", "copy it again") from exc
+        raise _vm_import_error(name, f"the archive is corrupt: {exc}", "copy it again") from exc
     return members
 
 
-def _decode_spec(data: bytes, name: str) -> Vm:
+def _decode_vm_spec_json(data: bytes, name: str) -> Vm:
     try:
         document = json.loads(data)
         if document["format"] not in (FIRST_FORMAT, FORMAT):
-            raise _import_error(
+            raise _vm_import_error(
                 name, "the archive is from a newer release", "upgrade this node first"
             )
-        machine = Vm.model_validate_json(json.dumps(document["machine"]))
-        if not re.fullmatch(NAME_PATTERN, machine.name):
-            raise ValueError(f"{machine.name[:60]!r} is not a valid name")
+        vm = Vm.model_validate_json(json.dumps(document["machine"]))
+        if not re.fullmatch(NAME_PATTERN, vm.name):
+            raise ValueError(f"{vm.name[:60]!r} is not a valid name")
     except ValidationError as exc:
         where = ".".join(map(str, exc.errors()[0]["loc"]))
-        raise _import_error(
+        raise _vm_import_error(
             name, f"invalid machine.json at {where}: {exc.errors()[0]['msg']}", "correct the field"
         ) from None
     except (ValueError, KeyError, TypeError, RecursionError) as exc:
-        raise _import_error(name, f"invalid machine.json: {exc}", "export the VM again") from None
+        raise _vm_import_error(
+            name, f"invalid machine.json: {exc}", "export the VM again"
+        ) from None
     try:
-        registry.validate_devices(machine)
+        registry.validate_devices(vm)
     except VmInvalidError as exc:
-        raise _import_error(name, f"invalid machine.json: {exc.what}", exc.remedy) from None
-    return machine
+        raise _vm_import_error(name, f"invalid machine.json: {exc.what}", exc.remedy) from None
+    return vm
 
 
 async def _extract(
-    path: Path, contents: _Contents, place: Path, name: str, progress: Progress | None
+    path: Path, contents: _ArchiveIndex, temp_dir: Path, name: str, progress: Progress | None
 ) -> None:
-    """Extract all members to *place* and verify their checksums."""
-    whole = sum(size for _, size in contents.members.values())
+    """Extract all members to *temp_dir* and verify their checksums."""
+    total_bytes = sum(size for _, size in contents.members.values())
     done = 0
 
-    def copy(member: str) -> None:
+    def extract_member(member: str) -> None:
         nonlocal done
         at, left = contents.members[member]
         digest = hashlib.sha256()
-        with open(path, "rb") as source, open(place / member, "xb") as target:
+        with open(path, "rb") as source, open(temp_dir / member, "xb") as target:
             source.seek(at)
             while left:
                 trio.from_thread.check_cancelled()
-                data = _read_and_hash(source, min(CHUNK_BYTES, left), digest)
+                data = _read_and_hash_chunk(source, min(CHUNK_BYTES, left), digest)
                 target.write(data)
                 left -= len(data)
                 done += len(data)
                 if progress is not None:
-                    trio.from_thread.run_sync(progress, done, whole)
+                    trio.from_thread.run_sync(progress, done, total_bytes)
         if digest.hexdigest() != contents.sums[member]:
-            raise _import_error(name, f"SHA-256 mismatch for {member}", "copy the archive again")
+            raise _vm_import_error(name, f"SHA-256 mismatch for {member}", "copy the archive again")
 
     for member in contents.members:
         if member != CHECKSUMS_MEMBER:
-            await trio.to_thread.run_sync(copy, member)
+            await trio.to_thread.run_sync(extract_member, member)
 
 
 def _relocate_vm(
-    contents: _Contents, pool: Pool, id: str, name: str
+    contents: _ArchiveIndex, pool: Pool, id: str, name: str
 ) -> tuple[Vm, dict[str, Image]]:
     """Return the archived VM as *id* in *pool*, and its images by member, all with new file names."""
-    original = contents.machine
+    original = contents.vm
 
-    def image(member: str, use: str, kind: Literal["iso", "boot"]) -> Image:
+    def make_image_record(member: str, use: str, kind: Literal["iso", "boot"]) -> Image:
         size_bytes = contents.members[member][1]
         return Image(
             id=_image_id(id, use),
@@ -409,43 +418,47 @@ def _relocate_vm(
             source=name,
         )
 
-    media = {part: image(part, part, "boot") for part in BOOT_PARTS if getattr(original, part)}
+    media = {
+        part: make_image_record(part, part, "boot")
+        for part in BOOT_PARTS
+        if getattr(original, part)
+    }
     changes: dict[str, Any] = {part: one.id for part, one in media.items()}
     disks = []
     for disk in original.disks:
-        if disk in registry.cdroms(original):
-            iso = media[_iso_member_name(disk)] = image(
+        if disk in registry.cdrom_drives(original):
+            iso = media[_iso_member_name(disk)] = make_image_record(
                 _iso_member_name(disk), f"ide{disk.slot}", "iso"
             )
             disks.append(with_iso(disk, iso))
-        elif (copy := registry.drive_of(disk).copied_to(id, pool.name)) is not None:
+        elif (copy := registry.drive_of(disk).spec_for_vm_copy(id, pool.name)) is not None:
             disks.append(copy.model_copy(update={"image": None}))
     changes |= {"id": id, "pool": pool.name, "disks": tuple(disks)}
     changes["instance_id"] = instance_id(original)
-    return _portable(original).model_copy(update=changes), media
+    return _portable_spec(original).model_copy(update=changes), media
 
 
-async def _with_checked_disks(vm: Vm, place: Path, name: str) -> Vm:
+async def _with_checked_disks(vm: Vm, temp_dir: Path, name: str) -> Vm:
     """Check that the extracted disks are standalone qcow2; return *vm* with their real sizes."""
     checked = {}
     for disk in registry.writable_disks(vm):
         member = _disk_member_name(disk)
-        found = await store.inspect(place / member, name=f"{member} of {name}", kind="disk")
+        found = await store.inspect(temp_dir / member, name=f"{member} of {name}", kind="disk")
         if found.format != "qcow2":
-            raise _import_error(name, f"{member} is not a qcow2 file", "export the VM again")
+            raise _vm_import_error(name, f"{member} is not a qcow2 file", "export the VM again")
         changes = {"size_bytes": found.size_bytes, "format": "qcow2"}
         checked[disk.name] = disk.model_copy(update=changes)
     return vm.model_copy(update={"disks": tuple(checked.get(one.name, one) for one in vm.disks)})
 
 
-async def _remove_tree(place: Path) -> None:
+async def _remove_directory_tree(temp_dir: Path) -> None:
     with trio.CancelScope(shield=True):
-        await trio.to_thread.run_sync(lambda: shutil.rmtree(place, ignore_errors=True))
+        await trio.to_thread.run_sync(lambda: shutil.rmtree(temp_dir, ignore_errors=True))
 
 
-def _truncated_error(name: str) -> VmInvalidError:
-    return _import_error(name, "the archive is truncated", "copy or download it again")
+def _truncated_archive_error(name: str) -> VmInvalidError:
+    return _vm_import_error(name, "the archive is truncated", "copy or download it again")
 
 
-def _import_error(name: str, why: str, remedy: str) -> VmInvalidError:
+def _vm_import_error(name: str, why: str, remedy: str) -> VmInvalidError:
     return VmInvalidError(f"cannot import the VM in {name}", why=why, remedy=remedy)

@@ -70,11 +70,11 @@ class Hypervisor:
         self._run_root = data.root / "vm" / "run"
         self._pools = pools
         self._on_change = on_change
-        self._installed = QemuLocator(settings.qemu)
+        self._qemu_locator = QemuLocator(settings.qemu)
         self._launcher = Launcher(settings, data)
         self._bridges = Bridges(settings)
         self.accelerator: Accelerator | None = None  # set by capabilities()
-        self._probing = trio.Lock()
+        self._probe_lock = trio.Lock()
         self.last_qemu: Qemu | None = None  # the latest result of capabilities()
         self.qemu_missing = False
         """Whether the latest :meth:`capabilities` call found no usable QEMU."""
@@ -83,29 +83,29 @@ class Hypervisor:
     async def capabilities(self) -> Capabilities:
         """Return this host's QEMU and accelerator. Raises VmUnavailableError without a usable QEMU."""
         try:
-            qemu = await self._installed.get()
+            qemu = await self._qemu_locator.get()
         except VmUnavailableError:
             self.last_qemu, self.qemu_missing = None, True
             raise
         self.last_qemu, self.qemu_missing = qemu, False
-        async with self._probing:
+        async with self._probe_lock:
             if self.accelerator is None:
                 self.accelerator = await probe(self._settings.accelerator, self._launcher)
         return Capabilities(qemu, self.accelerator)
 
     async def qemu(self) -> Qemu:
         """Return the installed QEMU without contacting the launcher. Raises VmUnavailableError."""
-        return await self._installed.get()
+        return await self._qemu_locator.get()
 
     async def probe_host(self) -> Capabilities:
         """Return :meth:`capabilities` after probing KVM's CPU features. VM starts skip this."""
-        facts = await self.capabilities()
-        await self.cpu.probe_host(facts.qemu, facts.accelerator.name)
-        return facts
+        capabilities = await self.capabilities()
+        await self.cpu.probe_host(capabilities.qemu, capabilities.accelerator.name)
+        return capabilities
 
     async def cpu_models(self) -> Sequence[str]:
         """Return the names of QEMU's CPU models. Raises VmUnavailableError."""
-        return await self._installed.cpu_models()
+        return await self._qemu_locator.cpu_models()
 
     @property
     def accelerator_name(self) -> str:
@@ -118,7 +118,7 @@ class Hypervisor:
 
     async def start(
         self,
-        machine: Vm,
+        vm: Vm,
         images: Mapping[str, Image],
         *,
         incoming: bool = False,
@@ -134,42 +134,42 @@ class Hypervisor:
           VmUnavailableError: QEMU is missing or failed to start.
           VmUnresponsiveError: the launch timed out.
         """
-        facts = await self.capabilities()
-        version, accelerator = facts.qemu.version, facts.accelerator.name
+        capabilities = await self.capabilities()
+        version, accelerator = capabilities.qemu.version, capabilities.accelerator.name
         context = LaunchContext(version, accelerator, self._pools, images)
         argv = command_line.command_line(
-            machine,
-            Invocation(facts.qemu.path, version, accelerator, incoming, paused),
-            registry.device_options(machine, context),
+            vm,
+            Invocation(capabilities.qemu.path, version, accelerator, incoming, paused),
+            registry.device_options(vm, context),
         )
-        sandbox = registry.sandbox(machine, context)
-        directory = self.directory(machine.id)
+        sandbox = registry.sandbox(vm, context)
+        directory = self.directory(vm.id)
         await self._launcher.check_visible()
-        if (running := await self.find_own(machine.id)) is not None:
+        if (running := await self.find_own(vm.id)) is not None:
             raise VmConflictError(
-                f"{machine.name} is already running",
+                f"{vm.name} is already running",
                 why=f"its QEMU is process {running.pid}",
-                remedy=f"stop it first: novacron vm stop {machine.name}",
+                remedy=f"stop it first: novacron vm stop {vm.name}",
             )
-        for disk in registry.writable_disks(machine):
+        for disk in registry.writable_disks(vm):
             await driver_for(self._pools, disk.pool).prepare(disk.file)
         await trio.to_thread.run_sync(_prepare_run_directory, directory)
-        await self._save_hardware(machine.id, machine.hardware())
-        size = command_line.memory_bytes(machine, accelerator, version)
-        bound = machine.on_node_loss == "restart"
+        await self._save_hardware(vm.id, vm.hardware())
+        size = command_line.memory_bytes(vm, accelerator, version)
+        bound = vm.on_node_loss == "restart"
         if bound:
             # A launcher from an earlier release has no watchdog.
             await self._launcher.ensure()
         descriptors: list[int] = []
         try:
-            for device in registry.devices_of(machine):
+            for device in registry.devices_of(vm):
                 # One by one, so that the earlier ones are closed when a later one fails.
                 descriptor = await device.open_descriptor(self._bridges)
                 if descriptor is not None:
                     descriptors.append(descriptor)
-            child = await self._launch(
+            child = await self._launch_qemu(
                 Launch(
-                    id=machine.id,
+                    id=vm.id,
                     argv=tuple(argv),
                     directory=str(directory),
                     memory_bytes=size,
@@ -177,8 +177,8 @@ class Hypervisor:
                     read_write=(str(directory), *map(str, sandbox.read_write)),
                     read_only=tuple(map(str, sandbox.read_only)),
                     descriptors=tuple(descriptors),
-                    memory_max=allowances.memory_limit_bytes(size, machine.cpus),
-                    cpu_max=float(machine.cpus),
+                    memory_max=allowances.memory_limit_bytes(size, vm.cpus),
+                    cpu_max=float(vm.cpus),
                     bound=bound,
                     deadline=deadline,
                 )
@@ -186,9 +186,9 @@ class Hypervisor:
         finally:
             for descriptor in descriptors:
                 os.close(descriptor)
-        return self._new_guest(machine, Process(child.id, child.pid, child.started))
+        return self._make_guest_handle(vm, Process(child.id, child.pid, child.started))
 
-    async def _launch(self, launch: Launch) -> Child:
+    async def _launch_qemu(self, launch: Launch) -> Child:
         """Start QEMU through the launcher; kill a stuck earlier launch and retry once."""
         try:
             return await self._launcher.start(launch)
@@ -237,17 +237,17 @@ class Hypervisor:
 
     def blockdev(self, vm: Vm, disk: Disk) -> dict[str, Any] | None:
         """Return the ``blockdev-add`` arguments for a *disk* of *vm*."""
-        return registry.drive_of(disk).blockdev(vm, self._pools)
+        return registry.drive_of(disk).qemu_blockdev_arguments(vm, self._pools)
 
-    async def hardware(self, machine: Vm) -> Hardware:
+    async def hardware(self, vm: Vm) -> Hardware:
         """Return the hardware that the VM is running with, including its current disks."""
-        path = self.directory(machine.id) / HARDWARE_FILE
+        path = self.directory(vm.id) / HARDWARE_FILE
         try:
             found = Hardware.model_validate_json(await trio.to_thread.run_sync(path.read_bytes))
         except (OSError, ValueError):
-            return machine.hardware()
+            return vm.hardware()
         # Snapshots and resizes change these without a restart.
-        disks = {disk.id: disk for disk in registry.writable_disks(machine)}
+        disks = {disk.id: disk for disk in registry.writable_disks(vm)}
         return found.model_copy(
             update={"disks": tuple(disks.get(disk.id, disk) for disk in found.disks)}
         )
@@ -270,7 +270,7 @@ class Hypervisor:
 
     async def grant_volume_access(self, pool: str, name: str) -> None:
         """Let QEMU write to the files of a new volume."""
-        await self.grant_access(*driver_for(self._pools, pool).host_files(name))
+        await self.grant_access(*driver_for(self._pools, pool).volume_file_paths(name))
 
     async def find_all(self) -> dict[str, Process]:
         """Return every QEMU on this host by VM id; of two for one VM, the one this node started."""
@@ -308,9 +308,9 @@ class Hypervisor:
             (child.pid, child.started) == (process.pid, process.started) for child in children
         )
 
-    def adopt(self, machine: Vm, process: Process) -> Guest:
+    def adopt(self, vm: Vm, process: Process) -> Guest:
         """Return a handle for a running VM that was started before the node restarted."""
-        return self._new_guest(machine, process)
+        return self._make_guest_handle(vm, process)
 
     async def exit_status(self, id: str) -> str:
         """Return how the VM's last QEMU exited (``exit 0``, ``signal 9``); empty if unknown."""
@@ -325,16 +325,16 @@ class Hypervisor:
         """Return the last error that the VM's QEMU logged. Blocks on a small file."""
         return error_log.last_error(self.directory(id))
 
-    def _new_guest(self, machine: Vm, process: Process) -> Guest:
+    def _make_guest_handle(self, vm: Vm, process: Process) -> Guest:
         return Guest(
-            machine.id,
-            machine.name,
+            vm.id,
+            vm.name,
             process,
-            self.directory(machine.id),
+            self.directory(vm.id),
             self._on_change,
             partial(self._launcher.kill, process=process),
-            bridged=any(nic.kind == "bridge" for nic in machine.nics),
-            memory_bytes=machine.memory_bytes,
+            bridged=any(nic.kind == "bridge" for nic in vm.nics),
+            memory_bytes=vm.memory_bytes,
         )
 
 

@@ -335,7 +335,7 @@ class Declaration(Record):
         return self.hardware or value in self.setting.restart_for
 
 
-def _declarations() -> dict[str, Declaration]:
+def _collect_vm_settings() -> dict[str, Declaration]:
     found = {}
     for owner in (HardwareSettings, PolicySettings):
         for name, hint in get_type_hints(owner, include_extras=True).items():
@@ -349,7 +349,7 @@ def _declarations() -> dict[str, Declaration]:
     return found
 
 
-SETTINGS: Final[Mapping[str, Declaration]] = _declarations()
+SETTINGS: Final[Mapping[str, Declaration]] = _collect_vm_settings()
 
 
 def version_of_settings(values: Mapping[str, Any]) -> int:

@@ -69,14 +69,14 @@ def _used_features(value: Any) -> Iterator[tuple[int, str]]:
         if stated > SPEC_VERSION:
             yield stated, ""
         model: type = type(value)
-        for name, since, default in _marked_fields(model):
+        for name, since, default in _fields_with_since_version(model):
             if getattr(value, name) != default:
                 yield since.version, since.feature or name
         yield from _used_features([one for one in vars(value).values() if not isinstance(one, str)])
 
 
 @cache
-def _marked_fields(record: Any) -> list[tuple[str, Since, Any]]:
+def _fields_with_since_version(record: Any) -> list[tuple[str, Since, Any]]:
     return [
         (name, marker, field.get_default(call_default_factory=True))
         for name, field in record.model_fields.items()

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from novacron._native.ffi import native, struct_to_record
-from novacron._native.rdma import Channel
+from novacron._native.rdma import RdmaChannel
 from novacron.dwcp.amst.links.wire import Ack, Frame
 
 c = native()
@@ -100,7 +100,7 @@ def undelta(difference: bytes, base: Any, *, in_place: bool = False) -> bytearra
     return out
 
 
-def send(channel: Channel, message: bytes) -> bool:
+def send(channel: RdmaChannel, message: bytes) -> bool:
     """Write *message*, which fits a slot, to the other side; False if no slot is free."""
     data = lib.nc_rdma_channel_acquire(channel._pointer, slot := ffi.new("uint32_t *"))
     if data:
@@ -109,7 +109,7 @@ def send(channel: Channel, message: bytes) -> bool:
     return bool(data)
 
 
-def poll(channel: Channel) -> tuple[list[bytes], bool]:
+def poll(channel: RdmaChannel) -> tuple[list[bytes], bool]:
     """The messages that have arrived, and whether :func:`send` would find a slot."""
     what, pointer = "the RDMA channel failed", channel._pointer
     messages, count = ffi.new("struct nc_rdma_message[]", 64), ffi.new("size_t *")
@@ -121,10 +121,10 @@ def poll(channel: Channel) -> tuple[list[bytes], bool]:
     return received, bool(free)
 
 
-def receive(channel: Channel) -> list[bytes]:
+def receive(channel: RdmaChannel) -> list[bytes]:
     return poll(channel)[0]
 
 
-def readable(channels: Sequence[Channel], seconds: float) -> list[Channel]:
+def readable(channels: Sequence[RdmaChannel], seconds: float) -> list[RdmaChannel]:
     by_fd = {lib.nc_rdma_channel_fd(channel._pointer): channel for channel in channels}
     return [by_fd[fd] for fd in select.select(list(by_fd), [], [], seconds)[0]]

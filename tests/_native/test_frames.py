@@ -197,7 +197,7 @@ def test_both_sides_have_the_same_numbers() -> None:
     assert lib.NC_FRAME_ACK_BYTES == wire.ACK_BYTES
     assert lib.NC_FRAME_MIN_CHUNK == wire.MIN_CHUNK_BYTES
     assert lib.NC_FRAME_MAX_CHUNK == wire.MAX_CHUNK_BYTES
-    assert lib.NC_FRAME_MAX_CONTROL == wire.MAX_CONTROL_BYTES
+    assert lib.NC_FRAME_MAX_CONTROL == wire.MAX_CONTROL_PAYLOAD_BYTES
     assert lib.NC_FRAME_MAX_ACKS == wire.MAX_ACKS
     assert lib.NC_FRAME_EPOCH_FRAMES == wire.EPOCH_FRAMES
     assert lib.NC_FRAME_EPOCH_BYTES == wire.EPOCH_BYTES

@@ -21,14 +21,14 @@ WAIT_SECONDS = 120.0
 
 
 @pytest.fixture
-def device(fake_verbs: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[rdma.Device]:
+def device(fake_verbs: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[rdma.OpenRdmaDevice]:
     monkeypatch.setenv("FAKE_VERBS", "")
     with closing(rdma.open_device("rxe0", library=fake_verbs)) as opened:
         yield opened
 
 
 @pytest.fixture
-def channels(device: rdma.Device) -> tuple[rdma.Channel, rdma.Channel]:
+def channels(device: rdma.OpenRdmaDevice) -> tuple[rdma.RdmaChannel, rdma.RdmaChannel]:
     left = device.open_channel(4, SLOT_BYTES)
     right = device.open_channel(8, SLOT_BYTES)
     left.connect(right.local())
@@ -36,7 +36,7 @@ def channels(device: rdma.Device) -> tuple[rdma.Channel, rdma.Channel]:
     return left, right
 
 
-def wait_readable(channel: rdma.Channel) -> None:
+def wait_readable(channel: rdma.RdmaChannel) -> None:
     assert readable([channel], WAIT_SECONDS), "no wake-up"
 
 
@@ -81,14 +81,14 @@ def test_a_device_that_is_not_there_is_not_found(
 
 
 def test_memory_that_may_not_be_locked_is_denied(
-    device: rdma.Device, monkeypatch: pytest.MonkeyPatch
+    device: rdma.OpenRdmaDevice, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("FAKE_VERBS", "regeperm")
     with pytest.raises(NativeDeniedError, match="cannot lock 32768 bytes"):
         device.open_channel(4, SLOT_BYTES)
 
 
-def test_figures_are_what_the_other_side_needs(device: rdma.Device) -> None:
+def test_figures_are_what_the_other_side_needs(device: rdma.OpenRdmaDevice) -> None:
     with closing(device.open_channel(4, SLOT_BYTES)) as channel:
         figures = channel.local()
     assert len(figures.gid) == rdma.GID_BYTES
@@ -111,7 +111,7 @@ def test_figures_are_what_the_other_side_needs(device: rdma.Device) -> None:
         {"lid": 1 << 16},
     ],
 )
-def test_a_peer_is_refused_that_says(wrong: dict[str, object], device: rdma.Device) -> None:
+def test_a_peer_is_refused_that_says(wrong: dict[str, object], device: rdma.OpenRdmaDevice) -> None:
     with closing(device.open_channel(4, SLOT_BYTES)) as channel:
         with pytest.raises(NativeInvalidError):
             channel.connect(channel.local()._replace(**wrong))
@@ -119,7 +119,7 @@ def test_a_peer_is_refused_that_says(wrong: dict[str, object], device: rdma.Devi
 
 
 def test_messages_cross_in_both_directions(
-    channels: tuple[rdma.Channel, rdma.Channel],
+    channels: tuple[rdma.RdmaChannel, rdma.RdmaChannel],
 ) -> None:
     sent = [hashlib.sha256(bytes([i])).digest() * (1 + i % 256) for i in range(200)]
     left, right = channels
@@ -138,7 +138,7 @@ def test_messages_cross_in_both_directions(
 
 
 def test_a_full_channel_says_so_and_recovers(
-    channels: tuple[rdma.Channel, rdma.Channel],
+    channels: tuple[rdma.RdmaChannel, rdma.RdmaChannel],
 ) -> None:
     left, right = channels
     # Four transmit slots of ours bound it, until their writes are completed; then eight over there.
@@ -151,7 +151,7 @@ def test_a_full_channel_says_so_and_recovers(
 
 
 def test_a_peer_that_is_gone_is_noticed_by_the_next_message(
-    channels: tuple[rdma.Channel, rdma.Channel],
+    channels: tuple[rdma.RdmaChannel, rdma.RdmaChannel],
 ) -> None:
     left, right = channels
     right.close()
@@ -162,7 +162,7 @@ def test_a_peer_that_is_gone_is_noticed_by_the_next_message(
         receive(left)
 
 
-def test_what_is_closed_or_handed_on_is_refused(device: rdma.Device) -> None:
+def test_what_is_closed_or_handed_on_is_refused(device: rdma.OpenRdmaDevice) -> None:
     channel = device.open_channel(2, 4096)
     handed_on = device.open_channel(2, 4096)
     pointer = handed_on.detach()
@@ -182,7 +182,7 @@ def test_what_is_closed_or_handed_on_is_refused(device: rdma.Device) -> None:
 
 
 def test_a_device_closes_the_channels_that_are_left(
-    device: rdma.Device, channels: tuple[rdma.Channel, rdma.Channel]
+    device: rdma.OpenRdmaDevice, channels: tuple[rdma.RdmaChannel, rdma.RdmaChannel]
 ) -> None:
     device.close()
     with pytest.raises(NativeInvalidError):

@@ -9,8 +9,8 @@ from typing import Any
 
 import httpx
 
-from novacron.api.component import build_reverse_proxy
-from novacron.api.gate import Gate
+from novacron.api.component import reverse_proxy_from_settings
+from novacron.api.gate import ApiGate
 from novacron.api.rest.probes import Frontend
 from novacron.api.rest.router import Router
 from novacron.security import Role
@@ -22,7 +22,7 @@ async def calling(
     node: Node, role: Role | None = None, *, certificate: bytes | None = None, **settings: Any
 ) -> AsyncIterator[httpx.AsyncClient]:
     api = node.api(**settings)
-    gate = Gate(
+    gate = ApiGate(
         Router(api._services),
         api._services,
         api._buckets,
@@ -30,7 +30,7 @@ async def calling(
         request_timeout=api._settings.request_timeout,
     )
     front = Frontend(node.view, gate)
-    front.reverse_proxy = build_reverse_proxy(api._settings)
+    front.reverse_proxy = reverse_proxy_from_settings(api._settings)
 
     async def connection(scope: Any, receive: Any, send: Any) -> None:
         await front({**scope, "state": {"client_certificate": certificate}}, receive, send)

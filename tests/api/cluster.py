@@ -14,7 +14,7 @@ from novacron.cache.memory import MemoryCache
 from novacron.cluster.tokens.component import ClusterTokens
 from novacron.config.schema import PostgresqlSettings
 from novacron.database.postgresql.store import PostgresqlStore
-from novacron.database.postgresql.target import Target
+from novacron.database.postgresql.target import PgTarget
 from novacron.database.schema import SQLITE_SNAPSHOT
 from novacron.database.sqlite.store import SqliteStore
 from novacron.database.store import DatabaseUnavailableError, Parameters, Row, Store
@@ -105,7 +105,7 @@ def table_of_tokens() -> str:
 @asynccontextmanager
 async def postgresql_store(settings: PostgresqlSettings) -> AsyncIterator[PostgresqlStore]:
     """A store on the database that *settings* name."""
-    store = PostgresqlStore(Target(settings, query_timeout=10.0))
+    store = PostgresqlStore(PgTarget(settings, query_timeout=10.0))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(store.supervise)
         try:

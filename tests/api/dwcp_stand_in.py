@@ -13,11 +13,11 @@ from novacron.config.schema import DwcpSettings
 from novacron.data_directory import DataDirectory
 from novacron.dwcp.amst.transfers.options import TransferOptions
 from novacron.dwcp.amst.transfers.paths import Confinement
-from novacron.dwcp.amst.transfers.registry import Registry
+from novacron.dwcp.amst.transfers.registry import TransferRegistry
 from novacron.dwcp.amst.transfers.store import TransferRecord
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.hde.report import EMPTY_REPORT
-from novacron.dwcp.pba.service import Pba
+from novacron.dwcp.pba.service import BandwidthService
 
 PEER = "7669cb21-1172-4075-8681-64e18d2a00f6"
 
@@ -90,7 +90,7 @@ class DwcpStandIn:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.pba = Pba(DataDirectory(directory), DwcpSettings, list, list)
+        self.pba = BandwidthService(DataDirectory(directory), DwcpSettings, list, list)
         self._confinement = Confinement([directory])
         self.calls: list[tuple[Any, ...]] = []
         self.known = [
@@ -111,7 +111,7 @@ class TransfersStandIn:
         self._dwcp = dwcp
         self.context = Mock(confinement=dwcp._confinement)
         self.context.blocks.settings.tenant = "default"
-        self.registry = Registry()
+        self.registry = TransferRegistry()
         for transfer in dwcp.known:
             self.registry.add(transfer)
 

@@ -8,15 +8,15 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
 
-from novacron.ml.engine import Engine
+from novacron.ml.engine import MlEngine
 from novacron.orchestration.hosts.calls import HostQuery, HostReport
 from novacron.orchestration.hosts.forwarder import Forwarder
-from novacron.orchestration.hosts.names import NameRegistry
+from novacron.orchestration.hosts.names import VmNameRegistry
 from novacron.orchestration.hosts.neighbours import Neighbours, matches_vm
 from novacron.orchestration.hosts.status import HostStatus
 from novacron.orchestration.peers import Node
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.names import Names
+from novacron.orchestration.vms.names import VmNameGuard
 from novacron.security import Principal
 from tests.orchestration.twins import Line
 
@@ -79,13 +79,13 @@ class PlacingStandIn:
 
     def __init__(self, orchestration: Any) -> None:
         self._orchestration = orchestration
-        self.named: list[bool] = []
+        self.vms_named: list[bool] = []
         """Whether the caller named this node, of each machine that was created."""
 
     async def create(
         self, wanted: Any, caller: str, principal: Principal, *, here: bool
     ) -> dict[str, Any]:
-        self.named.append(here)
+        self.vms_named.append(here)
         task = await self._orchestration.vms.create(wanted, caller)
         return {"task": self._orchestration.tasks.view(task.id)}
 
@@ -115,15 +115,15 @@ class RebalancingStandIn:
     async def plan(self, wanted: Any, principal: Principal) -> dict[str, Any]:
         return {"moves": [], "refused": []}
 
-    async def start(self, wanted: Any, caller: str, principal: Principal) -> Any:
+    async def enqueue_rebalance(self, wanted: Any, caller: str, principal: Principal) -> Any:
         return SimpleNamespace(id=TASK_ID)
 
 
 class LearningStandIn:
     """The real engine, with models that are never swapped."""
 
-    async def engine(self) -> Engine:
-        engine = Engine(Path("/nonexistent"), print, None)
+    async def engine(self) -> MlEngine:
+        engine = MlEngine(Path("/nonexistent"), print, None)
         for served in engine.models:
             served.promote = served.rollback = AsyncMock()
             served.view = AsyncMock(return_value=await served.view())
@@ -181,7 +181,7 @@ class InCluster:
         self.host = HostStandIn(line)
         self.neighbours = Neighbours(Node(line.name, line.name), line, self.tell)
         inventory = Inventory(None, print)
-        self.names = NameRegistry(inventory, Names(inventory), self.neighbours, line)
+        self.names = VmNameRegistry(inventory, VmNameGuard(inventory), self.neighbours, line)
         self.forwarder = Forwarder(
             line, self.neighbours, self.names, self.vms, self.tasks, self.trash
         )

@@ -26,7 +26,7 @@ from novacron.errors import NotFoundError
 from novacron.monitoring.alerts.receivers import Webhook
 from novacron.monitoring.alerts.service import Alerting
 from novacron.orchestration.doctor import findings
-from novacron.orchestration.metrics.usage import Usage
+from novacron.orchestration.metrics.usage import UsageSampler
 from novacron.tasks.events import Events
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from tests.api.in_cluster import TASK_ID, InCluster
@@ -131,7 +131,7 @@ class IdentityStandIn:
 
 
 class WebhookStandIn(Webhook):
-    async def _send(self, alerts: object) -> None:
+    async def _deliver_alerts(self, alerts: object) -> None:
         """Sends nothing."""
 
 
@@ -179,7 +179,7 @@ class TasksStandIn:
         self.version = 1
         self.state = "running"
         self.changed = trio.Event()
-        self.empty = False
+        self.is_empty = False
 
     def advance(self, state: str = "running") -> None:
         self.version += 1
@@ -188,7 +188,7 @@ class TasksStandIn:
         self.changed = trio.Event()
 
     def has(self, reference: str) -> bool:
-        return not self.empty and len(reference) >= 4 and TASK_ID.startswith(reference)
+        return not self.is_empty and len(reference) >= 4 and TASK_ID.startswith(reference)
 
     def view(self, reference: str) -> dict[str, Any]:
         if not self.has(reference):
@@ -217,7 +217,7 @@ class TasksStandIn:
         }
 
     def list(self, state: str = "all") -> Sequence[dict[str, Any]]:
-        return [] if self.empty or state == "ended" else [self.view(TASK_ID)]
+        return [] if self.is_empty or state == "ended" else [self.view(TASK_ID)]
 
     async def watch(self, reference: str, version: int = 0, wait: float = 0.0) -> dict[str, Any]:
         self.view(reference)
@@ -240,11 +240,11 @@ class MachinesStandIn:
         self.guest: trio.abc.HalfCloseableStream
         """The guest's end of the last console or port that was opened."""
         self.archive: list[bytes | Exception] = [b"a" * 3_000_000, b"b"]
-        self.empty = False
+        self.is_empty = False
         """Whether there is none after all."""
 
     def _find(self, reference: str) -> None:
-        if self.empty or (
+        if self.is_empty or (
             reference != "web" and not (len(reference) >= 4 and VM_ID.startswith(reference))
         ):
             raise VmNotFoundError(f"there is no machine {reference}", remedy="did you mean web?")
@@ -257,7 +257,7 @@ class MachinesStandIn:
         return True
 
     def list(self) -> Sequence[dict[str, Any]]:
-        return [] if self.empty else [vm_summary()]
+        return [] if self.is_empty else [vm_summary()]
 
     async def view(self, reference: str) -> dict[str, Any]:
         self._find(reference)
@@ -362,7 +362,7 @@ class TrashStandIn:
     def __init__(self) -> None:
         self.entries: list[dict[str, Any]] = []
 
-    def has(self, reference: str) -> bool:
+    def has_entry(self, reference: str) -> bool:
         return any(entry["id"].startswith(reference) for entry in self.entries)
 
     async def list(self) -> dict[str, Any]:
@@ -385,7 +385,7 @@ class ClusterImagesStandIn:
         copies = [{"id": image["id"], "pool": "local", "shared": False, "nodes": ["one"]}]
         return image | {"reference": reference, "nodes": ["one"], "copies": copies, "uses": []}
 
-    async def list_all(self, wanted: Any, principal: Any) -> dict[str, Any]:
+    async def list_cluster_images(self, wanted: Any, principal: Any) -> dict[str, Any]:
         images = self._images.list(wanted)
         return {"images": [await self.view(image["name"], principal) for image in images]}
 
@@ -465,7 +465,7 @@ class OrchestrationStandIn(InCluster):
         self.cluster_images = ClusterImagesStandIn(self.images)
         self.tasks = TasksStandIn()
         self.events = Events()
-        self.usage = Usage(None, None)
+        self.usage = UsageSampler(None, None)
         self.reason: str | None = None
         self.join(line or Switchboard().node("one"))
 

@@ -18,7 +18,7 @@ import trio
 
 from novacron.api import Api
 from novacron.boot.node_view import EngineView
-from novacron.boot.report import Report
+from novacron.boot.report import BootReport
 from novacron.boot.report_store import ReportStore
 from novacron.cache import Cache
 from novacron.component import HealthDepth, HealthState, NodeState, NodeView
@@ -188,7 +188,7 @@ async def test_tls_below_1_3_is_refused(node: Node) -> None:
 async def test_tls_is_on_unless_the_address_is_loopback(
     node: Node, address: str, tls: str, encrypted: bool
 ) -> None:
-    assert node.api(listen_address=address, tls=tls)._encrypted is encrypted
+    assert node.api(listen_address=address, tls=tls)._uses_tls is encrypted
 
 
 async def test_new_rate_limits_apply_without_a_restart(node: Node) -> None:
@@ -212,7 +212,9 @@ async def test_new_rate_limits_apply_without_a_restart(node: Node) -> None:
 
 
 async def test_kept_boot_reports_can_be_listed_and_read(node: Node) -> None:
-    report = Report(EngineView("3a5c1c52-77aa-4b58-b4b0-1f0dbb43a3a1", 1, 1_700_000_000.0).report())
+    report = BootReport(
+        EngineView("3a5c1c52-77aa-4b58-b4b0-1f0dbb43a3a1", 1, 1_700_000_000.0).report()
+    )
     await trio.to_thread.run_sync(ReportStore(node.directory).write, report)
     secret = await node.token(Role.VIEWER)
     async with (

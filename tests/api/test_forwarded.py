@@ -58,8 +58,8 @@ async def pair(new_data_directory: Any) -> AsyncIterator[Pair]:
             nodes.append(node)
         a, b = nodes
         assert a.orchestration is not None
-        a.orchestration.vms.empty = True
-        a.orchestration.tasks.empty = True
+        a.orchestration.vms.is_empty = True
+        a.orchestration.tasks.is_empty = True
         yield Pair(board, a, b)
 
 
@@ -196,7 +196,7 @@ async def test_all_machines_are_listed_with_their_nodes(pair: Pair) -> None:
 
 
 async def test_tasks_of_all_nodes_are_listed_and_silent_ones_named(pair: Pair) -> None:
-    pair.here.tasks.empty = False
+    pair.here.tasks.is_empty = False
     async with calling(pair.a, Role.VIEWER) as client:
         found = (await client.get("/api/v1/cluster/tasks")).json()
         assert [task["id"] for task in found["tasks"]] == [TASK_ID]
@@ -313,13 +313,13 @@ async def test_a_silent_node_is_unknown_with_those_who_see_it(pair: Pair) -> Non
 
 
 async def test_a_machine_is_made_on_the_node_that_is_named_and_else_on_the_best(pair: Pair) -> None:
-    pair.here.tasks.empty = False
+    pair.here.tasks.is_empty = False
     async with calling(pair.a, Role.OPERATOR) as client:
         for path in ("/vms", "/nodes/a/vms", "/nodes/b/vms"):
             created = await client.post(f"/api/v1{path}", json={"name": "db"})
             assert created.status_code == 202, created.text
-    assert pair.here.scheduler.named == [False, True]
-    assert pair.there.scheduler.named == [True]
+    assert pair.here.scheduler.vms_named == [False, True]
+    assert pair.there.scheduler.vms_named == [True]
 
 
 async def test_the_trash_of_another_node_is_listed_restored_and_purged(pair: Pair) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import trio
 
-from novacron.api.gate import Gate
+from novacron.api.gate import ApiGate
 from novacron.api.rest.router import Router
 from novacron.rates import Buckets
 from novacron.security import Role
@@ -100,7 +100,7 @@ async def test_a_body_that_does_not_arrive_is_a_request_timeout(node: Node) -> N
 
 async def test_a_client_that_leaves_in_its_body_is_nobody_to_answer(node: Node) -> None:
     api = node.api()
-    gate = Gate(
+    gate = ApiGate(
         Router(api._services),
         api._services,
         Buckets(10, 10),

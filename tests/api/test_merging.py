@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from novacron.api.merging import MAX_PAGE_BYTES, Cursor, NodePage, Row, merge
+from novacron.api.merging import MAX_PAGE_BYTES, NodePage, PageCursor, Row, merge
 
 TIMES = st.lists(st.integers(0, 9).map(float), max_size=8)
 
@@ -24,9 +24,9 @@ def test_pages_hold_every_row_once_whatever_the_clocks_do(
     logs = {f"n{n}": sorted(times) if steady else times for n, times in enumerate(clocks)}
     text, seen, more = None, [], True
     while more:
-        cursor = Cursor("e", text)
+        cursor = PageCursor("e", text)
         pages = {
-            node: page_of(node, times, cursor.position(node) or 0, per_node)
+            node: page_of(node, times, cursor.position_of_node(node) or 0, per_node)
             for node, times in logs.items()
         }
         rows, positions, more = merge(pages, limit, newest_first=False)

@@ -14,7 +14,7 @@ import trio
 from novacron.api.websocket import streams
 from novacron.cluster.tokens import state_tokens
 from novacron.cluster.tokens.lookups import LookupsLimitedError
-from novacron.cluster.tokens.state_tokens import API_TOKENS, StateTokens
+from novacron.cluster.tokens.state_tokens import API_TOKENS, ClusterStateTokens
 from novacron.log.redaction import mask
 from novacron.rates import Buckets
 from novacron.security import Role
@@ -110,7 +110,7 @@ async def test_a_revocation_ends_a_grpc_stream_on_another_node(
 ) -> None:
     monkeypatch.setattr(streams, "TOKEN_RECHECK_SECONDS", 0.05)
     async with state_nodes(tmp_path, 2, voters=1) as (first, second):
-        tokens, node.state = StateTokens(StateOf(first)), StateOf(second)
+        tokens, node.state = ClusterStateTokens(StateOf(first)), StateOf(second)
         made = await tokens.create("watcher", "viewer", created_by="test")
         await second.service.collections.synchronized.wait()
         async with connected(node) as client:
@@ -126,7 +126,7 @@ async def test_lookups_and_the_number_of_tokens_are_bounded(
     now = [1e9]
     monkeypatch.setattr(state_tokens, "MAX_TOKENS", 1)
     async with state_nodes(tmp_path, 1) as [only]:
-        tokens = StateTokens(StateOf(only), now=lambda: now[0])
+        tokens = ClusterStateTokens(StateOf(only), now=lambda: now[0])
         made = await tokens.create("short", "viewer", 60, created_by="test")
         with pytest.raises(TokenLimitError):
             await tokens.create("one too many", "viewer", created_by="test")

@@ -143,5 +143,5 @@ async def test_a_header_names_the_node_as_the_path_does(pair: Pair) -> None:  # 
             found = await client.get(f"/api/v1{path}", headers={"Novacron-Node": node})
             assert found.status_code == status, (node, path)
         await client.post("/api/v1/vms", json={"name": "db"}, headers={"Novacron-Node": "b"})
-    assert pair.there.scheduler.named == [True]
+    assert pair.there.scheduler.vms_named == [True]
     assert pair.on_record(pair.a, "vm.create")[0]["target"] == "/api/v1/nodes/b/vms"

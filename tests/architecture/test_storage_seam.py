@@ -11,7 +11,7 @@ from novacron.vm.storage.pools import Pool, Pools
 from tests.architecture.tree import ROOT, python_files
 
 STORAGE_INTERNALS = ("novacron.vm.storage.directory", "novacron.vm.storage.qemu_img")
-DISK_PATHS = {"host_files", "new_temp_path", "path_of", "path", "vms", "images", "incoming"}
+DISK_PATHS = {"volume_file_paths", "new_temp_path", "path_of", "path", "vms", "images", "incoming"}
 HOLDERS = ("pool", "home", "hypervisor", "driver")
 REPORT_DIRECTORIES = {"doctor/pools.py", "pools/service.py"}
 """They tell operators of a pool's own directory."""
@@ -34,7 +34,7 @@ def disk_paths(source: str) -> list[int]:
 def test_the_search_finds_each_way_to_a_path() -> None:
     ways = [
         "self._pools.get(vm.pool).path_of(file)",
-        "self._driver.host_files(disk)",
+        "self._driver.volume_file_paths(disk)",
         "pool.vms / id",
         "from novacron.vm.storage import qemu_img",
     ]

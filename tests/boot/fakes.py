@@ -6,11 +6,11 @@ from collections.abc import Awaitable, Callable, Iterable
 
 import trio
 
-from novacron.boot.engine import Engine
+from novacron.boot.engine import BootEngine
 from novacron.boot.events import Event
 from novacron.boot.node_view import EngineView
 from novacron.boot.options import EngineOptions
-from novacron.boot.registry import Definition
+from novacron.boot.registry import ComponentDefinition
 from novacron.component import Component, Criticality, DegradableComponent, Phase
 from novacron.errors import BootError, InvalidError, TransientError
 from novacron.retry import RetryPolicy
@@ -94,8 +94,8 @@ def define(
     wants: Iterable[str] = (),
     criticality: Criticality | None = None,
     phase: Phase | None = None,
-) -> Definition:
-    return Definition(
+) -> ComponentDefinition:
+    return ComponentDefinition(
         component.name,
         phase or component.phase,
         criticality or component.criticality,
@@ -113,9 +113,9 @@ class Stage:
 
     def __init__(
         self,
-        definitions: list[Definition],
+        definitions: list[ComponentDefinition],
         options: EngineOptions | None = None,
-        on_event: Callable[[Engine, Event], None] | None = None,
+        on_event: Callable[[BootEngine, Event], None] | None = None,
         **engine_arguments: object,
     ) -> None:
         self.events: list[Event] = []
@@ -126,7 +126,7 @@ class Stage:
             if on_event is not None:
                 on_event(self.engine, event)
 
-        self.engine = Engine(
+        self.engine = BootEngine(
             definitions,
             options or EngineOptions(health=None),
             self.view,
@@ -141,7 +141,7 @@ class Stage:
         return [event for event in self.events if event.kind == kind]
 
 
-def stop_when_ready(engine: Engine, event: Event) -> None:
+def stop_when_ready(engine: BootEngine, event: Event) -> None:
     if event.kind == "node_ready":
         engine.request_stop("test")
 

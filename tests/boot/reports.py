@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from typing import Any
 
-from novacron.boot.report import PHASES, Report
+from novacron.boot.report import PHASES, BootReport
 
 ERROR = {
     "error": "CacheUnavailable",
@@ -55,7 +55,7 @@ def phase(name: str, start: float, end: float, outcome: str = "ready") -> dict[s
     return {"name": name, "start": start, "end": end, "deadline": start + 10, "outcome": outcome}
 
 
-def small_report(boot_id: str = "0b6e3a52c1d74c8e9f10a2b3c4d5e6f7", **fields: Any) -> Report:
+def small_report(boot_id: str = "0b6e3a52c1d74c8e9f10a2b3c4d5e6f7", **fields: Any) -> BootReport:
     """A node on embedded defaults: eleven components, everything ready at 0.251 s."""
     data: dict[str, Any] = {
         "version": 1,
@@ -108,10 +108,10 @@ def small_report(boot_id: str = "0b6e3a52c1d74c8e9f10a2b3c4d5e6f7", **fields: An
         "addresses": {"rest": "127.0.0.1:7400"},
     }
     data.update(fields)
-    return Report.from_json(data)
+    return BootReport.from_json(data)
 
 
-def retried_report() -> Report:
+def retried_report() -> BootReport:
     """The cache needs three attempts and ends on its fallback; the node is degraded."""
     report = small_report("11111111aaaa4bbb8cccddddeeeeffff", state="degraded", seconds=3.42)
     records = {record["name"]: record for record in report.components}
@@ -143,10 +143,10 @@ def retried_report() -> Report:
     for checkpoint in report.checkpoints[2:]:
         checkpoint["at"] += shift
     report.data["degraded"] = [{"name": "cache", "why": "cannot reach the cache"}]
-    return Report.from_json(report.data)
+    return BootReport.from_json(report.data)
 
 
-def failed_report() -> Report:
+def failed_report() -> BootReport:
     """The database cannot be opened: core fails, services are never entered, all is rolled back."""
     report = small_report("22222222aaaa4bbb8cccddddeeeeffff", state="failed", seconds=0.262)
     error = {
@@ -190,10 +190,10 @@ def failed_report() -> Report:
             ]
         else:
             record.update(state="stopped", stopped=0.255)
-    return Report.from_json(data)
+    return BootReport.from_json(data)
 
 
-def random_report(components: int, seed: int) -> Report:
+def random_report(components: int, seed: int) -> BootReport:
     """A dataflow boot of *components* components with the times their dependencies force."""
     source = random.Random(seed)
     now = 0.2
@@ -220,4 +220,4 @@ def random_report(components: int, seed: int) -> Report:
         {"name": "imports", "start": 0.021, "end": 0.19},
         {"name": "configuration", "start": 0.19, "end": 0.2},
     ]
-    return Report.from_json(report.data)
+    return BootReport.from_json(report.data)

@@ -17,7 +17,7 @@ import pytest
 import trio
 
 from novacron.boot.checkpoint import CHECKPOINTS, INIT_START, BootState
-from novacron.boot.engine import Engine
+from novacron.boot.engine import BootEngine
 from novacron.boot.events import Event
 from novacron.boot.node_view import EngineView
 from novacron.boot.registry import construct
@@ -161,7 +161,7 @@ def boot(root: Path, number: int, *, fails: bool = False) -> tuple[int, JsonObje
             if event.kind == "node_ready":
                 engine.request_stop("test")
 
-        engine = Engine(parts, QUICK, view, publish=publish, state=state)
+        engine = BootEngine(parts, QUICK, view, publish=publish, state=state)
         code = trio.run(engine.run)
     finally:
         state.close()

@@ -15,7 +15,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from novacron.boot.engine import Engine
+from novacron.boot.engine import BootEngine
 from novacron.boot.events import Event
 from novacron.boot.options import EngineOptions, HealthOptions, StopBudget
 from novacron.component import Criticality, Phase
@@ -66,7 +66,7 @@ class Cell:
     ready: bool = False
     release: threading.Event = field(default_factory=threading.Event)
     hard_exits: list[int] = field(default_factory=list)
-    engine: Engine | None = None
+    engine: BootEngine | None = None
     outer: trio.CancelScope = field(default_factory=trio.CancelScope)
 
     # --- the subject ---
@@ -160,13 +160,13 @@ class Cell:
 
     # --- the run ---
 
-    def listen(self, engine: Engine, event: Event) -> None:
+    def listen(self, engine: BootEngine, event: Event) -> None:
         if event.kind != "node_ready":
             return
         self.ready = True
         engine.runtime.spawn(self.run_its_course, engine)
 
-    async def run_its_course(self, engine: Engine) -> None:
+    async def run_its_course(self, engine: BootEngine) -> None:
         if self.point == "after_ready" and self.fault in SIGNALS:
             await trio.sleep(1)
             self.signal()

@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from novacron.boot import events
-from novacron.boot.notify import Notifier, watchdog_seconds
+from novacron.boot.notify import SystemdNotifier, watchdog_seconds
 from novacron.errors import TransientError
 
 
@@ -43,13 +43,15 @@ def manager(request: pytest.FixtureRequest) -> Iterator[Manager]:
 
 
 @pytest.fixture
-def notifier(manager: Manager) -> Iterator[Notifier]:
-    notifier = Notifier(manager.address)
+def notifier(manager: Manager) -> Iterator[SystemdNotifier]:
+    notifier = SystemdNotifier(manager.address)
     yield notifier
     notifier.close()
 
 
-def test_the_transcript_of_a_boot_a_run_and_a_stop(manager: Manager, notifier: Notifier) -> None:
+def test_the_transcript_of_a_boot_a_run_and_a_stop(
+    manager: Manager, notifier: SystemdNotifier
+) -> None:
     error = TransientError("cannot connect")
     for event in [
         events.BootStarted("b", 0.2, {}),
@@ -86,13 +88,15 @@ def test_the_transcript_of_a_boot_a_run_and_a_stop(manager: Manager, notifier: N
 
 
 def test_a_failed_boot_leaves_its_reason_as_the_status(
-    manager: Manager, notifier: Notifier
+    manager: Manager, notifier: SystemdNotifier
 ) -> None:
     notifier.listen(events.BootFailed(0.3, {"what": "cannot listen on port 1"}))
     assert manager.reports() == ["STATUS=Boot failed: cannot listen on port 1"]
 
 
-def test_a_reload_is_bracketed_by_reloading_and_ready(manager: Manager, notifier: Notifier) -> None:
+def test_a_reload_is_bracketed_by_reloading_and_ready(
+    manager: Manager, notifier: SystemdNotifier
+) -> None:
     notifier.reloading()
     notifier.ready()
     reloading, ready = manager.reports()
@@ -104,12 +108,14 @@ def test_a_reload_is_bracketed_by_reloading_and_ready(manager: Manager, notifier
     assert ready == "READY=1"
 
 
-def test_a_status_is_one_line_and_always_text(manager: Manager, notifier: Notifier) -> None:
+def test_a_status_is_one_line_and_always_text(manager: Manager, notifier: SystemdNotifier) -> None:
     notifier.status("two\nlines\nREADY=1 \udcff")
     assert manager.reports() == ["STATUS=two lines READY=1 ?"]
 
 
-def test_a_timeout_is_extended_in_whole_microseconds(manager: Manager, notifier: Notifier) -> None:
+def test_a_timeout_is_extended_in_whole_microseconds(
+    manager: Manager, notifier: SystemdNotifier
+) -> None:
     notifier.extend_timeout(0.0000015)
     assert manager.reports() == ["EXTEND_TIMEOUT_USEC=2"]
 
@@ -118,7 +124,7 @@ async def test_the_watchdog_is_pinged_at_half_its_time_and_only_while_alive(
     manager: Manager, autojump_clock: trio.testing.MockClock
 ) -> None:
     alive = True
-    notifier = Notifier(manager.address, watchdog_seconds=30.0)
+    notifier = SystemdNotifier(manager.address, watchdog_seconds=30.0)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(notifier.run, lambda: alive)
         await trio.sleep(60.5)
@@ -131,7 +137,7 @@ async def test_the_watchdog_is_pinged_at_half_its_time_and_only_while_alive(
 
 
 async def test_without_a_watchdog_nothing_is_pinged(
-    manager: Manager, notifier: Notifier, autojump_clock: trio.testing.MockClock
+    manager: Manager, notifier: SystemdNotifier, autojump_clock: trio.testing.MockClock
 ) -> None:
     with trio.move_on_after(3600):
         await notifier.run(lambda: True)
@@ -139,7 +145,7 @@ async def test_without_a_watchdog_nothing_is_pinged(
 
 
 async def test_ready_survives_a_full_socket_and_keeps_its_place(
-    manager: Manager, notifier: Notifier, autojump_clock: trio.testing.MockClock
+    manager: Manager, notifier: SystemdNotifier, autojump_clock: trio.testing.MockClock
 ) -> None:
     sent = 0
     while notifier._try_send(b"X=1"):
@@ -155,7 +161,9 @@ async def test_ready_survives_a_full_socket_and_keeps_its_place(
     assert manager.reports() == ["READY=1", "STOPPING=1"]
 
 
-def test_what_is_kept_for_a_full_socket_is_bounded(manager: Manager, notifier: Notifier) -> None:
+def test_what_is_kept_for_a_full_socket_is_bounded(
+    manager: Manager, notifier: SystemdNotifier
+) -> None:
     while notifier._try_send(b"X=1"):
         pass
     for _ in range(100):
@@ -168,7 +176,7 @@ def test_what_is_kept_for_a_full_socket_is_bounded(manager: Manager, notifier: N
 def test_a_deaf_manager_is_complained_about_once_and_nothing_fails(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    notifier = Notifier(str(tmp_path / "nobody"))
+    notifier = SystemdNotifier(str(tmp_path / "nobody"))
     notifier.ready()
     notifier.stopping()
     notifier.close()
@@ -176,7 +184,7 @@ def test_a_deaf_manager_is_complained_about_once_and_nothing_fails(
 
 
 async def test_without_a_manager_everything_is_silent() -> None:
-    notifier = Notifier.from_environment({})
+    notifier = SystemdNotifier.from_environment({})
     assert not notifier.enabled
     notifier.ready()
     notifier.listen(events.NodeStopping("SIGTERM", 1.0))
@@ -188,7 +196,7 @@ async def test_without_a_manager_everything_is_silent() -> None:
 def test_an_address_of_another_family_is_refused_with_a_warning(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    notifier = Notifier("vsock:2:1234", watchdog_seconds=1.0)
+    notifier = SystemdNotifier("vsock:2:1234", watchdog_seconds=1.0)
     assert not notifier.enabled
     assert notifier.ping_interval is None
     assert "neither a path nor an abstract name" in caplog.text
@@ -201,7 +209,7 @@ def test_the_environment_is_taken_over_so_that_children_do_not_inherit_it() -> N
         "WATCHDOG_PID": str(os.getpid()),
         "HOME": "/",
     }
-    notifier = Notifier.from_environment(environment)
+    notifier = SystemdNotifier.from_environment(environment)
     assert environment == {"HOME": "/"}
     assert notifier.enabled
     assert notifier.ping_interval == 15.0

@@ -14,7 +14,7 @@ from novacron.boot.graph import (
     GraphError,
     UnknownDependencyError,
 )
-from novacron.boot.registry import Definition, InjectionError, construct
+from novacron.boot.registry import ComponentDefinition, InjectionError, construct
 from novacron.component import Component, Criticality, Phase
 
 built: list[str] = []
@@ -79,7 +79,7 @@ def resolve(
     *classes: type[Component],
     values: Mapping[Any, object] | None = None,
     criticality: Mapping[str, Any] | None = None,
-) -> dict[str, Definition]:
+) -> dict[str, ComponentDefinition]:
     found = construct(classes, {Settings: SETTINGS} if values is None else values, criticality)
     return {definition.name: definition for definition in found}
 

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from novacron.boot.node_view import EngineView
-from novacron.boot.report import Report, ReportError
+from novacron.boot.report import BootReport, ReportError
 from tests.boot.reports import failed_report, random_report, retried_report, small_report
 
 JSON = st.recursive(
@@ -21,26 +21,26 @@ JSON = st.recursive(
 @pytest.mark.parametrize(
     "report", [small_report(), retried_report(), failed_report(), random_report(60, 1)]
 )
-def test_a_report_survives_writing_and_reading(report: Report) -> None:
-    assert Report.loads(report.dumps()).data == report.data
+def test_a_report_survives_writing_and_reading(report: BootReport) -> None:
+    assert BootReport.loads(report.dumps()).data == report.data
 
 
 def test_a_new_report_is_a_valid_report() -> None:
-    report = Report(EngineView("b", 1, 1.0).report())
-    assert Report.loads(report.dumps()).state == "starting"
+    report = BootReport(EngineView("b", 1, 1.0).report())
+    assert BootReport.loads(report.dumps()).state == "starting"
     assert report.seconds is None
     assert report.end_time == 0.0
 
 
 def test_fields_of_a_newer_minor_layout_are_kept() -> None:
     data = small_report().data | {"weather": "fine"}
-    assert Report.from_json(data).data["weather"] == "fine"
+    assert BootReport.from_json(data).data["weather"] == "fine"
 
 
 def test_another_version_is_refused_and_named() -> None:
     data = small_report().data | {"version": 2}
     with pytest.raises(ReportError, match="version 2, expected 1"):
-        Report.from_json(data)
+        BootReport.from_json(data)
 
 
 @pytest.mark.parametrize("field", sorted(small_report().data))
@@ -48,28 +48,28 @@ def test_each_field_must_be_there_and_of_its_type(field: str) -> None:
     data = small_report().data
     without = {key: value for key, value in data.items() if key != field}
     with pytest.raises(ReportError, match=f"has no {field}"):
-        Report.from_json(without)
+        BootReport.from_json(without)
     with pytest.raises(ReportError, match=rf"report\.{field} is set"):
-        Report.from_json(data | {field: {1}})
+        BootReport.from_json(data | {field: {1}})
 
 
 def test_true_is_not_a_time_and_neither_is_infinity() -> None:
     data = small_report().data
     with pytest.raises(ReportError, match="seconds is bool"):
-        Report.from_json(data | {"seconds": True})
+        BootReport.from_json(data | {"seconds": True})
     with pytest.raises(ReportError, match="not a finite number"):
-        Report.from_json(data | {"seconds": float("inf")})
+        BootReport.from_json(data | {"seconds": float("inf")})
 
 
 def test_deep_nesting_is_refused_not_overflowed() -> None:
     with pytest.raises(ReportError, match="invalid JSON"):
-        Report.loads("[" * 100_000)
+        BootReport.loads("[" * 100_000)
 
 
 @given(JSON)
 def test_no_json_value_does_anything_but_raise_report_error(value: object) -> None:
     with pytest.raises(ReportError):
-        Report.from_json(value)
+        BootReport.from_json(value)
 
 
 @given(st.data())
@@ -88,7 +88,7 @@ def test_a_report_with_any_part_replaced_is_read_or_refused(data: st.DataObject)
     keys = sorted(node) if isinstance(node, dict) else list(range(len(node)))
     node[data.draw(st.sampled_from(keys))] = data.draw(JSON)
     try:
-        report = Report.from_json(tree)
+        report = BootReport.from_json(tree)
     except ReportError:
         return
     assert report.end_time >= 0.0

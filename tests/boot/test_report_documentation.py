@@ -27,7 +27,7 @@ def test_every_field_is_documented_and_nothing_else() -> None:
 def test_what_the_engine_reports_before_anything_ran_is_a_valid_report() -> None:
     made = EngineView("b", 1, 0.0).report()
     assert set(report.ReportFields.__annotations__) <= set(made)
-    assert report.Report.from_json(made).state == "starting"
+    assert report.BootReport.from_json(made).state == "starting"
 
 
 def test_every_analysis_is_in_the_guide() -> None:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from novacron.boot.report import Report, ReportError
+from novacron.boot.report import BootReport, ReportError
 from novacron.boot.report_store import ReportNotFoundError, ReportStore, encode, read_report
 from novacron.data_directory import DataDirectory
 from tests.boot.reports import failed_report, small_report
@@ -16,7 +16,7 @@ def store(tmp_path: Path) -> ReportStore:
     return ReportStore(DataDirectory(tmp_path), keep=10)
 
 
-def boot(number: int, started: float | None = None) -> Report:
+def boot(number: int, started: float | None = None) -> BootReport:
     return small_report(f"{number:032x}", started=started or 1_790_000_000.0 + number)
 
 

@@ -7,7 +7,7 @@ import threading
 import pytest
 import trio
 
-from novacron.boot.engine import Engine
+from novacron.boot.engine import BootEngine
 from novacron.boot.events import Event
 from novacron.boot.options import EngineOptions, StopBudget
 from tests.boot.fakes import (
@@ -50,12 +50,12 @@ async def test_a_second_signal_cuts_a_hanging_drain_and_a_hanging_stop_short(
 
     diary: Diary = []
 
-    def steer(engine: Engine, event: Event) -> None:
+    def steer(engine: BootEngine, event: Event) -> None:
         if event.kind == "node_ready":
             engine.request_stop("SIGTERM")
             engine.runtime.spawn(again, engine)
 
-    async def again(engine: Engine) -> None:
+    async def again(engine: BootEngine) -> None:
         await trio.sleep(3)
         engine.request_force()
 
@@ -97,7 +97,7 @@ async def test_a_signal_during_the_boot_rolls_back_and_is_no_failure(
 ) -> None:
     diary: Diary = []
 
-    def steer(engine: Engine, event: Event) -> None:
+    def steer(engine: BootEngine, event: Event) -> None:
         if event.kind == "component_entered" and event.name == "b":
             engine.request_stop("SIGINT")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from novacron.boot.engine import Engine
+from novacron.boot.engine import BootEngine
 from novacron.boot.events import Event
 from novacron.boot.options import EngineOptions, HealthOptions
 from novacron.component import (
@@ -47,7 +47,7 @@ async def test_a_critical_component_lost_at_run_time_is_restarted_with_its_depen
 ) -> None:
     diary: Diary = []
 
-    def steer(engine: Engine, event: Event) -> None:
+    def steer(engine: BootEngine, event: Event) -> None:
         if event.kind == "component_ready" and event.name == "c" and len(diary) > 10:
             engine.request_stop("test")
 
@@ -112,7 +112,7 @@ async def test_a_degraded_component_is_restored_and_its_skipped_dependent_with_i
         if not working:
             raise Flaky("not yet")
 
-    def steer(engine: Engine, event: Event) -> None:
+    def steer(engine: BootEngine, event: Event) -> None:
         nonlocal working
         if event.kind == "node_ready":
             working = True
@@ -148,11 +148,11 @@ async def test_a_restored_component_ends_its_fallback_and_keeps_its_object(
 
     cache = FakeWithFallback("cache", [], start=failing(5))
 
-    def steer(engine: Engine, event: Event) -> None:
+    def steer(engine: BootEngine, event: Event) -> None:
         if event.kind == "component_restored":
             engine.runtime.spawn(finish, engine)
 
-    async def finish(engine: Engine) -> None:
+    async def finish(engine: BootEngine) -> None:
         await trio.sleep(1)
         assert engine.view.component("cache").state is ComponentState.READY
         assert engine.view.state is NodeState.READY
@@ -172,11 +172,11 @@ async def test_a_configuration_error_is_not_restored_behind_the_operators_back(
 ) -> None:
     fake = Fake("a", [], start=failing(1, Broken))
 
-    def steer(engine: Engine, event: Event) -> None:
+    def steer(engine: BootEngine, event: Event) -> None:
         if event.kind == "node_ready":
             engine.runtime.spawn(later, engine)
 
-    async def later(engine: Engine) -> None:
+    async def later(engine: BootEngine) -> None:
         await trio.sleep(600)
         engine.request_stop("test")
 
@@ -194,7 +194,7 @@ async def test_three_deep_checks_that_fail_count_as_the_components_failure(
             sick = self.entered == 1 and depth is HealthDepth.DEEP
             return Health(HealthState.UNHEALTHY if sick else HealthState.HEALTHY, "feverish")
 
-    def steer(engine: Engine, event: Event) -> None:
+    def steer(engine: BootEngine, event: Event) -> None:
         if event.kind == "component_restored":
             engine.request_stop("test")
 
@@ -219,7 +219,7 @@ async def test_a_shallow_look_does_not_take_back_what_a_deep_one_found(
 
     states: set[str] = set()
 
-    async def look(engine: Engine) -> None:
+    async def look(engine: BootEngine) -> None:
         await trio.sleep(31)
         for _ in range(100):
             await trio.sleep(1)
@@ -227,7 +227,7 @@ async def test_a_shallow_look_does_not_take_back_what_a_deep_one_found(
             assert bool(engine.view.degraded()) == (engine.view.state is NodeState.DEGRADED)
         engine.request_stop("test")
 
-    def steer(engine: Engine, event: Event) -> None:
+    def steer(engine: BootEngine, event: Event) -> None:
         if event.kind == "node_ready":
             engine.runtime.spawn(look, engine)
 
@@ -242,13 +242,13 @@ async def test_a_component_that_is_restarted_within_its_budget_leaves_the_node_a
 ) -> None:
     alive: list[bool] = []
 
-    def steer(engine: Engine, event: Event) -> None:
+    def steer(engine: BootEngine, event: Event) -> None:
         if event.kind == "component_lost":
             engine.runtime.spawn(look, engine)
         if event.kind == "component_restored":
             engine.request_stop("test")
 
-    async def look(engine: Engine) -> None:
+    async def look(engine: BootEngine) -> None:
         await trio.sleep(0.5)
         alive.append(engine.view.alive())
 
@@ -266,14 +266,14 @@ async def test_a_health_check_that_hangs_delays_no_other_answer(autojump_clock: 
 
     answers: dict[str, Health] = {}
 
-    async def ask(engine: Engine) -> None:
+    async def ask(engine: BootEngine) -> None:
         began = trio.current_time()
         answers.update(await engine.view.health(HealthDepth.SHALLOW))
         assert trio.current_time() - began <= 0.1
         answers["deep"] = (await engine.view.health(HealthDepth.DEEP))["a"]
         engine.request_stop("test")
 
-    def steer(engine: Engine, event: Event) -> None:
+    def steer(engine: BootEngine, event: Event) -> None:
         if event.kind == "node_ready":
             engine.runtime.spawn(ask, engine)
 

@@ -83,7 +83,7 @@ class Pieces:
 
 async def answers(data: bytes, size: int) -> list[Any]:
     """What comes of *data* in pieces of *size*."""
-    connection = redis_client._Connection(cast(Any, Pieces(data, size)))
+    connection = redis_client._RedisConnection(cast(Any, Pieces(data, size)))
     found: list[Any] = []
     with pytest.raises(trio.BrokenResourceError):
         while True:

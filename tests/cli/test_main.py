@@ -19,7 +19,7 @@ from novacron.cli.manual import (
     EXIT_CODES,
     command_list,
     epilog_sections,
-    subcommands,
+    subcommand_parsers,
 )
 from novacron.cli.output.failure import format_error
 from novacron.cli.parser import COMMANDS, build_parser
@@ -59,7 +59,7 @@ def terminal_of_80_columns(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_every_command_is_in_one_group_and_the_list_fits_a_screen(run: Run, prog: str) -> None:
     [parser] = [one for one in walk_parsers(build_parser()) if one.prog == prog]
     grouped = [name for group in COMMAND_GROUPS[prog].values() for name in " ".join(group).split()]
-    assert sorted(grouped) == sorted(subcommands(parser)), "add it to manual.COMMAND_GROUPS"
+    assert sorted(grouped) == sorted(subcommand_parsers(parser)), "add it to manual.COMMAND_GROUPS"
     status, out, _ = run(*prog.split()[1:], "--help")
     assert status == 0
     listed = re.findall(r"^  ([a-z-]+)  ", out, re.MULTILINE)
@@ -70,7 +70,7 @@ def test_every_command_is_in_one_group_and_the_list_fits_a_screen(run: Run, prog
 
 
 def test_the_command_table_is_complete_and_vms_come_first(run: Run) -> None:
-    assert set(COMMANDS) == set(subcommands(build_parser()))
+    assert set(COMMANDS) == set(subcommand_parsers(build_parser()))
     assert re.findall(r"^  (\S+)", run("help")[1], re.MULTILINE)[0] == "vm"
 
 
@@ -99,8 +99,8 @@ def test_all_help_fits_80_columns_except_commands_to_paste() -> None:
 
 def test_no_example_repeats_the_summary() -> None:
     for parser in walk_parsers(build_parser()):
-        for choice in command_list(parser)._choices_actions if subcommands(parser) else ():
-            examples = epilog_sections(subcommands(parser)[choice.dest]).get("examples", [])
+        for choice in command_list(parser)._choices_actions if subcommand_parsers(parser) else ():
+            examples = epilog_sections(subcommand_parsers(parser)[choice.dest]).get("examples", [])
             assert choice.help.lower() not in [text.lower() for _, text in examples]
 
 

@@ -9,11 +9,11 @@ from novacron.config.schema import SecuritySettings
 from novacron.data_directory import DataDirectory
 from novacron.security.keys.keyring import Keyring
 from novacron.security.pki.inspection import key_hash
-from novacron.security.pki.issuer import Issuer
+from novacron.security.pki.issuer import CertificateIssuer
 from novacron.security.pki.join_tokens import JoinTokens
 from novacron.security.pki.own_material import OwnMaterial
 from novacron.security.pki.revocations import Revocations
-from novacron.security.pki.rotation import Rotation
+from novacron.security.pki.rotation import CaRotation
 from tests.network.authority import node_id
 from tests.security.stand_ins import prepared
 
@@ -36,7 +36,7 @@ class Node:
         self.own.material()
         self.tokens = JoinTokens(self.directory, now=now)
         revocations = Revocations(self.directory)
-        self.issuer = Issuer(
+        self.issuer = CertificateIssuer(
             self.directory,
             self.settings,
             self.keyring,
@@ -50,7 +50,7 @@ class Node:
         hashes = [key_hash(root.public_key()) for root in present]
         revocations.open_blocking(hashes, lambda: self.authority.certificates())
         self.revocations = revocations
-        self.rotation = Rotation(self.issuer)
+        self.rotation = CaRotation(self.issuer)
 
     def step(self, name: str) -> None:
         if name == "finish":

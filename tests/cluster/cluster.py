@@ -10,14 +10,14 @@ import trio
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from novacron.cluster.trust.component import Trust
+from novacron.cluster.trust.component import ClusterTrust
 from novacron.config.schema import NetworkSettings
 from novacron.data_directory import DataDirectory
 from novacron.network import Network
 from novacron.network.session import PeerSession
 from novacron.security.pki import join_journal
-from novacron.security.pki.issuer import Issuer
-from novacron.security.pki.join_journal import Asked, Granted
+from novacron.security.pki.issuer import CertificateIssuer
+from novacron.security.pki.join_journal import GrantedJoin, PendingJoin
 from novacron.security.pki.requests import create_csr
 from tests.network.authority import Identity, node_id
 from tests.network.conftest import View, until
@@ -39,18 +39,20 @@ def request_for(node: str, *names: str) -> bytes:
 
 
 def join_directory(
-    directory: DataDirectory, issuer: Issuer, token: str, node: str, *names: str
+    directory: DataDirectory, issuer: CertificateIssuer, token: str, node: str, *names: str
 ) -> None:
     """What ``novacron join`` does, without the way between the two."""
     key, pem = new_key()
     authority = issuer.authority.certificate()
     from novacron.security.pki.inspection import key_hash
 
-    asked = Asked(node, key_hash(authority.public_key()), pem)
+    asked = PendingJoin(node, key_hash(authority.public_key()), pem)
     grant = issuer.join(token, create_csr(key, node, ("localhost", "127.0.0.1", "::1", *names)))
     join_journal.write_granted(
         directory,
-        Granted(asked, grant.certificate, grant.authority, "", "a test", 0.0, grant.left_out, ()),
+        GrantedJoin(
+            asked, grant.certificate, grant.authority, "", "a test", 0.0, grant.left_out, ()
+        ),
     )
     assert join_journal.finish(directory)
 
@@ -75,7 +77,7 @@ class TrustNode:
             NetworkSettings(port=0, seeds=tuple(seed.address for seed in seeds)),
             cast(Any, self.view),
         )
-        self.trust = Trust(self.security, self.network)
+        self.trust = ClusterTrust(self.security, self.network)
         await self.security.initialize(nursery)
         await self.network.initialize(nursery)
         await self.trust.initialize(nursery)

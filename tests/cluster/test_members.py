@@ -54,7 +54,7 @@ async def test_the_copy_on_disk_leads_to_the_peers_and_a_removed_node_rejoins(
             # Without a seed, and without the network's own file.
             await second.start(nursery)
             await until(lambda: (found := record(first, second)) and not found.removed)
-            assert first.trust.network.members.address(second.id) == second.trust.address
+            assert first.trust.network.members.address_of(second.id) == second.trust.address
             assert not first.trust.network.members.removed
             await second.stop()
         await until(lambda: first.trust.network.session(second.id) is None)

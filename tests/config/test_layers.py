@@ -11,8 +11,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from novacron.config import load
-from novacron.config.errors import ConfigInvalidError, Problem
-from novacron.config.keys import Key, Shape, all_keys
+from novacron.config.errors import ConfigInvalidError, ConfigProblem
+from novacron.config.keys import ConfigKey, ValueType, all_keys
 from tests.sampling import examples
 
 TEXT = st.text(
@@ -22,7 +22,7 @@ TEXT = st.text(
 ).filter(lambda text: text != "null" and text.isprintable())
 
 
-def limits(key: Key) -> tuple[float, float]:
+def limits(key: ConfigKey) -> tuple[float, float]:
     low, high = -(10.0**6), 10.0**9
     for item in key.field.metadata:
         low = getattr(item, "ge", low)
@@ -31,7 +31,7 @@ def limits(key: Key) -> tuple[float, float]:
     return low, high
 
 
-def values_for(key: Key, shape: Shape) -> st.SearchStrategy[Any]:
+def values_for(key: ConfigKey, shape: ValueType) -> st.SearchStrategy[Any]:
     low, high = limits(key)
     match shape.base:
         case "bool":
@@ -61,7 +61,7 @@ def values_for(key: Key, shape: Shape) -> st.SearchStrategy[Any]:
             return TEXT
 
 
-def problems_of(**arguments: Any) -> tuple[Problem, ...]:
+def problems_of(**arguments: Any) -> tuple[ConfigProblem, ...]:
     """What :func:`load` finds wrong; nothing when it takes the values."""
     try:
         load(**arguments)
@@ -70,13 +70,13 @@ def problems_of(**arguments: Any) -> tuple[Problem, ...]:
     return ()
 
 
-def plain_keys() -> list[Key]:
+def plain_keys() -> list[ConfigKey]:
     """Keys whose value is free within their type: no pattern."""
     return [key for key in all_keys().values() if key.accepted == key.shape.words]
 
 
 @st.composite
-def assignments(draw: st.DrawFn) -> tuple[Key, Any]:
+def assignments(draw: st.DrawFn) -> tuple[ConfigKey, Any]:
     key = draw(st.sampled_from(plain_keys()))
     return key, draw(values_for(key, key.shape))
 
@@ -85,7 +85,7 @@ def as_text(value: Any) -> str:
     return value if isinstance(value, str) else json.dumps(value)
 
 
-def loaded_value(key: Key, **layers: Any) -> Any:
+def loaded_value(key: ConfigKey, **layers: Any) -> Any:
     """What *key* becomes, or the words of the refusal: rules between keys may hit a value."""
     try:
         return load(
@@ -99,7 +99,7 @@ def loaded_value(key: Key, **layers: Any) -> Any:
 @given(assignments())
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=examples(150))
 def test_a_value_is_the_same_through_every_layer(
-    tmp_path: Path, assignment: tuple[Key, Any]
+    tmp_path: Path, assignment: tuple[ConfigKey, Any]
 ) -> None:
     key, value = assignment
     tree: Any = value

@@ -29,7 +29,7 @@ async def a_volume_is_created_once_and_deleted_any_number_of_times(driver, image
     with pytest.raises(VmConflictError):
         await driver.create(name, MIB)
     assert (await driver.info(name)).size_bytes == 6 * MIB
-    assert await driver.list_volumes(VM) == {name: ""}
+    assert await driver.list_vm_volumes(VM) == {name: ""}
     for _ in range(2):
         await driver.delete(name)
     assert not await driver.exists(name)
@@ -42,27 +42,27 @@ async def a_volume_is_created_once_and_deleted_any_number_of_times(driver, image
 async def a_clone_has_the_content_of_its_image(driver, image):
     owner = Owner(driver)
     with pytest.raises(VmInvalidError):
-        await driver.create_from_image(owner.disk, image, image.size_bytes // 2)
-    assert await driver.create_from_image(owner.disk, image, 10 * MIB) == 10 * MIB
+        await driver.create_disk_from_image(owner.disk, image, image.size_bytes // 2)
+    assert await driver.create_disk_from_image(owner.disk, image, 10 * MIB) == 10 * MIB
     assert owner.content(owner.disk)[MIB : 2 * MIB] == CONTENT
     if driver.capabilities.thin_clones:
         assert await driver.used_bytes([owner.disk]) < MIB
-        assert await driver.image_users(image_file(image)) == [VM]
+        assert await driver.vms_using_image(image_file(image)) == [VM]
 
 
 @case
 async def a_copy_outlives_its_original(driver, image):
     owner = Owner(driver)
-    await driver.create_from_image(owner.disk, image)
+    await driver.create_disk_from_image(owner.disk, image)
     owner.expected[owner.disk] = owner.content(owner.disk)
     await owner.write(17, 1, 1)
     await owner.snapshot()
     await owner.write(40, 1, 2)
     copies = {new_name("0b", "thin"): image, new_name("0b", "whole"): None}
     for name, base in copies.items():
-        await driver.copy_from(name, Volume(driver.pool.name, owner.disk), base)
+        await driver.copy_disk_from(name, Volume(driver.pool.name, owner.disk), base)
     await driver.delete_vm(VM)
-    assert not await driver.has_vm(VM)
+    assert not await driver.has_vm_directory(VM)
     assert {owner.content(name) for name in copies} == {owner.expected[owner.disk]}
 
 
@@ -88,8 +88,8 @@ async def _delete_snapshots_in_any_order(owner):
         snapshots = [name for name in owner.expected if name != owner.disk]
         await owner.delete_snapshot(snapshots[position])
         owner.check()
-        assert set(await owner.driver.list_volumes(VM)) == owner.needed()
-        assert not await owner.driver.has_unmerged(VM, owner.needed())
+        assert set(await owner.driver.list_vm_volumes(VM)) == owner.needed()
+        assert not await owner.driver.has_unmerged_overlays(VM, owner.needed())
     await owner.write(51, 1, 10)
 
 
@@ -114,7 +114,7 @@ async def a_volume_that_no_record_knows_is_kept(driver, image):
     await owner.snapshot()
     await owner.write(0, 1, 1)
     newer = owner.expected.pop(owner.disk)
-    await driver.merge_unneeded(VM, owner)
+    await driver.merge_unneeded_overlays(VM, owner)
     assert owner.content(owner.disk) == newer
 
 
@@ -124,7 +124,7 @@ async def a_volume_in_use_is_not_deleted_whatever_the_record_says(driver, image)
     stale = Owner(driver)
     async with owner.running():
         with pytest.raises(VmConflictError):
-            await driver.merge_unneeded(VM, stale, [owner.disk])
+            await driver.merge_unneeded_overlays(VM, stale, [owner.disk])
     owner.check()
 
 
@@ -137,7 +137,7 @@ async def the_record_follows_a_guest_that_was_never_switched(driver, image):
         del owner.expected[written]
         await owner.write(0, 1, 1)
         await driver.reconcile(VM, owner, [owner.disk])
-    assert set(await driver.list_volumes(VM)) == {owner.disk} == {written}
+    assert set(await driver.list_vm_volumes(VM)) == {owner.disk} == {written}
     owner.check()
 
 
@@ -150,7 +150,7 @@ async def stored_bytes_arrive_as_the_same_volume(driver, image):
     backing = ""
     for name in (lower, owner.disk):
         copy, size = new_name("0b", "root"), (await driver.info(name)).stored_bytes
-        async with driver.read_stored(name) as chunks:
+        async with driver.stream_volume_bytes(name) as chunks:
             staged = await driver.stage(copy, chunks, size, backing=backing)
         assert not await driver.exists(copy)
         await staged.publish()

@@ -15,7 +15,7 @@ import pytest
 from novacron.errors import InvalidError, NovaCronError, TransientError
 from novacron.security.errors import KeyringError, SecretReferenceError
 from novacron.security.keys.keyring import Keyring
-from novacron.security.keys.master import MasterKey, ModuleOptions, Slot
+from novacron.security.keys.master import MasterKey, Pkcs11Options, Slot
 from novacron.security.keys.master_source import KeyReference
 from novacron.security.keys.references import read_secret
 from novacron.security.keys.ring_key import RingKey
@@ -35,7 +35,7 @@ class Vault(ABC):
     def __init__(self, root: Path) -> None:
         self.root = root
         self.environ: dict[str, str] = {}
-        self.options = ModuleOptions()
+        self.options = Pkcs11Options()
 
     def reference(self, text: str) -> KeyReference:
         """As a process that has just started has it."""
@@ -72,7 +72,7 @@ Case = Callable[[Vault], None]
 
 
 def what_a_key_seals_it_opens_in_a_later_process(vault: Vault) -> None:
-    ring = RingKey.new()
+    ring = RingKey.generate()
     slot = json.loads(json.dumps(vault.key(vault.first).seal(ring)))
     opened = vault.key(vault.first).unseal([slot])
     assert opened is not None
@@ -81,7 +81,7 @@ def what_a_key_seals_it_opens_in_a_later_process(vault: Vault) -> None:
 
 
 def sealing_twice_gives_two_slots_that_show_nothing_of_it(vault: Vault) -> None:
-    ring = RingKey.new()
+    ring = RingKey.generate()
     key = vault.key(vault.first)
     one, other = key.seal(ring), key.seal(ring)
     assert one["sealed"] != other["sealed"]
@@ -91,7 +91,7 @@ def sealing_twice_gives_two_slots_that_show_nothing_of_it(vault: Vault) -> None:
 
 
 def another_key_opens_nothing_and_finds_its_own_slot(vault: Vault) -> None:
-    ring = RingKey.new()
+    ring = RingKey.generate()
     first, second = vault.key(vault.first), vault.key(vault.second)
     slots = [first.seal(ring), second.seal(ring)]
     assert second.unseal(slots[:1]) is None
@@ -102,7 +102,7 @@ def another_key_opens_nothing_and_finds_its_own_slot(vault: Vault) -> None:
 
 def a_slot_that_was_changed_anywhere_opens_nothing(vault: Vault) -> None:
     key = vault.key(vault.first)
-    slot = key.seal(RingKey.new())
+    slot = key.seal(RingKey.generate())
     sealed = base64.b64decode(slot["sealed"])
     changed: list[Slot] = []
     for index in range(len(sealed)):
@@ -121,13 +121,13 @@ def a_slot_that_was_changed_anywhere_opens_nothing(vault: Vault) -> None:
 
 def a_slot_of_another_kind_is_nobodys(vault: Vault) -> None:
     key = vault.key(vault.first)
-    slot = dict(key.seal(RingKey.new()))
+    slot = dict(key.seal(RingKey.generate()))
     del slot["kind"]
     assert key.unseal([slot, {}, {"kind": "tomorrow", "sealed": "AAAA"}]) is None
 
 
 def what_is_away_is_reported_and_works_when_it_is_back(vault: Vault) -> None:
-    ring = RingKey.new()
+    ring = RingKey.generate()
     slot = vault.key(vault.first).seal(ring)
     vault.take_away()
     with pytest.raises(NovaCronError) as caught:
@@ -146,7 +146,7 @@ def what_is_away_is_reported_and_works_when_it_is_back(vault: Vault) -> None:
 
 
 def nothing_shows_a_key(vault: Vault) -> None:
-    ring = RingKey.new()
+    ring = RingKey.generate()
     key = vault.key(vault.first)
     reference = vault.reference(vault.first)
     shown = f"{key!r} {ring!r} {reference!r} {key.seal(ring)} "
@@ -160,7 +160,7 @@ def a_key_is_made_where_there_is_none_and_never_replaced(vault: Vault) -> None:
     for reference in (vault.first, *([] if free is None else [free])):
         if reference == free:
             assert vault.reference(reference).create()["reference"] == reference
-        ring = RingKey.new()
+        ring = RingKey.generate()
         slot = vault.key(reference).seal(ring)
         with pytest.raises(NovaCronError) as caught:
             vault.reference(reference).create()

@@ -110,7 +110,7 @@ async def native(directory: Path) -> AsyncIterator[Pair]:
                     accepted.recv, HELLO_BYTES, socket.MSG_WAITALL
                 )
                 accepted.setblocking(False)
-                links[1].add_accepted(accepted, hello)
+                links[1].add_accepted_socket(accepted, hello)
 
         async def lose() -> None:
             for link in links:

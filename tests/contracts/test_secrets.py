@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from bench.servers.softhsm import SoftHsm
-from novacron.security.keys.master import ModuleOptions
+from novacron.security.keys.master import Pkcs11Options
 from novacron.security.keys.master_source import KeyReference
 from novacron.security.keys.references import read_secret
 from tests.contracts.check_secrets import CASES, Case, Vault, names
@@ -107,7 +107,7 @@ class ModuleVault(Vault):
         super().__init__(root)
         self.hsm = hsm
         self.environ |= hsm.environment
-        self.options = ModuleOptions(
+        self.options = Pkcs11Options(
             hsm.settings["pkcs11_module"],
             hsm.settings["pkcs11_pin"],
             rejected_pins_path=root / "pin-refused.json",

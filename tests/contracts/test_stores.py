@@ -12,7 +12,7 @@ import trio
 
 from novacron.config.schema import PostgresqlSettings
 from novacron.database.postgresql.store import PostgresqlStore
-from novacron.database.postgresql.target import Target
+from novacron.database.postgresql.target import PgTarget
 from novacron.database.sqlite.store import SqliteStore
 from novacron.database.store import Store
 from tests.contracts.check_store import CASES, TABLE, Case
@@ -33,7 +33,7 @@ async def sqlite(directory: Path) -> AsyncIterator[Store]:
 
 @asynccontextmanager
 async def postgresql(settings: PostgresqlSettings) -> AsyncIterator[Store]:
-    store = PostgresqlStore(Target(settings, query_timeout=10.0))
+    store = PostgresqlStore(PgTarget(settings, query_timeout=10.0))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(store.supervise)
         try:

@@ -17,7 +17,7 @@ from novacron.component import NodeView, Progress, UndoLog
 from novacron.config.schema import DatabaseSettings
 from novacron.data_directory import DataDirectory
 from novacron.database.component import Database
-from novacron.database.sqlite.startup import OpenOptions, OpenResult, open_database
+from novacron.database.sqlite.startup import OpenedDatabase, OpenOptions, open_database
 from novacron.database.sqlite.store import SqliteStore
 from novacron.database.store import DatabaseLimitError, Store
 from novacron.environment import Identity
@@ -144,7 +144,7 @@ def plan_for(
 
 def open_and_close(root: Path, **options: Any) -> list[str]:
     """What a boot's opening says; the connections are closed again."""
-    opening: OpenResult = open_database(plan_for(root, **options))
+    opening: OpenedDatabase = open_database(plan_for(root, **options))
     opening.close()
     return opening.notices
 

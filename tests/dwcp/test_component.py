@@ -15,7 +15,7 @@ from novacron.component import NodeState
 from novacron.config.schema import DwcpSettings, ResourcesSettings
 from novacron.data_directory import DataDirectory
 from novacron.dwcp import Dwcp
-from novacron.dwcp.amst.links.congestion import Congestion
+from novacron.dwcp.amst.links.congestion import CongestionControl
 from novacron.environment import Environment
 from novacron.environment.fact import Probe
 from tests.environment.conftest import FakeView
@@ -96,7 +96,7 @@ async def test_a_link_calls_its_path_what_the_mode_report_calls_it(
     directory: DataDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ground = Ground(directory, "auto", monkeypatch)
-    congestion = Congestion("auto", path=ground.dwcp.path)
+    congestion = CongestionControl("auto", path=ground.dwcp.path)
     measures = {}
     ground.dwcp._sampler = SimpleNamespace(measure=measures.get)
     async with ground.running():
@@ -146,4 +146,4 @@ async def test_without_an_environment_the_configured_mode_is_all_there_is(
     ground = Ground(directory, "auto", monkeypatch)
     dwcp = ground.component(DwcpSettings(), None, directory)
     assert dwcp.mode_of("anybody") == "auto"
-    assert dwcp._mode_status() == {"wanted": "auto", "got": "auto", "why": ""}
+    assert dwcp._network_mode_status() == {"wanted": "auto", "got": "auto", "why": ""}

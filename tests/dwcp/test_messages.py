@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 
 from novacron.dwcp.amst.links.negotiation import (
     MAX_WINDOW_BYTES,
-    LinkAnswer,
-    LinkAsk,
     LinkClose,
-    RdmaAsk,
+    LinkRequest,
+    LinkResponse,
     RdmaOffer,
+    RdmaRequest,
 )
 from novacron.dwcp.errors import MessageError
 from novacron.dwcp.link import MAX_CHUNK_BYTES, MIN_CHUNK_BYTES
@@ -72,7 +72,7 @@ GOOD: dict[str, Any] = {
     "inners": [{"number": 2}, {"number": 3}],
 }
 
-KINDS = (LinkAsk, LinkAnswer, LinkClose, RdmaAsk, RdmaOffer, Outer)
+KINDS = (LinkRequest, LinkResponse, LinkClose, RdmaRequest, RdmaOffer, Outer)
 
 BIG = (1 << 64) - 1
 JSON_LIKE = st.recursive(
@@ -107,7 +107,7 @@ OFFERS = st.fixed_dictionaries(
     }
 )
 ASKS = st.builds(
-    LinkAsk,
+    LinkRequest,
     versions=st.lists(sizes(1, 255), min_size=1, max_size=8),
     link=st.binary(min_size=16, max_size=16),
     random=st.binary(min_size=32, max_size=32),
@@ -121,7 +121,7 @@ ASKS = st.builds(
     congestion=st.text("abcdefghijklmnopqrstuvwxyz0123456789_-", max_size=15),
 )
 RDMA_ASKS = st.builds(
-    RdmaAsk,
+    RdmaRequest,
     link=st.binary(min_size=16, max_size=16),
     stream=sizes(1, 0xFFFFFFFF),
     offer=OFFERS,

@@ -4,39 +4,39 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.dwcp.rates import WINDOW_SECONDS, Meter, eta_seconds, split_limit
+from novacron.dwcp.rates import WINDOW_SECONDS, RateMeter, eta_seconds, split_limit
 
 
 def test_the_rate_is_that_of_the_last_seconds() -> None:
-    meter = Meter()
+    meter = RateMeter()
     assert meter.rate(0.0) == 0.0
     for tenth in range(200):
         now = tenth / 10
-        meter.record(now, int(1000 * min(now, 10.0)))  # 1000 a second, and nothing after ten
+        meter.add_sample(now, int(1000 * min(now, 10.0)))  # 1000 a second, and nothing after ten
         if tenth == 90:
             assert meter.rate(now) == pytest.approx(1000, rel=0.01)
     assert meter.rate(19.9) == 0.0
 
 
 def test_a_stall_shows_also_without_new_samples() -> None:
-    meter = Meter()
-    meter.record(0.0, 0)
-    meter.record(1.0, 1000)
+    meter = RateMeter()
+    meter.add_sample(0.0, 0)
+    meter.add_sample(1.0, 1000)
     assert meter.rate(1.0) == 1000
     assert meter.rate(10.0) == 100
 
 
 def test_a_count_that_begins_anew_is_no_negative_rate() -> None:
-    meter = Meter()
-    meter.record(0.0, 5000)
-    meter.record(1.0, 10)
+    meter = RateMeter()
+    meter.add_sample(0.0, 5000)
+    meter.add_sample(1.0, 10)
     assert meter.rate(1.0) == 0.0
 
 
 def test_a_meter_keeps_no_more_than_its_window() -> None:
-    meter = Meter()
+    meter = RateMeter()
     for step in range(1000):
-        meter.record(step * 0.5, step)
+        meter.add_sample(step * 0.5, step)
     assert len(meter._samples) <= WINDOW_SECONDS / 0.5 + 2
 
 

@@ -38,7 +38,7 @@ def test_runs_say_what_the_bitmap_says_and_none_touches_the_next(
     assert members_of(found) == members
     assert all(first + count < then for (first, count), (then, _) in itertools.pairwise(found))
     assert runs.bitmap_from_runs(found, chunks) == bits
-    assert runs.count_set(bits) == len(members)
+    assert runs.count_set_bits(bits) == len(members)
     assert all(runs.is_set(bits, chunk) == (chunk in members) for chunk in range(chunks))
 
 

@@ -122,7 +122,7 @@ def test_a_port_this_user_may_not_bind_is_refused(monkeypatch: pytest.MonkeyPatc
     def refuse(*args: object) -> None:
         raise PermissionError(errno.EACCES, "Permission denied")
 
-    monkeypatch.setattr(ports, "_bind", refuse)
+    monkeypatch.setattr(ports, "_bind_tcp_socket", refuse)
     with pytest.raises(PortDeniedError) as caught:
         check_ports([Listener("api", "127.0.0.1", 443)], MACHINE)
     assert isinstance(caught.value, DeniedError)
@@ -144,7 +144,7 @@ def test_a_name_with_an_address_family_this_host_lacks_still_works(
             (socket.AF_INET, 1, 6, "", ("127.0.0.1", 0)),
         ]
 
-    monkeypatch.setattr(ports, "_bind", only_ipv4)
+    monkeypatch.setattr(ports, "_bind_tcp_socket", only_ipv4)
     monkeypatch.setattr(ports.socket, "getaddrinfo", both)
     check_ports([Listener("api", "localhost", 7400)], MACHINE)
 

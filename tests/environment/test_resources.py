@@ -74,7 +74,7 @@ def make(data_directory: DataDirectory, view: FakeView, monkeypatch: pytest.Monk
     ) -> Resources:
         boot = BootSettings(criticality=criticality or {})
         if measured is not None:
-            found = resources.Survey(measured, reasons or {}, 10 * GIB)
+            found = resources.HostSurvey(measured, reasons or {}, 10 * GIB)
             monkeypatch.setattr(resources, "survey_host", lambda machine, space: found)
         return Resources(
             ResourcesSettings(**settings),

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from novacron import observe
 from novacron.environment.ports import Listener, open_listening
-from novacron.http import HttpServer, Limits
+from novacron.http import HttpLimits, HttpServer
 from novacron.http.asgi import Receive, Scope, Send, respond
 
 pytestmark = pytest.mark.slow
@@ -58,7 +58,7 @@ async def converse(sent: list[bytes]) -> None:
 
     listener = await open_listening(Listener("api", "127.0.0.1", 0))
     port = int(listener.address.rpartition(":")[2])
-    server = HttpServer("fuzz", app, Limits(head_timeout=5, max_head_bytes=2048))
+    server = HttpServer("fuzz", app, HttpLimits(head_timeout=5, max_head_bytes=2048))
     before = failures()
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:

@@ -128,7 +128,7 @@ async def test_an_excess_ends_the_connection_with_its_reason(peer: Peer, excess:
     assert (await peer.ask(frames(), GoAwayFrame)).error_code == code
     peer.go_on.set()
     await peer.stream.aclose()
-    while peer.server.connections:
+    while peer.server.connection_count:
         await trio.sleep(0.01)
 
 

@@ -9,9 +9,9 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from novacron.environment.ports import Listener, open_listening
-from novacron.http import HttpServer, Limits
+from novacron.http import HttpLimits, HttpServer
 from novacron.http.asgi import AsgiApp, Receive, Scope, Send, respond
-from novacron.http.connection import Connection
+from novacron.http.connection import HttpConnection
 
 Dial = Callable[[int], Awaitable[trio.SocketStream]]
 
@@ -33,7 +33,7 @@ async def dial() -> AsyncIterator[Dial]:
 async def serving(app: AsgiApp, **limits: float) -> AsyncIterator[tuple[HttpServer, int]]:
     listener = await open_listening(Listener("api", "127.0.0.1", 0))
     port = int(listener.address.rpartition(":")[2])
-    server = HttpServer("test", app, Limits(**limits))  # type: ignore[arg-type]
+    server = HttpServer("test", app, HttpLimits(**limits))  # type: ignore[arg-type]
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
             await nursery.start(server.serve, listener)
@@ -106,7 +106,7 @@ async def test_bytes_that_trickle_in_do_not_extend_the_deadline_of_a_head(dial: 
         await stream.send_all(b"GET / HTTP/1.1\r\n")
         with pytest.raises(trio.BrokenResourceError):
             await trickle()
-        await until(lambda: not server.connections)
+        await until(lambda: not server.connection_count)
 
 
 async def test_a_head_above_the_limit_is_refused_with_a_problem_document(dial: Dial) -> None:
@@ -145,7 +145,7 @@ async def test_connections_above_the_limit_wait_until_one_closes(dial: Dial) -> 
         with trio.move_on_after(0.2) as waited:
             await read_answer(second)
         assert waited.cancelled_caught
-        assert server.connections == 1
+        assert server.connection_count == 1
         await first.aclose()
         assert (await read_answer(second)).startswith(b"HTTP/1.1 200")
 
@@ -157,8 +157,8 @@ async def test_a_client_that_does_not_read_its_answer_is_cut_off(dial: Dial) -> 
     async with serving(flood, write_timeout=0.2) as (server, port):
         stream = await dial(port)
         await stream.send_all(GET)
-        await until(lambda: bool(server.connections))
-        await until(lambda: not server.connections)
+        await until(lambda: bool(server.connection_count))
+        await until(lambda: not server.connection_count)
         await stream.aclose()
 
 
@@ -199,7 +199,7 @@ async def test_drain_lets_a_request_finish_and_closes_idle_connections(dial: Dia
                 await dial(port)
             leave.set()
             assert (await read_all(busy)).endswith(b"/slow")
-        assert server.connections == 0
+        assert server.connection_count == 0
 
 
 async def test_abort_ends_a_request_that_drain_gave_up_on(dial: Dial) -> None:
@@ -211,7 +211,7 @@ async def test_abort_ends_a_request_that_drain_gave_up_on(dial: Dial) -> None:
     async with serving(forever) as (server, port):
         stream = await dial(port)
         await stream.send_all(GET)
-        await until(lambda: bool(server.connections))
+        await until(lambda: bool(server.connection_count))
         with trio.move_on_after(0.1):
             await server.drain()
         server.abort()
@@ -242,12 +242,12 @@ async def test_an_exception_of_the_application_is_500_and_harms_no_other_connect
 async def test_a_broken_connection_is_logged_and_the_server_goes_on(
     dial: Dial, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def broken(self: Connection) -> None:
+    async def broken(self: HttpConnection) -> None:
         raise RuntimeError("a fault of ours")
 
     async with serving(hello) as (_, port):
         with monkeypatch.context() as patched:
-            patched.setattr(Connection, "_next_request", broken)
+            patched.setattr(HttpConnection, "_next_request", broken)
             stream = await dial(port)
             await stream.send_all(GET)
             assert await read_all(stream) == b""

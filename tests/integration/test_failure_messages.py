@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from novacron.boot.report import Report
+from novacron.boot.report import BootReport
 from tests.integration.causes import (
     certificates,
     configuration,
@@ -97,7 +97,7 @@ def test_an_operator_is_told_what_failed_and_why_and_what_to_do(
 
 
 def _check_report(cause: Cause, outcome: Outcome) -> None:
-    report = Report.from_json(outcome.report).data
+    report = BootReport.from_json(outcome.report).data
     if cause.exit_code in (1, 78):
         failure = report["failure"]
         assert report["state"] == "failed"

@@ -11,8 +11,8 @@ from pathlib import Path
 from bench.backends.rest_load import Client, admin_token
 from bench.harness import child_environment
 from bench.nodes.node import BootedNode
-from novacron.api.grpc.messages import POOL, encode, message_class
-from novacron.api.grpc.methods import SERVICE, camel_case
+from novacron.api.grpc.messages import POOL, encode, protobuf_class_for
+from novacron.api.grpc.methods import SERVICE, to_camel_case
 from tests.api.grpc.test_calls import assert_same
 from tests.api.routes import OPERATIONS
 
@@ -48,7 +48,7 @@ def assert_real_answers_fit_their_messages(client: Client) -> None:
         if row.method == "GET" and set(row.path_fields) <= {"vm"}:
             said = client.call("GET", "/api/v1" + row.path.format(vm="grpc"))
             if said.status == 200:
-                kind = methods[camel_case(row.name)].output_type
+                kind = methods[to_camel_case(row.name)].output_type
                 assert_same(
-                    message_class(kind).FromString(encode(kind, said.document)), said.document
+                    protobuf_class_for(kind).FromString(encode(kind, said.document)), said.document
                 )

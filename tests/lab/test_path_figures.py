@@ -7,8 +7,8 @@ import trio
 
 from bench.lab.relay import WanPath, wan
 from novacron._native import tcp
-from novacron.dwcp.acp.sampler import _session_counters
-from novacron.dwcp.acp.window import Counters, PathWindow
+from novacron.dwcp.acp.sampler import _session_tcp_counters
+from novacron.dwcp.acp.window import PathWindow, TcpCounters
 from novacron.environment.path import PathMeasure
 from tests.lab.privilege import needs_lab
 from tests.lab.traffic import SocketPair, connect, drain
@@ -25,8 +25,8 @@ class Ended:
     opened_at = 0.0
 
 
-def counters(near: trio.socket.SocketType) -> Counters:
-    found = _session_counters(Ended(), tcp.info(near.fileno()))  # type: ignore[arg-type]
+def counters(near: trio.socket.SocketType) -> TcpCounters:
+    found = _session_tcp_counters(Ended(), tcp.info(near.fileno()))  # type: ignore[arg-type]
     assert found is not None
     return found
 
@@ -40,7 +40,7 @@ async def measured(path: WanPath, size: int = SIZE) -> PathMeasure:
             for _ in range(10):
                 await carry((near, far), size // 10)
                 window.record_round(
-                    trio.current_time(), trips=[], session=None, streams=[counters(near)]
+                    trio.current_time(), pings=[], session=None, streams=[counters(near)]
                 )
     return window.measure("peer", same_host=False, rdma=False)
 

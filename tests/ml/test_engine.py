@@ -9,17 +9,17 @@ import trio
 
 from novacron.config.schema import DwcpSettings
 from novacron.data_directory import DataDirectory
-from novacron.dwcp.pba.service import Pba
+from novacron.dwcp.pba.service import BandwidthService
 from novacron.ml import registry
-from novacron.ml.engine import POLL_INTERVAL_SECONDS, REEVALUATE_SECONDS, Engine
+from novacron.ml.engine import POLL_INTERVAL_SECONDS, REEVALUATE_SECONDS, MlEngine
 from novacron.ml.errors import ModelRefusedError, ModelUnavailableError
 from novacron.ml.serving import GAUGES, IN_USE
 from novacron.ml.weights import pack
 from novacron.orchestration.vms.lifetimes import VmLifetime, classify_lifetimes
-from novacron.placement.lifetimes import Curves, Lives
+from novacron.placement.lifetimes import SurvivalCurves, VmLifetimes
 
 PETS = [(0, 1e7, False)] * 60
-CURVES = Curves.fit(Lives.of(PETS))
+CURVES = SurvivalCurves.fit(VmLifetimes.from_rows(PETS))
 
 
 async def pets():
@@ -28,9 +28,9 @@ async def pets():
 
 async def opened(root, pba=None):
     warnings = []
-    engine = Engine(root, warnings.append, pba and SimpleNamespace(pba=pba))
+    engine = MlEngine(root, warnings.append, pba and SimpleNamespace(pba=pba))
     await engine.open()
-    return engine, engine.model("lifetimes"), warnings
+    return engine, engine.model_named("lifetimes"), warnings
 
 
 async def promoted_twice(root):
@@ -80,7 +80,7 @@ async def test_without_sound_shipped_models_simple_rules_stand_in(tmp_path, monk
 
 async def test_what_fails_its_test_prediction_is_not_promoted(tmp_path):
     served = await promoted_twice(tmp_path)
-    for weights in (b"text", pack(Curves(CURVES.arrays()["hazards"] * numpy.nan))):
+    for weights in (b"text", pack(SurvivalCurves(CURVES.copy_weights()["hazards"] * numpy.nan))):
         with pytest.raises(ModelRefusedError, match="invalid model weights"):
             await served.promote(await served.add(weights, {}))
     assert served.version == "2"
@@ -91,7 +91,13 @@ async def test_old_versions_go_unless_they_were_promoted(tmp_path, monkeypatch):
     served = await promoted_twice(tmp_path)
     for _ in range(4):
         await served.add(b"", {})
-    assert registry.Registry(tmp_path, "lifetimes").versions() == ["shipped", "1", "2", "5", "6"]
+    assert registry.ModelRegistry(tmp_path, "lifetimes").versions() == [
+        "shipped",
+        "1",
+        "2",
+        "5",
+        "6",
+    ]
 
 
 async def test_a_directory_that_cannot_be_written_is_named(tmp_path):
@@ -118,9 +124,9 @@ async def test_a_link_under_load_gets_the_model_and_its_loss_is_seen(
     tmp_path, nursery, monkeypatch
 ):
     monkeypatch.setattr("novacron.ml.engine.POLL_INTERVAL_SECONDS", 0.01)
-    pba = Pba(DataDirectory(tmp_path), DwcpSettings, tuple, tuple)
+    pba = BandwidthService(DataDirectory(tmp_path), DwcpSettings, tuple, tuple)
     engine, _, _ = await opened(tmp_path, pba)
-    served, chance = engine.model("bandwidth"), numpy.random.default_rng(1)
+    served, chance = engine.model_named("bandwidth"), numpy.random.default_rng(1)
     nursery.start_soon(engine.run)
     assert served.model is None
     with trio.fail_after(60):
@@ -149,7 +155,7 @@ async def test_a_bandwidth_model_that_drifts_is_set_aside_for_a_while(
 ):
     pba = PbaStandIn()
     engine, _, _ = await opened(tmp_path, pba)
-    await engine.model("bandwidth").load()
+    await engine.model_named("bandwidth").load()
     nursery.start_soon(engine.run)
     for pba.loss, seconds, used in (
         (1.0, 2 * POLL_INTERVAL_SECONDS, True),

@@ -19,10 +19,10 @@ async def _nothing(*_: Any) -> None:
 def stale_undo() -> None:
     """The undo of a restore fails in a full pool. Later tasks pass it, and the node's next start replays it
     on whatever the VM has become."""
-    from novacron.orchestration.vms.restores import Restores
+    from novacron.orchestration.vms.restores import VmRestores
     from novacron.tasks.queue import Tasks
 
-    roll_back = Restores._roll_back
+    roll_back = VmRestores._roll_back
 
     async def blindly(self: Any, undo: Any) -> None:
         vm = self._inventory.vms.get(undo.id)
@@ -38,7 +38,7 @@ def stale_undo() -> None:
             await self._inventory.save(vm.with_hardware(undo.hardware).model_copy(update=changes))
         await roll_back(self, undo)
 
-    _replace(Restores, "_roll_back", blindly)
+    _replace(VmRestores, "_roll_back", blindly)
     _replace(Tasks, "_finish_rollbacks", _nothing)
     _replace(Tasks, "_retry_rollback", _nothing)
     _replace(Tasks, "pending_rollback", lambda self, id: None)
@@ -48,7 +48,7 @@ def shrinking_resize() -> None:
     """The new size is checked when the task is submitted, and QEMU is given it whatever it is by then."""
     from novacron.orchestration.vms.disks import Disks
 
-    resize = Disks._resize
+    resize = Disks._run_resize_disk_task
 
     async def unchecked(self: Any, context: Any, arguments: Any) -> None:
         guest = await self._overlays.reconciled_guest(arguments.id)
@@ -66,13 +66,13 @@ def shrinking_resize() -> None:
         )
         return await context.commit()
 
-    _replace(Disks, "_resize", unchecked)
+    _replace(Disks, "_run_resize_disk_task", unchecked)
 
 
 def deleting_migration() -> None:
     """The nodes go by vm.shared_pools alone, and a failed arrival removes the VM's directory."""
     from novacron.orchestration.migration.destination import MigrationDestination
-    from novacron.orchestration.migration.preflight import Preflight
+    from novacron.orchestration.migration.preflight import MigrationPreflight
     from novacron.orchestration.migration.shared_storage import SharedStorage
 
     end_arrival = MigrationDestination._end_arrival
@@ -87,7 +87,7 @@ def deleting_migration() -> None:
         await end_arrival(self, step)
 
     _replace(SharedStorage, "_probe", by_name)
-    _replace(Preflight, "_check_storage", _nothing)
+    _replace(MigrationPreflight, "_check_storage", _nothing)
     _replace(MigrationDestination, "_end_arrival", remove_all)
 
 

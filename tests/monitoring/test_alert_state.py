@@ -67,7 +67,7 @@ class Run:
         self._inbox.messages.clear()
         await self.alerting.evaluate()
         for receiver in self.alerting._receivers:
-            await self.alerting._deliver(receiver)
+            await self.alerting._send_alerts_to_receiver(receiver)
         return [
             sorted(f"{one['labels']['alertname']} {one['status']}" for one in message["alerts"])
             for message in self._inbox.messages

@@ -139,7 +139,7 @@ async def test_only_reads_of_the_one_path_are_answered() -> None:
 async def test_the_lag_of_the_loop_is_measured(autojump_clock: trio.testing.MockClock) -> None:
     monitoring = make(NodeStandIn())
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(monitoring._measure_lag)
+        nursery.start_soon(monitoring._measure_event_loop_lag)
         await trio.sleep(3.5)
         nursery.cancel_scope.cancel()
     [lag] = [f for f in observe.collect() if f.name == "novacron_trio_loop_lag_seconds"]

@@ -13,7 +13,7 @@ from bench.processes import free_port
 from bench.servers.tls import Tls
 from novacron.config.schema import MonitoringSettings
 from novacron.monitoring.alerts.core import Alert
-from novacron.monitoring.alerts.receivers import Receiver, configured_receivers
+from novacron.monitoring.alerts.receivers import AlertReceiver, configured_alert_receivers
 from tests.integration.commands import run_here
 from tests.integration.node_process import DEADLINE
 from tests.monitoring.servers import Inbox
@@ -24,9 +24,9 @@ DOWN = Alert({"alertname": "Down", "severity": "critical"}, {"summary": SUMMARY}
 NOTE = DOWN._replace(labels={"alertname": "Note", "severity": "info"})
 
 
-def receiver(authority: Tls | None = None, **alerts: object) -> Receiver:
+def receiver(authority: Tls | None = None, **alerts: object) -> AlertReceiver:
     trusted = str(authority.ca_certificate) if authority else None
-    [found] = configured_receivers(
+    [found] = configured_alert_receivers(
         MonitoringSettings(ca_certificate=trusted, alerts=alerts), "node-a"
     )
     return found

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import yaml
 
-from novacron.monitoring.alerts.promql import Query
+from novacron.monitoring.alerts.promql import PromqlQuery
 from tests.architecture.test_documents import broken_links
 
 
@@ -58,7 +58,7 @@ def test_each_alert_rule_is_on_metrics_that_exist(
         if kind == "histogram":
             known |= {f"{name}_{suffix}" for suffix in ("bucket", "sum", "count")}
     for rule in rules(repository):
-        assert Query(rule["expr"]).ranges.keys() <= known, rule["alert"]
+        assert PromqlQuery(rule["expr"]).ranges.keys() <= known, rule["alert"]
 
 
 def test_labels_that_alert_rules_match_on_exist(

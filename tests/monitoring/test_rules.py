@@ -9,7 +9,7 @@ from pathlib import Path
 import promql_parser
 import pytest
 
-from novacron.monitoring.alerts.core import Evaluation
+from novacron.monitoring.alerts.core import AlertEvaluator
 from novacron.monitoring.alerts.rules import SHIPPED, load
 
 # No range is a multiple of it: releases of Prometheus differ on samples at a range's very edge.
@@ -114,7 +114,7 @@ def test_each_rule_fires_in_trouble_alone_and_promtool_agrees_on_when_and_what(
             {"series": f"{selector.name}{{{inner}}}", "values": " ".join(map(str, values))}
         )
 
-    evaluation, changes, expected = Evaluation(rules, 0), [], []
+    evaluation, changes, expected = AlertEvaluator(rules, 0), [], []
     for index, now in enumerate(TIMES):
         samples = [(name, labels, float(values[index])) for name, labels, values in series]
         changes += evaluation.step(float(now), samples)
@@ -122,7 +122,7 @@ def test_each_rule_fires_in_trouble_alone_and_promtool_agrees_on_when_and_what(
         for rule in rules:
             alerts = [
                 {"exp_labels": alert.labels, "exp_annotations": alert.annotations}
-                for alert in evaluation.firing().values()
+                for alert in evaluation.firing_alerts().values()
                 if alert.name == rule.name
             ]
             expected.append({"eval_time": f"{now}s", "alertname": rule.name, "exp_alerts": alerts})
@@ -140,7 +140,7 @@ def test_each_rule_fires_in_trouble_alone_and_promtool_agrees_on_when_and_what(
 
 
 def test_the_first_event_of_a_counter_counts_and_a_clock_that_is_set_back_invents_none() -> None:
-    evaluation = Evaluation(load()[0], 1000.0)
+    evaluation = AlertEvaluator(load()[0], 1000.0)
     failed = [("novacron_vm_moves_total", frozenset({("result", "failed")}), 1.0)]
     assert [alert.name for alert in evaluation.step(1030.0, failed)] == ["NovaCronMovesFailed"]
     assert [alert.state for alert in evaluation.step(500.0, failed)] == ["resolved"]
@@ -148,7 +148,7 @@ def test_the_first_event_of_a_counter_counts_and_a_clock_that_is_set_back_invent
 
 
 def test_a_rule_that_a_reload_adds_takes_no_old_count_for_an_increase() -> None:
-    evaluation = Evaluation([], 1000.0)
+    evaluation = AlertEvaluator([], 1000.0)
     labels = frozenset({("result", "failed")})
     evaluation.step(1030.0, [])
     evaluation.replace_rules(load().rules)

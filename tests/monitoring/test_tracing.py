@@ -7,7 +7,7 @@ import pytest
 from novacron import observe, spans
 from novacron.config.schema import MonitoringSettings
 from novacron.log.redaction import register_secret
-from novacron.monitoring.tracing import MAX_BATCH_SPANS, Exporter
+from novacron.monitoring.tracing import MAX_BATCH_SPANS, SpanExporter
 from novacron.protocol.codes import FEATURE_REQUESTS, FEATURE_TRACES
 from tests.api.stand_ins import IdentityStandIn
 from tests.monitoring.servers import Inbox, attributes
@@ -64,7 +64,7 @@ async def test_spans_wait_for_a_collector_that_is_away_unless_it_rejects_them(en
         span.end("refused secret-in-a-span")
     with Inbox() as inbox:
         settings = MonitoringSettings(tracing={"endpoint": f"{inbox.url}/v1/traces/"})
-        exporter = Exporter(settings, IdentityStandIn(), ended, outcomes)
+        exporter = SpanExporter(settings, IdentityStandIn(), ended, outcomes)
         for inbox.status in (503, 200, 400, 401, 404, 500):
             spans.begin("more").end()
             await exporter.flush()

@@ -15,7 +15,7 @@ from cryptography.x509.oid import NameOID
 
 from novacron.errors import RemoteProtocolError, SecurityError
 from novacron.security.errors import PeerRejectedError
-from novacron.security.pki.revocations import Revoked
+from novacron.security.pki.revocations import Revocation
 
 NODE_URI = "urn:novacron:node:"
 
@@ -94,8 +94,8 @@ class Revocations:
     def __init__(self) -> None:
         self.serials: set[str] = set()
 
-    def find(self, serial: str) -> Revoked | None:
-        return Revoked(1_800_000_000.0, "keyCompromise") if serial in self.serials else None
+    def find(self, serial: str) -> Revocation | None:
+        return Revocation(1_800_000_000.0, "keyCompromise") if serial in self.serials else None
 
 
 class Certificates:

@@ -386,7 +386,9 @@ async def test_a_listener_that_does_not_take_connections_is_unhealthy(
             node = await make_node(1).start(nursery)
             loop = node.network._accept_loop
             assert loop is not None
-            monkeypatch.setattr(loop, "_admit", lambda incoming: bool(incoming.close()))
+            monkeypatch.setattr(
+                loop, "_admit_within_host_limit", lambda incoming: bool(incoming.close())
+            )
             health = await node.network.health_check(HealthDepth.DEEP)
             assert health.state is HealthState.UNHEALTHY
             assert "did not accept" in health.message

@@ -12,7 +12,7 @@ import trio.testing
 from novacron.config.schema import NetworkSettings
 from novacron.environment.ports import AddressInvalidError
 from novacron.errors import ConfigError, EnvironmentProbeError, NovaCronError
-from novacron.network.contacts import DEFAULT_PORT, MAX_ADDRESSES, MAX_NODES, Contacts
+from novacron.network.contacts import DEFAULT_PORT, MAX_ADDRESSES, MAX_NODES, PeerResolver
 from novacron.network.errors import (
     ConnectError,
     NetworkStoppingError,
@@ -66,7 +66,7 @@ class World:
         self.slow: trio.Event | None = None
         self.error: NovaCronError | None = None
         self.registry = SessionRegistry()
-        self.contacts = Contacts(
+        self.contacts = PeerResolver(
             Members(Member(OWN, "own", "", 0), self.registry), self.registry, self.dial, self.serve
         )
 

@@ -35,9 +35,9 @@ def copy_of(node: Node, make_node: MakeNode, number: int, **settings: object) ->
 
 
 async def wait_told(node: Node) -> None:
-    claims = node.network._claims
+    claims = node.network._own_id_conflicts
     assert claims is not None
-    await until(claims.addresses)
+    await until(claims.conflicting_addresses)
 
 
 async def complaint(node: Node) -> str:
@@ -101,7 +101,7 @@ async def test_a_restored_node_takes_the_place_of_a_dead_one(
             await one.wait_session(dead)
             there = await dead.wait_session(one)
             # It reads no more, and so answers nothing.
-            monkeypatch.setattr(there, "_handle_events", lambda events: None)
+            monkeypatch.setattr(there, "_handle_protocol_events", lambda events: None)
             await dead.network.shutdown()
             restored = copy_of(dead, make_node, 2, seeds=(one.address,))
             await restored.start(nursery)

@@ -57,7 +57,7 @@ async def test_past_the_limit_connections_are_not_accepted_until_one_leaves(
         for host in ("a", "b", "c", "d"):
             await crowd.come(host)
         assert crowd.inside == ["a", "b"]
-        assert crowd.loop.saturated
+        assert crowd.loop.at_connection_limit
         assert crowd.loop.accepted == 2  # the others were not even accepted
         crowd.doors["a"].set()
         await trio.testing.wait_all_tasks_blocked()
@@ -129,7 +129,7 @@ async def test_a_handler_that_breaks_ends_its_connection_only(
         await crowd.come("a")
         await crowd.come("b")
         assert crowd.loop.accepted == 2
-        assert crowd.loop.connections == 0
+        assert crowd.loop.open_connection_count == 0
         nursery.cancel_scope.cancel()
     assert caplog.text.count("a peer connection failed") == 2
 

@@ -126,7 +126,7 @@ async def test_members_find_each_other_after_a_restart_without_their_seed(
             await third.start(nursery)
             assert third.network.members.own.since > (1 << 40) + 1
             await third.network.reach("node-2")
-            await until(lambda: second.network.members.address(third.id) == third.address)
+            await until(lambda: second.network.members.address_of(third.id) == third.address)
             await until(lambda: second.seed["error"])
             health = await second.network.health_check(HealthDepth.DEEP)
             assert health.state is HealthState.HEALTHY

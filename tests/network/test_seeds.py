@@ -13,7 +13,7 @@ import trio.testing
 
 from novacron.network.errors import ConnectError
 from novacron.network.registry import SessionRegistry
-from novacron.network.seeds import SEED_RETRY, Seed, SelfDialledError
+from novacron.network.seeds import SEED_RETRY, SeedDialer, SelfDialledError
 from novacron.network.session import PeerSession
 from novacron.protocol.states import State
 from tests.network.authority import node_id
@@ -38,7 +38,7 @@ class Bench:
         self.dialled: list[float] = []
         self.registry = SessionRegistry()
         self.nursery: trio.Nursery | None = None
-        self.seed = Seed(
+        self.seed = SeedDialer(
             "host",
             7401,
             "host:7401",

@@ -17,7 +17,7 @@ from novacron.network.session import MAX_QUEUED_FRAMES, PeerSession, RequestHand
 from novacron.protocol.codes import GoodbyeReason, MisuseError
 from novacron.protocol.events import Closed, ConnectionLostError, Failed, SessionTimeoutError
 from novacron.protocol.messages import Ping, Request, Response, encode
-from novacron.protocol.session import LocalParty, SessionMachine
+from novacron.protocol.session import LocalParty, SessionStateMachine
 from novacron.protocol.states import Role
 from tests.network.authority import node_id
 from tests.network.memory import MemoryStream, memory_stream_pair
@@ -66,7 +66,7 @@ async def raw_peer(**party: Any) -> tuple[MemoryStream, PeerSession]:
     """An acceptor's session whose peer is this test, past the handshake."""
     near, far = memory_stream_pair("near:1", b"", "far:1", b"")
     session = open_session(far, Role.ACCEPTOR, **party)
-    machine = SessionMachine(
+    machine = SessionStateMachine(
         Role.INITIATOR, LocalParty(A, "boot"), certified_id=B, now=trio.current_time()
     )
     await near.send_all(machine.start())
@@ -187,7 +187,7 @@ async def test_requests_that_come_with_the_handshake_are_answered(
 
     near, far = memory_stream_pair("near:1", b"", "far:1", b"")
     session = open_session(near, Role.INITIATOR, {"echo": echo})
-    machine = SessionMachine(
+    machine = SessionStateMachine(
         Role.ACCEPTOR, LocalParty(B, "boot"), certified_id=A, now=trio.current_time()
     )
     async with trio.open_nursery() as nursery:

@@ -17,19 +17,19 @@ from unittest import mock
 import pytest
 import trio
 
-from novacron.boot.engine import Engine
+from novacron.boot.engine import BootEngine
 from novacron.boot.node_view import EngineView
 from novacron.component import HealthDepth, NodeView, ReloadableComponent
 from novacron.config import LoadedConfiguration, load
-from novacron.config.keys import Key, Shape, all_keys
+from novacron.config.keys import ConfigKey, ValueType, all_keys
 from novacron.config.loaded import digest_of
 from novacron.config.named_files import ON_CHANGE, OnChange
 from novacron.config.schema import Settings, as_plain
 from novacron.data_directory import DataDirectory
-from novacron.dwcp.amst.service import Amst
+from novacron.dwcp.amst.service import TransportService
 from novacron.dwcp.hde.dictionary import HEADER, retrained_id, serialize_dictionary, shipped_paths
 from novacron.log import early
-from novacron.node.composition import component_classes, engine_options, resolve
+from novacron.node.composition import boot_engine_options, component_classes, resolve
 from novacron.node.reload import Outcome, reload
 from tests.api.stand_ins import IdentityStandIn
 from tests.security.issuing import OutsideAuthority, key_pem, pem, write_private
@@ -53,8 +53,8 @@ class Node:
         self.view = EngineView("boot", os.getpid(), time.time())
         self.view.ready_seconds = 0.5
         definitions = resolve(loaded, data, {NodeView: self.view})
-        options = engine_options(loaded.settings)
-        self.engine = Engine(definitions, options, self.view, publish=lambda event: None)
+        options = boot_engine_options(loaded.settings)
+        self.engine = BootEngine(definitions, options, self.view, publish=lambda event: None)
         self.parts: dict[str, Any] = {one.name: one.component for one in definitions}
         for name in ("security", "monitoring"):
             self.parts[name]._identity = IdentityStandIn()
@@ -102,7 +102,7 @@ def log_level_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:
 # --- Every key --------------------------------------------------------------------------------
 
 
-def another(value: Any, shape: Shape) -> Any:
+def another(value: Any, shape: ValueType) -> Any:
     if shape.item is not None:
         item = another(None, shape.item)
         return {"cache": item} if shape.base == "map" else (*value, item)
@@ -118,7 +118,7 @@ def replaced(section: Any, path: tuple[str, ...], value: Any) -> Any:
     return section.model_copy(update={path[0]: inner})
 
 
-def held_by(components: list[object], key: Key) -> list[Any]:
+def held_by(components: list[object], key: ConfigKey) -> list[Any]:
     """The value of *key* in each section of settings that one of *components* keeps."""
     depths = {type(reduce(getattr, key.path[:n], DEFAULTS)): n for n in range(len(key.path))}
     return [
@@ -141,7 +141,7 @@ async def test_every_key_is_in_force_as_reported_alone_and_beside_a_reloadable_o
     monkeypatch.setattr(security.keyring, "is_rotation_pending", lambda: False)
     monkeypatch.setattr(security, "record", mock.AsyncMock())
 
-    async def change(*keys: Key) -> None:
+    async def change(*keys: ConfigKey) -> None:
         before = node.running
         values = {key: another(before.value(key.name), key.shape) for key in keys}
         # Not validated, so that a key needs no value by hand that suits its pattern and other keys.
@@ -246,13 +246,13 @@ async def test_a_limit_reaches_the_fallback_and_a_restoration_under_way(
     node = Node(tmp_path)
     dwcp, engine = node.parts["dwcp"], mock.Mock()
 
-    async def open_engine(service: Amst, nursery: trio.Nursery, threads: int) -> None:
+    async def open_engine(service: TransportService, nursery: trio.Nursery, threads: int) -> None:
         assert (await node.reload({"dwcp.amst.limit_bps": 7})).applied == ["dwcp.amst.limit_bps"]
         assert links.node_limit.bucket.rate == 7
         service._engine = engine
 
-    monkeypatch.setattr(Amst, "open_engine", open_engine)
-    monkeypatch.setattr(dwcp, "_open_service", mock.AsyncMock())
+    monkeypatch.setattr(TransportService, "open_engine", open_engine)
+    monkeypatch.setattr(dwcp, "_start_transport_service", mock.AsyncMock())
     async with trio.open_nursery() as nursery:
         await dwcp.initialize_fallback(nursery)
         dwcp._fallback._nursery = nursery
@@ -380,12 +380,12 @@ async def test_a_changed_dictionary_needs_a_restart_and_no_restoration_reads_it(
     file.write_bytes(serialize_dictionary(retrained_id(content), content))
     node = Node(tmp_path, {"dwcp.hde.dictionary": str(file)})
     dwcp = node.parts["dwcp"]
-    dwcp._create_service()._codec.load()
+    dwcp._create_transport_service()._codec.load()
     assert await node.reload() == Outcome([], [], [])
 
     other = content[:-1] + bytes([content[-1] ^ 1])
     file.write_bytes(serialize_dictionary(retrained_id(other), other))
     assert (await node.reload()).refused == ["dwcp.hde.dictionary"]
-    restored = dwcp._create_service()._codec
+    restored = dwcp._create_transport_service()._codec
     restored.load()
-    assert [one.content for one in restored.dictionaries if one.retrained] == [content]
+    assert [one.content for one in restored.dictionaries if one.is_operator_trained] == [content]

@@ -14,7 +14,7 @@ from guest.build import APPEND, build
 from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.orchestration.cluster_services import ClusterServices
-from novacron.orchestration.parts import Parts
+from novacron.orchestration.parts import NodeServices
 from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import (
     CreateVm,
@@ -42,7 +42,7 @@ class Host:
 
     @contextlib.asynccontextmanager
     async def running(self, **vm):
-        parts = Parts(
+        parts = NodeServices(
             VmSettings(**self.vm | vm),
             OrchestrationSettings(**self.orchestration),
             DataDirectory(self.root),

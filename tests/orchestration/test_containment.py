@@ -10,7 +10,7 @@ import trio
 
 from novacron.database.host_records import Put
 from novacron.orchestration.containment import keep_running
-from novacron.orchestration.migration.receipts import Receipts
+from novacron.orchestration.migration.receipts import MigrationReceipts
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from tests.orchestration.qemu_host import create, state, until
 
@@ -101,9 +101,9 @@ async def test_no_kind_of_unreadable_record_ends_the_node_or_lifts_a_restriction
             await create(parts, "db", start=False)
         await parts.admission.uncordon()
         await create(parts, "db", start=False)
-        receipts = Receipts(parts.records)
-        await receipts.prune()
-        assert await receipts.has(vm.id)
+        receipts = MigrationReceipts(parts.records)
+        await receipts.delete_oldest()
+        assert await receipts.has_receipt(vm.id)
         assert len(await parts.predictor.lifetimes()) == 2
         with trio.move_on_after(0.1):
             await parts.trash.run()

@@ -56,14 +56,14 @@ class Line:
             raise NetworkError(f"node {node} not found")
         return self.board.nodes[node]
 
-    async def find(self, reference):
+    async def find_node(self, reference):
         return Node(self._other(reference).name, reference)
 
-    def all(self):
+    def all_nodes(self):
         return [Node(name, name) for name in self.board.nodes if name != self.name]
 
     def round_trips(self):
-        return {one.id: 0.001 for one in self.all()}
+        return {one.id: 0.001 for one in self.all_nodes()}
 
     async def request(self, node, method, body, *, within=90.0):
         other = self._other(node)
@@ -98,7 +98,7 @@ class Line:
     def serve_streams(self, service, handler):
         self.services[service] = handler
 
-    def stop_streams(self, service):
+    def stop_serving_streams(self, service):
         self.services.pop(service, None)
 
 

@@ -11,7 +11,7 @@ from tests.placement.hosts import host, need
 def chosen(hosts, wanted, **options):
     """Name of the host, and what decided."""
     decision = Fleet(hosts, **options).decide(wanted)
-    return decision.host and decision.host.name, decision.decided_by
+    return decision.best_host and decision.best_host.name, decision.decided_by
 
 
 def why_not(host, wanted):
@@ -47,7 +47,7 @@ def test_machines_are_spread_where_hosts_are_not_to_be_filled():
 
 def test_no_host_has_room():
     decision = Fleet([host("a", memory=1)]).decide(need(memory=2))
-    assert decision.host is None
+    assert decision.best_host is None
     assert decision.excluded == {
         "id-a": "not enough memory: 2 GiB needed, 1 GiB free",
     }
@@ -189,6 +189,6 @@ def test_the_quick_choice_is_the_first_candidate(hosts, cpus, memory, full):
     wanted = need(cpus=cpus, memory=memory, near={"web"}, data={"debian": 5})
     decision = fleet.decide(wanted)
     choice = fleet.choose(wanted)
-    assert decision.host == (None if choice is None else hosts[choice])
+    assert decision.best_host == (None if choice is None else hosts[choice])
     assert len(decision.candidates) + len(decision.excluded) == len(hosts)
     assert all(decision.excluded.values())

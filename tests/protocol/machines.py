@@ -8,7 +8,7 @@ from novacron.protocol import messages as m
 from novacron.protocol.events import Event, Failed, Transmit
 from novacron.protocol.frames import FrameDecoder
 from novacron.protocol.messages import decode
-from novacron.protocol.session import LocalParty, SessionMachine
+from novacron.protocol.session import LocalParty, SessionStateMachine
 from novacron.protocol.states import Role, State
 
 A = "00000000-0000-4000-8000-00000000000a"
@@ -17,9 +17,9 @@ B = "00000000-0000-4000-8000-00000000000b"
 
 def make(
     role: Role, now: float = 0.0, certified: str | None = None, **party: Any
-) -> SessionMachine:
+) -> SessionStateMachine:
     node_id = party.pop("node_id", A if role is Role.INITIATOR else B)
-    return SessionMachine(
+    return SessionStateMachine(
         role,
         LocalParty(node_id, "boot", **party),
         certified_id=certified,
@@ -44,7 +44,7 @@ def told(events: list[Event]) -> m.Message:
     return decode(frame)
 
 
-def pair(**party: Any) -> tuple[SessionMachine, SessionMachine]:
+def pair(**party: Any) -> tuple[SessionStateMachine, SessionStateMachine]:
     """Initiator and acceptor in an open session."""
     initiator, acceptor = make(Role.INITIATOR, **party), make(Role.ACCEPTOR, **party)
     initiator.receive(sent(acceptor.receive(initiator.start(), 0.0)), 0.0)

@@ -18,7 +18,7 @@ from novacron.protocol.session import (
     MAX_BURST_PINGS,
     MAX_PINGS_PER_SECOND,
     MIN_PING_INTERVAL_SECONDS,
-    SessionMachine,
+    SessionStateMachine,
 )
 from novacron.protocol.states import ENDED, RECEIVE, SEND, Role, State
 from tests.protocol.machines import A, B, failure, make, others, pair, sent, told
@@ -190,7 +190,7 @@ def test_pings_are_never_sent_faster_than_the_other_side_allows() -> None:
         now = initiator.next_deadline()
 
 
-def ping_times(machine: SessionMachine, until: float) -> list[float]:
+def ping_times(machine: SessionStateMachine, until: float) -> list[float]:
     """When the machine sends pings by itself, up to that time."""
     found = []
     while (now := machine.next_deadline()) <= until:

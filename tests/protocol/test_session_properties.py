@@ -10,7 +10,7 @@ from novacron.protocol import messages as m
 from novacron.protocol.codes import ViolationError
 from novacron.protocol.events import Event, Failed, Transmit
 from novacron.protocol.messages import encode
-from novacron.protocol.session import SessionMachine
+from novacron.protocol.session import SessionStateMachine
 from novacron.protocol.states import SEND, Role, State
 from tests.protocol.machines import failure, make, pair
 from tests.protocol.strategies import CUTS, MESSAGE, split
@@ -33,7 +33,7 @@ LIKELY = st.lists(
 def test_the_same_bytes_give_the_same_events_however_they_were_cut(
     data: bytes, cuts: list[int], opened: bool
 ) -> None:
-    def machine() -> SessionMachine:
+    def machine() -> SessionStateMachine:
         return pair()[1] if opened else make(Role.ACCEPTOR)
 
     whole, cut = machine(), machine()

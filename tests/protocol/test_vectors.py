@@ -11,7 +11,7 @@ import pytest
 from novacron.protocol.events import Closed, Failed, Transmit
 from novacron.protocol.frames import FrameDecoder
 from novacron.protocol.messages import MESSAGES, Goodbye, Message, Request, Response, decode, encode
-from novacron.protocol.session import MAX_HANDSHAKE_BYTES, LocalParty, SessionMachine
+from novacron.protocol.session import MAX_HANDSHAKE_BYTES, LocalParty, SessionStateMachine
 from novacron.protocol.states import Role, State
 from tests.protocol.strategies import violation_of
 
@@ -58,7 +58,7 @@ def test_an_invalid_vector_is_refused_with_its_code(case: dict[str, Any]) -> Non
 def test_the_session_vector_is_what_two_machines_say() -> None:
     times = {"initiator": 1_700_000_000_000_000_000, "acceptor": 1_700_000_000_000_100_000}
     ends = {
-        role: SessionMachine(
+        role: SessionStateMachine(
             Role(role),
             LocalParty(node_id, boot_id, address=address),
             certified_id=None,

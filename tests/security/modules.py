@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from bench.servers.softhsm import SoftHsm
-from novacron.security.keys.master import ModuleOptions
-from novacron.security.keys.pkcs11 import KeyModule
+from novacron.security.keys.master import Pkcs11Options
+from novacron.security.keys.pkcs11 import Pkcs11Client
 from novacron.security.keys.pkcs11_uri import parse
 
 _SOURCE = Path(__file__).with_name("faulty_module.c")
@@ -30,14 +30,14 @@ class Bench:
         self.count = root / "count"
         self.key().generate()
 
-    def options(self, *, insist: bool = False) -> ModuleOptions:
-        return ModuleOptions(
+    def options(self, *, insist: bool = False) -> Pkcs11Options:
+        return Pkcs11Options(
             self.module, self.pin, self.timeout, rejected_pins_path=self.refusals, retry_pin=insist
         )
 
-    def key(self, reference: str | None = None, *, insist: bool = False) -> KeyModule:
+    def key(self, reference: str | None = None, *, insist: bool = False) -> Pkcs11Client:
         uri = parse(reference or self.hsm.reference)
-        return KeyModule(uri, self.options(insist=insist), self.environ)
+        return Pkcs11Client(uri, self.options(insist=insist), self.environ)
 
     def break_it(self, fault: str) -> None:
         """Have the module do *fault* from now on; see faulty_module.c."""

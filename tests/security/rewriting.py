@@ -9,7 +9,7 @@ from typing import Any
 from novacron.data_directory import DataDirectory
 from novacron.security.audit.files import audit_files
 from novacron.security.audit.head import AuditHead
-from novacron.security.audit.record import GENESIS, Entry, seal
+from novacron.security.audit.record import GENESIS, AuditEntry, seal
 
 Change = Callable[[dict[str, Any]], None]
 
@@ -29,7 +29,7 @@ def rewrite(directory: DataDirectory, change: Change, *, first: int = 1) -> None
                 continue
             change(record)
             fields = ("time", "action", "actor", "target", "outcome", "source", "details")
-            sealed, prev = seal(Entry(*(record[name] for name in fields)), seq, prev)
+            sealed, prev = seal(AuditEntry(*(record[name] for name in fields)), seq, prev)
             lines.append(sealed)
         path.write_bytes(b"".join(lines))
     write_head(directory, seq, prev)

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from novacron.security.keys.keyring import Keyring
-from novacron.security.keys.master import ModuleOptions
+from novacron.security.keys.master import Pkcs11Options
 from tests.security.keyring_version_1 import write_version_1
 from tests.security.stand_ins import prepared
 
@@ -22,8 +22,8 @@ WRITES = ("open", "write", "fsync", "rename", "unlink")
 SEALED = b"what was sealed before"
 
 
-def options() -> ModuleOptions:
-    return ModuleOptions(os.environ.get("MODULE"), os.environ.get("PIN"), 30.0)
+def options() -> Pkcs11Options:
+    return Pkcs11Options(os.environ.get("MODULE"), os.environ.get("PIN"), 30.0)
 
 
 def ring(root: Path, reference: str) -> Keyring:

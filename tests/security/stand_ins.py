@@ -13,7 +13,7 @@ from novacron.data_directory import DataDirectory
 from novacron.environment.identity import Identity
 from novacron.security import Security
 from novacron.security.audit.log import AuditLog
-from novacron.security.audit.verification import Verification, verify
+from novacron.security.audit.verification import AuditVerification, verify
 
 NODE_ID = "0b0f6a5e-3c56-4d1c-9f0e-2f6a3f3d7c11"
 OTHER_ID = "7d0c0c57-6e2b-4f0a-8a4e-55d6e7a0b922"
@@ -75,5 +75,5 @@ def without_locks(files: Mapping[str, bytes]) -> Sequence[str]:
     return sorted(name for name in files if not name.endswith("lock"))
 
 
-def verified(log: AuditLog) -> Verification:
+def verified(log: AuditLog) -> AuditVerification:
     return verify(log.directory, log.head)

@@ -25,7 +25,7 @@ def planted(root: Path, security: Security) -> dict[str, list[str]]:
     node_key = (root / "pki" / "node.pem").read_text().partition("-----BEGIN CERT")[0]
     sealed = security.keyring.encrypt(b"planted-plaintext-55aa", b"c")
     key = next(iter(security.keyring._keys.values()))
-    data_key = security.keyring._require_ring_key().unwrap(key.wrapped, key.context())
+    data_key = security.keyring._require_ring_key().unwrap(key.wrapped, key.associated_data())
     assert security.keyring.decrypt(sealed, b"c") == b"planted-plaintext-55aa"
     master = base64.b64decode(raw)
     return {

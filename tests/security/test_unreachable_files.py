@@ -9,7 +9,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from novacron.security import component as module
-from novacron.security.access.tokens import Tokens
+from novacron.security.access.tokens import NodeTokens
 from novacron.security.errors import StorageFailedError
 from novacron.security.keys.keyring import Keyring
 from novacron.security.pki.revocations import Revocations
@@ -24,7 +24,7 @@ def hide(path: Path) -> None:
 
 def test_what_was_read_before_stays_in_use(tmp_path: Path) -> None:
     directory = prepared(tmp_path)
-    ring, tokens = Keyring(directory), Tokens(directory)
+    ring, tokens = Keyring(directory), NodeTokens(directory)
     ring.open()
     tokens.open_blocking()
     secret = tokens.create_blocking("ci", "viewer").secret
@@ -38,7 +38,7 @@ def test_what_was_read_before_stays_in_use(tmp_path: Path) -> None:
     with pytest.raises(StorageFailedError, match="cannot read"):
         Keyring(directory).open()
     with pytest.raises(StorageFailedError, match="cannot read"):
-        Tokens(directory).open_blocking()
+        NodeTokens(directory).open_blocking()
 
 
 def test_a_list_of_revoked_certificates_is_reported_and_not_forgotten(tmp_path: Path) -> None:

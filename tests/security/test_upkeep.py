@@ -184,7 +184,7 @@ async def test_a_quiet_node_is_healthy_again_once_its_audit_log_can_be_written(
     def full(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(AuditLog, "_append", full)
+    monkeypatch.setattr(AuditLog, "_write_entries_durably", full)
     async with running(tmp_path) as (security, _):
         assert await health(security) is HealthState.DEGRADED
         monkeypatch.undo()
@@ -201,7 +201,7 @@ async def test_the_warning_of_a_boot_without_an_audit_log_ends_with_its_cause(
     def full(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(AuditLog, "_recover", full)
+    monkeypatch.setattr(AuditLog, "_recover_end_position", full)
     async with running(tmp_path, audit_on_failure="continue") as (security, node):
         assert await health(security) is HealthState.DEGRADED
         assert "audit log" in node.said[0]
@@ -271,7 +271,7 @@ async def test_an_audit_log_that_cannot_be_written_degrades_the_node_and_does_no
     def full(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(AuditLog, "_append", full)
+    monkeypatch.setattr(AuditLog, "_write_entries_durably", full)
     async with running(tmp_path) as (security, _):
         found = await security.health_check(HealthDepth.SHALLOW)
         assert found.state is HealthState.DEGRADED

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from novacron.api.rest.problems import status_of
+from novacron.api.rest.problems import http_status_of
 from novacron.tasks.record import Task, check_done
 from novacron.vm.errors import VmError
 
@@ -23,4 +23,4 @@ def test_only_an_unexpected_failure_is_an_internal_error(state, code, expected) 
     task = Task(kind="vm.snapshot", state=state, error=code and {"code": code})
     with pytest.raises(VmError) as raised:
         check_done(task)
-    assert (raised.value.code, status_of(raised.value)) == expected
+    assert (raised.value.code, http_status_of(raised.value)) == expected

@@ -79,7 +79,7 @@ def wiped_state(site: Site, hosts: list[Host]) -> Iterator[None]:
 
 @contextmanager
 def restored(site: Site, hosts: list[Host]) -> Iterator[None]:
-    """The hosts return with the data directories of their last :meth:`Host.back_up`."""
+    """The hosts return with the data directories of their last :meth:`Host.back_up_database`."""
     with power_cut(site, hosts):
         for host in hosts:
             host.restore()

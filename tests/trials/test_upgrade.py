@@ -150,7 +150,7 @@ def check_images(site: Site) -> None:
     wait_for_records(
         site,
         IMAGES,
-        lambda found: sorted(name for content in found.values() for name in content.names()),
+        lambda found: sorted(name for content in found.values() for name in content.image_names()),
         ["counter", "data", "data"],
     )
     vms = set(vms_of(site))

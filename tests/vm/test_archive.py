@@ -16,7 +16,7 @@ import trio
 from novacron.data_directory import DataDirectory
 from novacron.stored import new_id
 from novacron.units import MIB
-from novacron.vm.archive import Unpacked, export, remove_unpacked, unpack
+from novacron.vm.archive import UnpackedVm, export, remove_unpacked, unpack
 from novacron.vm.cloud_init.seed import seed_image
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.spec import Disk, Image, Nic, Snapshot, Vm
@@ -43,7 +43,7 @@ async def _machine(pools: Pools, tmp_path: Path) -> tuple[Vm, dict[str, Image]]:
     kernel = await imported(pools, tmp_path / "vmlinuz", kind="boot")
     id = new_id()
     root = volumes.new_name(id, "root")
-    await driver_for(pools, "local").create_from_image(root, image, 16 * MIB)
+    await driver_for(pools, "local").create_disk_from_image(root, image, 16 * MIB)
     write(pool.path_of(root), 4 * MIB, 65536, 1)
     layer = volumes.new_name(id, "root")
     await driver_for(pools, "local").create_overlay(layer, root)
@@ -81,7 +81,7 @@ async def _export(pools: Pools, machine: Vm, boot: dict[str, Image], path: Path)
         return await export(pools, machine, send, images=boot, state=state)
 
 
-async def _import(pools: Pools, path: Path, id: str) -> Unpacked:
+async def _import(pools: Pools, path: Path, id: str) -> UnpackedVm:
     async def unchanged(vm: Vm) -> Vm:
         return vm
 
@@ -110,10 +110,10 @@ async def test_a_machine_comes_back_as_it_was(
 
     id = new_id()
     found = await _import(pools, path, id)
-    root, seed, iso = found.machine.disks
+    root, seed, iso = found.vm.disks
     assert pool.path_of(iso.file).read_bytes() == b"iso"
-    assert found.machine.instance_id == machine.id
-    assert (found.machine.id, found.machine.name, found.machine.snapshots) == (id, "web", ())
+    assert found.vm.instance_id == machine.id
+    assert (found.vm.id, found.vm.name, found.vm.snapshots) == (id, "web", ())
     assert (str(Path(root.file).parent), root.size_bytes, root.image) == (
         f"machines/{id}",
         16 * MIB,
@@ -122,8 +122,8 @@ async def test_a_machine_comes_back_as_it_was(
     assert content(pool.path_of(root.file), 0, 16 * MIB) == content(
         pool.path_of(machine.disks[0].file), 0, 16 * MIB
     )
-    assert pool.path_of(seed.file).read_bytes() == seed_image(found.machine)
-    assert found.machine.kernel == found.images[0].id
+    assert pool.path_of(seed.file).read_bytes() == seed_image(found.vm)
+    assert found.vm.kernel == found.images[0].id
     assert (pool.images / found.images[0].file).read_bytes() == b"kernel" * 1000
     assert (pool.vms / id / "uefi-variables.fd").read_bytes() == b"variables"
     assert not list(pool.incoming.iterdir())
@@ -144,7 +144,7 @@ async def test_an_archive_that_people_packed_again_is_taken(
     opened.mkdir()
     _shell("tar", "xf", tmp_path / "a.tar", "-C", opened)
     _shell("tar", "cf", tmp_path / "b.tar", "-C", opened, ".")
-    assert (await _import(pools, tmp_path / "b.tar", new_id())).machine.name == "web"
+    assert (await _import(pools, tmp_path / "b.tar", new_id())).vm.name == "web"
 
 
 Change = Callable[[dict[str, bytes]], None]

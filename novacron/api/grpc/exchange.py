@@ -69,7 +69,7 @@ _calls = observe.Counter(
 )
 
 
-class Exchange:
+class GrpcExchange:
     """The messages and status of one gRPC call. *method* is its descriptor, or None if unknown."""
 
     def __init__(self, method: Any, scope: Scope, receive: Receive, send: Send) -> None:
@@ -103,10 +103,10 @@ class Exchange:
         if not await self._fill_buffer(1):
             return None
         compressed, length = _PREFIX.unpack(await self._read_exactly(_PREFIX.size))
-        _check_size(length, limit, key)
+        _check_message_size(length, limit, key)
         data = await self._read_exactly(length)
         if compressed:
-            data = self._decompress(data, limit, key)
+            data = self._decompress_message(data, limit, key)
         try:
             return decode(self._method.input_type, data)
         except (DecodeError, ValueError):
@@ -140,7 +140,7 @@ class Exchange:
         del self._buffer[:length]
         return data
 
-    def _decompress(self, data: bytes, limit: int, key: str) -> bytes:
+    def _decompress_message(self, data: bytes, limit: int, key: str) -> bytes:
         if find_header(self._request_headers, b"grpc-encoding") not in (
             None,
             b"identity",
@@ -156,25 +156,25 @@ class Exchange:
             data = unpacker.decompress(data, limit + 1)
         except zlib.error:
             raise _invalid_message_error("invalid gzip or deflate data") from None
-        _check_size(len(data), limit, key)
+        _check_message_size(len(data), limit, key)
         if not unpacker.eof:
             raise _invalid_message_error("truncated compressed data")
         return data
 
-    async def send_headers(self) -> None:
+    async def send_headers_once(self) -> None:
         if not self._headers_sent:
             self._headers_sent = True
-            await self._send({**self._response_start([]), "trailers": True})
+            await self._send({**self._asgi_response_start([]), "trailers": True})
 
-    async def send(self, content: Mapping[str, Any]) -> None:
+    async def send_message(self, content: Mapping[str, Any]) -> None:
         data = encode(self._method.output_type, content)
-        await self.send_headers()
+        await self.send_headers_once()
         body = _PREFIX.pack(0, len(data)) + data
         await self._send({"type": "http.response.body", "body": body, "more_body": True})
 
-    def fail(self, error: NovaCronError) -> None:
+    def set_status_from_error(self, error: NovaCronError) -> None:
         problem = problem_of(error)
-        self._set_error_status(
+        self._set_status_from_problem(
             {"status": problem.status, "detail": problem.detail, **problem.members}
         )
 
@@ -186,16 +186,16 @@ class Exchange:
             if wait := headers.get(b"retry-after"):
                 self._trailers[b"grpc-retry-pushback-ms"] = wait + b"000"
         elif message["body"]:
-            self._set_error_status(json.loads(message["body"]))
+            self._set_status_from_problem(json.loads(message["body"]))
 
-    def _set_error_status(self, problem: Mapping[str, Any]) -> None:
+    def _set_status_from_problem(self, problem: Mapping[str, Any]) -> None:
         self.code = CODES.get(problem["code"]) or CODES.get(problem["status"], Code.INTERNAL)
         text = "; ".join(filter(None, [problem["detail"], problem.get("remedy")]))
-        self._trailers[b"grpc-message"] = _escape_trailer(text)
-        self._trailers[b"novacron-code"] = _escape_trailer(problem["code"])
+        self._trailers[b"grpc-message"] = _percent_encode_trailer(text)
+        self._trailers[b"novacron-code"] = _percent_encode_trailer(problem["code"])
         self._outcome_unknown = problem.get("outcome") == "unknown"
         if problem.get("key"):
-            self._trailers[b"novacron-key"] = _escape_trailer(problem["key"])
+            self._trailers[b"novacron-key"] = _percent_encode_trailer(problem["key"])
 
     async def finish(self, changes: bool) -> None:
         """Send the gRPC status. If none is set, the client cancelled or the deadline passed."""
@@ -214,14 +214,14 @@ class Exchange:
             await self._send({"type": "http.response.trailers", "headers": trailers})
         else:
             # Trailers-only response: clients retry only if no headers preceded the status.
-            await self._send({**self._response_start(trailers), "complete": True})
+            await self._send({**self._asgi_response_start(trailers), "complete": True})
 
-    def _response_start(self, more: Headers) -> Message:
+    def _asgi_response_start(self, more: Headers) -> Message:
         headers = [(b"content-type", b"application/grpc"), *more]
         return {"type": "http.response.start", "status": 200, "headers": headers}
 
 
-def _escape_trailer(text: str) -> bytes:
+def _percent_encode_trailer(text: str) -> bytes:
     cut = text.encode(errors="replace")[:MAX_ERROR_TEXT_BYTES].decode(errors="ignore").strip()
     return quote(cut, safe=_UNESCAPED).encode()
 
@@ -230,7 +230,7 @@ def _invalid_message_error(why: str) -> InvalidRequestError:
     return InvalidRequestError([("message", why)])
 
 
-def _check_size(length: int, limit: int, key: str) -> None:
+def _check_message_size(length: int, limit: int, key: str) -> None:
     if length > limit:
         raise BodyTooLargeError(
             "the request is too large", why=f"a message is limited to {limit} bytes", key=key

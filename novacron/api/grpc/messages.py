@@ -31,7 +31,7 @@ Convert = Callable[[Any], Any]
 
 
 @cache
-def message_class(descriptor: Any) -> Any:
+def protobuf_class_for(descriptor: Any) -> Any:
     return message_factory.GetMessageClass(descriptor)
 
 
@@ -40,7 +40,7 @@ def decode(descriptor: Any, data: bytes) -> dict[str, Any]:
 
     Raises DecodeError, or ValueError for a number that JSON cannot represent.
     """
-    fields: dict[str, Any] = _message_to_python(message_class(descriptor).FromString(data))
+    fields: dict[str, Any] = _protobuf_to_python(protobuf_class_for(descriptor).FromString(data))
     return fields
 
 
@@ -56,61 +56,61 @@ def encode(descriptor: Any, content: Mapping[str, Any]) -> bytes:
     return data
 
 
-def _message_to_python(value: Any) -> Any:
+def _protobuf_to_python(value: Any) -> Any:
     descriptor = getattr(value, "DESCRIPTOR", None)
     if descriptor is None:
         return value
     if descriptor.file.package == "google.protobuf":
         return json_format.MessageToDict(value)
     if descriptor.containing_type is not None:
-        return _field_to_python(descriptor.fields[0], getattr(value, WRAPPER_FIELD))
-    return {field.name: _field_to_python(field, one) for field, one in value.ListFields()}
+        return _proto_field_to_python(descriptor.fields[0], getattr(value, WRAPPER_FIELD))
+    return {field.name: _proto_field_to_python(field, one) for field, one in value.ListFields()}
 
 
-def _field_to_python(field: Any, value: Any) -> Any:
-    if _is_map(field):
-        return {key: _message_to_python(one) for key, one in value.items()}
+def _proto_field_to_python(field: Any, value: Any) -> Any:
+    if _is_protobuf_map_field(field):
+        return {key: _protobuf_to_python(one) for key, one in value.items()}
     return (
-        [_message_to_python(one) for one in value]
+        [_protobuf_to_python(one) for one in value]
         if field.is_repeated
-        else _message_to_python(value)
+        else _protobuf_to_python(value)
     )
 
 
-def _is_map(field: Any) -> bool:
+def _is_protobuf_map_field(field: Any) -> bool:
     return field.message_type is not None and field.message_type.GetOptions().map_entry
 
 
 @cache
 def _message_builder(descriptor: Any) -> Convert:
     """Return a function that builds a protobuf message from plain values."""
-    made = message_class(descriptor)
+    message_type = protobuf_class_for(descriptor)
     if descriptor.file.package == "google.protobuf":
-        return lambda content: json_format.ParseDict(content, made())
-    fields = {field.name: _field_converter(field) for field in descriptor.fields}
+        return lambda content: json_format.ParseDict(content, message_type())
+    fields = {field.name: _field_to_proto_converter(field) for field in descriptor.fields}
 
-    def make(content: Mapping[str, Any]) -> Any:
-        given = {
+    def build_protobuf_message(content: Mapping[str, Any]) -> Any:
+        values = {
             name: fields[name](value)
             for name, value in content.items()
             if value is not None and name in fields
         }
         if EXTRA_FIELD in fields and (others := content.keys() - fields.keys()):
-            given[EXTRA_FIELD] = fields[EXTRA_FIELD]({name: content[name] for name in others})
-        return made(**given)
+            values[EXTRA_FIELD] = fields[EXTRA_FIELD]({name: content[name] for name in others})
+        return message_type(**values)
 
-    return make
+    return build_protobuf_message
 
 
-def _field_converter(field: Any) -> Convert:
-    if _is_map(field):
-        each = _value_converter(field.message_type.fields_by_name["value"])
+def _field_to_proto_converter(field: Any) -> Convert:
+    if _is_protobuf_map_field(field):
+        each = _value_to_proto_converter(field.message_type.fields_by_name["value"])
         return lambda values: {key: each(one) for key, one in values.items()}
-    each = _value_converter(field)
+    each = _value_to_proto_converter(field)
     return (lambda values: [each(one) for one in values]) if field.is_repeated else each
 
 
-def _value_converter(field: Any) -> Convert:
+def _value_to_proto_converter(field: Any) -> Convert:
     if (inner := field.message_type) is not None:
         # Looked up lazily: a message type may be recursive.
         return lambda value: _message_builder(inner)(value)

@@ -25,7 +25,7 @@ DOWNLOADS = frozenset({"vm.export"})
 """Streams to which the client sends nothing."""
 
 
-class Method(Record):
+class GrpcMethod(Record):
     name: str
     kind: Kind
     row: Operation | StreamOperation
@@ -39,19 +39,19 @@ class Method(Record):
         return self.kind in ("watch", "download", "duplex")
 
 
-def list_methods(
+def list_grpc_methods(
     operations: Iterable[Operation], streams: Iterable[StreamOperation]
-) -> Iterator[Method]:
+) -> Iterator[GrpcMethod]:
     for operation in operations:
-        yield Method(camel_case(operation.name), "unary", operation)
+        yield GrpcMethod(to_camel_case(operation.name), "unary", operation)
         if operation.name in WATCHES:
-            yield Method(WATCHES[operation.name], "watch", operation)
+            yield GrpcMethod(WATCHES[operation.name], "watch", operation)
     for row in streams:
         if row.name == "event.follow":
             continue  # Covered by EventWatch, with typed messages.
         kind: Kind = "upload" if row.uploads else "download" if row.name in DOWNLOADS else "duplex"
-        yield Method(camel_case(row.name), kind, row)
+        yield GrpcMethod(to_camel_case(row.name), kind, row)
 
 
-def camel_case(name: str) -> str:
+def to_camel_case(name: str) -> str:
     return "".join(part.capitalize() for part in re.split("[._-]", name))

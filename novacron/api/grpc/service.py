@@ -9,14 +9,19 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from novacron.api.errors import RouteNotFoundError, StreamInvalidError
-from novacron.api.grpc.exchange import Code, Exchange
+from novacron.api.grpc.exchange import Code, GrpcExchange
 from novacron.api.grpc.messages import POOL
-from novacron.api.grpc.methods import SERVICE, Method, list_methods
-from novacron.api.grpc.standard import MAX_REQUEST_BYTES, SERVICES, Health, handle_reflection
+from novacron.api.grpc.methods import SERVICE, GrpcMethod, list_grpc_methods
+from novacron.api.grpc.standard import (
+    MAX_REQUEST_BYTES,
+    SERVICES,
+    GrpcHealthService,
+    handle_reflection,
+)
 from novacron.api.operations import Operation
 from novacron.api.operations.operation import split_vm_node
-from novacron.api.rest.call import PREFIX, Call, Disconnected
-from novacron.api.rest.problems import status_of
+from novacron.api.rest.call import PREFIX, ApiCall, Disconnected
+from novacron.api.rest.problems import http_status_of
 from novacron.api.rest.router import check_forwardable
 from novacron.api.rest.validation import parse_fields
 from novacron.api.websocket.streams import STOPPED, watch_token
@@ -27,7 +32,7 @@ from novacron.http.websocket import MAX_MESSAGE_BYTES, StoppingError, unwrap_gro
 from novacron.security.access.policy import RULES
 
 if TYPE_CHECKING:
-    from novacron.api.gate import Gate
+    from novacron.api.gate import ApiGate
 
 WATCH_POLL_SECONDS = 20.0
 
@@ -35,9 +40,9 @@ WATCH_POLL_SECONDS = 20.0
 class Grpc:
     """An ASGI application for requests of the type ``application/grpc``."""
 
-    def __init__(self, gate: Gate, verdict: Callable[[str], tuple[bool, str]]) -> None:
+    def __init__(self, gate: ApiGate, verdict: Callable[[str], tuple[bool, str]]) -> None:
         self._gate = gate
-        self._health = Health(verdict)
+        self._health = GrpcHealthService(verdict)
         self._descriptors = {
             f"/{service}/{method.name}": method
             for service in SERVICES
@@ -45,37 +50,41 @@ class Grpc:
         }
         self._methods = {
             f"/{SERVICE}/{method.name}": method
-            for method in list_methods(gate.router.operations, gate.streams.list_operations())
+            for method in list_grpc_methods(
+                gate.router.operations, gate.streams.list_stream_operations()
+            )
         }
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         path, state = scope["path"], scope["state"]
         descriptor = self._descriptors.get(path)
         method = descriptor and self._methods.get(path)
-        exchange = Exchange(descriptor, scope, receive, send)
+        exchange = GrpcExchange(descriptor, scope, receive, send)
         state["reads"] = not (method and RULES[method.row.action].changes)
         state["lasts"] = descriptor and not (method and method.kind == "unary")
         if descriptor and path.startswith("/grpc.health."):
-            await self._health.handle_call(descriptor.name, exchange, state["stopping"])
+            await self._health.serve_check_list_or_watch(
+                descriptor.name, exchange, state["stopping"]
+            )
         else:
             reflects = descriptor is not None and path.startswith("/grpc.reflection.")
-            rpc = _Rpc(self._gate, exchange, method, reflects)
-            routed = {**scope, "method": "gRPC", "state": {**state, "route": rpc.route}}
+            rpc = _GrpcCall(self._gate, exchange, method, reflects)
+            routed = {**scope, "method": "gRPC", "state": {**state, "route": rpc.resolve_route}}
             await self._gate(routed, rpc.read, exchange.capture_refusal)
         await exchange.finish(changes=not state["reads"])
 
 
-class _Rpc:
+class _GrpcCall:
     """One gRPC call.
 
     The gate calls ``resolve_route`` after authentication, ``read`` after authorisation, and the
     handler after auditing a change.
     """
 
-    _call: Call
+    _call: ApiCall
 
     def __init__(
-        self, gate: Gate, exchange: Exchange, method: Method | None, reflects: bool
+        self, gate: ApiGate, exchange: GrpcExchange, method: GrpcMethod | None, reflects: bool
     ) -> None:
         self._gate = gate
         self._exchange = exchange
@@ -84,7 +93,7 @@ class _Rpc:
         self._fields: dict[str, Any] = {}
         self._node = ""
 
-    def route(self, call: Call, path: str) -> tuple[str, str, AsgiApp]:
+    def resolve_route(self, call: ApiCall, path: str) -> tuple[str, str, AsgiApp]:
         self._call = call
         self._exchange.request_id = call.id
         if self._method is None and not self._reflects:
@@ -92,8 +101,12 @@ class _Rpc:
                 f"unknown gRPC method {path[:200]}",
                 remedy="list the methods with gRPC server reflection",
             )
-        self._detect_dry_run()
-        return path, self._method.row.action if self._method else "access.read", self._handle_call
+        self._update_dry_run_flag()
+        return (
+            path,
+            self._method.row.action if self._method else "access.read",
+            self._dispatch_unary_or_stream,
+        )
 
     async def read(self) -> Message:
         """Act as the gate's ASGI ``receive``: read the first message, which names the target."""
@@ -108,35 +121,35 @@ class _Rpc:
             path = "/".join(str(fields.get(p[1:-1], p)) if "{" in p else p for p in parts)
             scope["path"] = f"{PREFIX}/nodes/{node}{path}" if node else PREFIX + path
             # Handlers rely on path parameters being non-empty.
-            given = {k: v for k, v in fields.items() if v != "" or f"{{{k}}}" not in parts}
+            present = {k: v for k, v in fields.items() if v != "" or f"{{{k}}}" not in parts}
             self._fields, self._node = (
-                split_vm_node(given, node) if "{vm}" in parts else (given, node)
+                split_vm_node(present, node) if "{vm}" in parts else (present, node)
             )
-            self._detect_dry_run()
+            self._update_dry_run_flag()
         return {"type": "http.request", "body": b""}
 
-    def _detect_dry_run(self) -> None:
+    def _update_dry_run_flag(self) -> None:
         row = self._method and self._method.row
         self._call.dry_run = isinstance(row, Operation) and row.is_dry_run(self._fields)
 
-    async def _handle_call(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _dispatch_unary_or_stream(self, scope: Scope, receive: Receive, send: Send) -> None:
         try:
             if self._method is not None and self._method.kind == "unary":
-                await self._handle_unary(self._method, scope["state"])
+                await self._run_unary_method(self._method, scope["state"])
             else:
                 with self._exchange.cancel_scope, scope["state"]["stopping"].cancel_scope() as stop:
                     async with trio.open_nursery() as nursery:
                         nursery.start_soon(watch_token, scope["state"]["authenticate"])
-                        await self._handle_stream(scope["state"])
+                        await self._run_streaming_method(scope["state"])
                         self._exchange.code = Code.OK
                         nursery.cancel_scope.cancel()
                 if stop.cancelled_caught:
                     raise StoppingError(STOPPED)
         except Exception as exc:
             cause = unwrap_group(exc)
-            if isinstance(cause, NovaCronError) and status_of(cause) != 500:
-                self._exchange.fail(cause)
-                self._call.status = status_of(cause)
+            if isinstance(cause, NovaCronError) and http_status_of(cause) != 500:
+                self._exchange.set_status_from_error(cause)
+                self._call.status = http_status_of(cause)
                 return
             if not isinstance(cause, Disconnected):
                 raise
@@ -144,25 +157,25 @@ class _Rpc:
         if self._exchange.code is Code.OK or (self._method and self._method.kind == "duplex"):
             self._call.status = 200
 
-    async def _handle_unary(self, method: Method, state: dict[str, Any]) -> None:
+    async def _run_unary_method(self, method: GrpcMethod, state: dict[str, Any]) -> None:
         operation = method.row
         assert isinstance(operation, Operation)
         check_forwardable(operation, self._node)
         request = parse_fields(operation.request_record(), self._fields)
-        wanted = self._exchange.cancel_scope
-        if wanted.cancel_called:
+        cancel_scope = self._exchange.cancel_scope
+        if cancel_scope.cancel_called:
             return
         # As with REST, a change that has started runs to completion even if the client cancels.
-        with trio.CancelScope() if RULES[operation.action].changes else wanted:
-            answer = await self._gate.router.perform(operation, request, self._node, state)
-            await self._exchange.send(answer)
+        with trio.CancelScope() if RULES[operation.action].changes else cancel_scope:
+            response = await self._gate.router.perform(operation, request, self._node, state)
+            await self._exchange.send_message(response)
             self._exchange.code = Code.OK
 
-    async def _handle_stream(self, state: dict[str, Any]) -> None:
+    async def _run_streaming_method(self, state: dict[str, Any]) -> None:
         if self._method is None:
             state["deadline"].deadline = math.inf
-            while (asked := await self._exchange.receive(MAX_REQUEST_BYTES)) is not None:
-                await self._exchange.send(handle_reflection(asked))
+            while (query := await self._exchange.receive(MAX_REQUEST_BYTES)) is not None:
+                await self._exchange.send_message(handle_reflection(query))
                 await trio.lowlevel.checkpoint()
             return
         row = self._method.row
@@ -180,15 +193,18 @@ class _Rpc:
         state["deadline"].deadline = math.inf
         first = True
         while True:
-            answer: Any = await self._gate.router.perform(operation, request, self._node, state)
-            if "events" in answer:
-                news, known = answer["events"] or answer["lost"], {"after": answer["next"]}
+            response: Any = await self._gate.router.perform(operation, request, self._node, state)
+            if "events" in response:
+                news, known = response["events"] or response["lost"], {"after": response["next"]}
                 last = False
             else:
-                news, known = answer["version"] > request.version, {"version": answer["version"]}
-                last = answer["state"] not in ("waiting", "running")
+                news, known = (
+                    response["version"] > request.version,
+                    {"version": response["version"]},
+                )
+                last = response["state"] not in ("waiting", "running")
             if first or news or last:
-                await self._exchange.send(answer)
+                await self._exchange.send_message(response)
             if last:
                 return
             first, request = False, request.model_copy(update={**known, "wait": WATCH_POLL_SECONDS})
@@ -204,7 +220,7 @@ class _GrpcStream:
 
     def __init__(
         self,
-        exchange: Exchange,
+        exchange: GrpcExchange,
         first: dict[str, Any],
         deadline: trio.CancelScope,
         idle_timeout: float | None,
@@ -218,7 +234,7 @@ class _GrpcStream:
     async def accept(self) -> None:
         """Open the stream: lift the request timeout and send the response headers."""
         self._deadline.deadline = math.inf
-        await self._exchange.send_headers()
+        await self._exchange.send_headers_once()
 
     async def receive(self) -> bytes | str | None:
         """Return the client's next data chunk, or the end marker after the last one."""
@@ -244,8 +260,8 @@ class _GrpcStream:
 
     async def send(self, data: bytes) -> None:
         """Send *data* to the client as one gRPC message."""
-        await self._exchange.send({"data": data})
+        await self._exchange.send_message({"data": data})
 
     async def send_json(self, content: Mapping[str, Any]) -> None:
         """Send *content* to the client as the fields of one gRPC message."""
-        await self._exchange.send(content)
+        await self._exchange.send_message(content)

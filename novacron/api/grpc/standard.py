@@ -8,7 +8,7 @@ from typing import Any
 
 import trio
 
-from novacron.api.grpc.exchange import Code, Exchange
+from novacron.api.grpc.exchange import Code, GrpcExchange
 from novacron.api.grpc.messages import FILES, POOL
 from novacron.api.grpc.methods import SERVICE
 from novacron.api.rest.call import Disconnected
@@ -26,45 +26,51 @@ MAX_WATCHERS = 1000
 """Concurrent Watch calls are limited because they need no token."""
 
 
-class Health:
+class GrpcHealthService:
     """Implements ``grpc.health.v1.Health``. Like the HTTP probes, it bypasses the gate."""
 
     def __init__(self, verdict: Callable[[str], tuple[bool, str]]) -> None:
         self._verdict = verdict
         self._watchers = trio.CapacityLimiter(MAX_WATCHERS)
 
-    async def handle_call(self, method: str, exchange: Exchange, stopping: StopSignal) -> None:
+    async def serve_check_list_or_watch(
+        self, method: str, exchange: GrpcExchange, stopping: StopSignal
+    ) -> None:
         try:
             with exchange.cancel_scope:
                 with trio.fail_after(REQUEST_TIMEOUT_SECONDS):
                     service = (await exchange.read_request(MAX_REQUEST_BYTES)).get("service", "")
                 if method == "Watch":
-                    exchange.code = await self._watch(service, exchange, stopping)
+                    exchange.code = await self._stream_status_changes(service, exchange, stopping)
                 elif service not in PROBES:
                     exchange.code = Code.NOT_FOUND
                 else:
-                    every = {"statuses": {name: self._status(name) for name in PROBES}}
-                    await exchange.send(every if method == "List" else self._status(service))
+                    every = {"statuses": {name: self._serving_status(name) for name in PROBES}}
+                    await exchange.send_message(
+                        every if method == "List" else self._serving_status(service)
+                    )
                     exchange.code = Code.OK
         except (Disconnected, trio.TooSlowError):
             return
         except NovaCronError as exc:
-            exchange.fail(exc)
+            exchange.set_status_from_error(exc)
 
-    async def _watch(self, service: str, exchange: Exchange, stopping: StopSignal) -> Code:
+    async def _stream_status_changes(
+        self, service: str, exchange: GrpcExchange, stopping: StopSignal
+    ) -> Code:
         if not self._watchers.available_tokens:
             return Code.RESOURCE_EXHAUSTED
         async with self._watchers:
             last_sent = None
             while True:
-                if (status := self._status(service)) != last_sent:
-                    await exchange.send(last_sent := status)
+                if (status := self._serving_status(service)) != last_sent:
+                    await exchange.send_message(last_sent := status)
                 if stopping.begun:
                     return Code.UNAVAILABLE
                 with stopping.cancel_scope():
                     await trio.sleep(POLL_INTERVAL_SECONDS)
 
-    def _status(self, service: str) -> dict[str, str]:
+    def _serving_status(self, service: str) -> dict[str, str]:
         if service not in PROBES:
             return {"status": "SERVICE_UNKNOWN"}
         return {"status": "SERVING" if self._verdict(PROBES[service])[0] else "NOT_SERVING"}
@@ -73,13 +79,13 @@ class Health:
 def handle_reflection(request: dict[str, Any]) -> dict[str, Any]:
     """Return the response to one ``ServerReflectionInfo`` request."""
     try:
-        answer = _look_up_descriptors(request)
+        response = _resolve_reflection_query(request)
     except KeyError:
-        answer = {"error_response": {"error_code": Code.NOT_FOUND, "error_message": "not found"}}
-    return {"valid_host": request.get("host"), "original_request": request, **answer}
+        response = {"error_response": {"error_code": Code.NOT_FOUND, "error_message": "not found"}}
+    return {"valid_host": request.get("host"), "original_request": request, **response}
 
 
-def _look_up_descriptors(request: dict[str, Any]) -> dict[str, Any]:
+def _resolve_reflection_query(request: dict[str, Any]) -> dict[str, Any]:
     if "list_services" in request:
         return {"list_services_response": {"service": [{"name": name} for name in SERVICES]}}
     if message := request.get("all_extension_numbers_of_type"):

@@ -18,19 +18,19 @@ class Alerts(Group):
     @operation("alert.list", "GET /alerts", action="alert.read", answer="AlertList", gathered=True)
     async def list_alerts(self, caller: Caller, request: Nothing) -> JsonObject:
         """List this node's firing and pending alerts, and their delivery status."""
-        return await (await self._alerting()).view()
+        return await (await self._require_alerting_service()).view()
 
     @operation("alert.rules", "GET /alerts/rules", action="alert.read", answer="AlertRuleList")
     async def list_rules(self, caller: Caller, request: Nothing) -> JsonObject:
         """List the alert rules that this node evaluates."""
-        return (await self._alerting()).rules()
+        return (await self._require_alerting_service()).rules()
 
     @operation("alert.test", "POST /alerts/test", answer="AlertDelivery")
     async def test(self, caller: Caller, request: Nothing) -> JsonObject:
         """Send a test alert to each configured receiver and report the results."""
-        return await (await self._alerting()).test(str(caller))
+        return await (await self._require_alerting_service()).test(str(caller))
 
-    async def _alerting(self) -> Alerting:
+    async def _require_alerting_service(self) -> Alerting:
         monitoring = self._services.monitoring
         found = await monitoring.alerting() if monitoring is not None else None
         if found is None:

@@ -33,7 +33,7 @@ class Cluster(Group):
         return {
             "vms": own,
             "elsewhere": _list_remote_vms({vm["id"] for vm in own}, neighbours, stranded),
-            "nodes": [_peer_status(one) for one in neighbours],
+            "nodes": [_peer_status_to_json(one) for one in neighbours],
         }
 
     @operation(
@@ -94,7 +94,7 @@ class Cluster(Group):
         return {
             "tasks": list(orchestration.tasks.list(request.state)),
             "elsewhere": sorted(elsewhere, key=lambda task: -task["created_at"]),
-            "missing_nodes": [one.view() for one in missing],
+            "missing_nodes": [one.to_json() for one in missing],
         }
 
     @operation(
@@ -126,7 +126,7 @@ class Cluster(Group):
             found = dict(row)
             if id == own.id:
                 found |= _host_fields(own._asdict()) | {"status": "up", "why": "", "heard_at": None}
-                found["vms"] = _count_vms(orchestration.vms.list())
+                found["vms"] = _count_running_and_all_vms(orchestration.vms.list())
             else:
                 one = neighbours.get(id)
                 host = one.host._asdict() if one is not None and one.host is not None else {}
@@ -134,15 +134,17 @@ class Cluster(Group):
                     "status": one.status if one is not None else "unknown",
                     "why": one.why if one is not None else "the node has just joined",
                     "heard_at": one.heard_at if one is not None else None,
-                    "vms": _count_vms(one.vms) if one is not None and host.get("sees") else None,
+                    "vms": _count_running_and_all_vms(one.vms)
+                    if one is not None and host.get("sees")
+                    else None,
                 }
-            gone = found["status"] == "unknown"
+            unreachable = found["status"] == "unknown"
             found["taken_vms"] = {
                 vm["name"]: vm["node"]
                 for vm in listed
-                if gone and vm.get("taken_from") == row["name"]
+                if unreachable and vm.get("taken_from") == row["name"]
             }
-            found["in_doubt"] = gone and id in doubtful
+            found["in_doubt"] = unreachable and id in doubtful
             found["seen_by"] = sorted(name for name, is_seen in others.items() if is_seen)
             found["not_seen_by"] = sorted(name for name, is_seen in others.items() if not is_seen)
             rows.append(found)
@@ -197,7 +199,7 @@ def _list_remote_vms(
     return sorted(found.values(), key=lambda vm: (vm["name"].lower(), vm["node"].lower()))
 
 
-def _peer_status(one: Neighbour) -> JsonObject:
+def _peer_status_to_json(one: Neighbour) -> JsonObject:
     return {
         "node_id": one.node.id,
         "name": one.node.name,
@@ -229,6 +231,6 @@ def _host_fields(host: Mapping[str, Any]) -> JsonObject:
     return {name: host.get(name) for name in _HOST_FIELDS}
 
 
-def _count_vms(vms: Iterable[Mapping[str, Any]]) -> JsonObject:
+def _count_running_and_all_vms(vms: Iterable[Mapping[str, Any]]) -> JsonObject:
     states = Counter(vm["state"] for vm in vms)
     return {"running": states["running"], "all": states.total()}

@@ -31,21 +31,21 @@ class ClusterActivity(Group):
         blocks until an event occurs.
         """
 
-        async def local(caller: Caller, request: ReadEvents) -> JsonObject:
+        async def read_local_events(caller: Caller, request: ReadEvents) -> JsonObject:
             await wait_for_orchestration(self._services)
             events = self._orchestration.events
             return await events.read(request.after, request.wait, request.kind, request.name)
 
-        reader = await self._open_reader(caller, request.node)
-        return await reader.read_events(request, local)
+        reader = await self._open_cluster_reader(caller, request.node)
+        return await reader.read_merged_events(request, read_local_events)
 
     @operation(
         "cluster.alert.list", "GET /cluster/alerts", action="alert.read", answer="ClusterAlerts"
     )
     async def list_alerts(self, caller: Caller, request: ReadCluster) -> JsonObject:
         """List the firing and pending alerts of all nodes, and the state of their receivers."""
-        reader = await self._open_reader(caller, request.node)
-        return await reader.read_alerts(Alerts(self._services).list_alerts)
+        reader = await self._open_cluster_reader(caller, request.node)
+        return await reader.read_merged_alerts(Alerts(self._services).list_alerts)
 
     @operation(
         "cluster.audit.list", "GET /cluster/audit", action="audit.read", answer="ClusterAudit"
@@ -55,10 +55,10 @@ class ClusterActivity(Group):
 
         While `more` is true, pass the response's `cursor` to any node to get older records.
         """
-        reader = await self._open_reader(caller, request.node)
-        return await reader.read_audit_log(request, Trust(self._services).list_audit_records)
+        reader = await self._open_cluster_reader(caller, request.node)
+        return await reader.read_merged_audit_log(request, Trust(self._services).list_audit_records)
 
-    async def _open_reader(self, caller: Caller, only: str | None) -> ClusterReader:
+    async def _open_cluster_reader(self, caller: Caller, only: str | None) -> ClusterReader:
         # Imported lazily to keep boot fast.
         from novacron.api.operations.cluster_reader import ClusterReader
 

@@ -9,11 +9,15 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar
 import trio
 
 from novacron import documents
-from novacron.api.merging import Cursor, NodePage, Row, merge
+from novacron.api.merging import NodePage, PageCursor, Row, merge
 from novacron.api.operations.requests import Nothing, ReadAudit
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
-from novacron.orchestration.hosts.missing import MissingNode, missing_from_error, timed_out
+from novacron.orchestration.hosts.missing import (
+    MissingNode,
+    missing_from_error,
+    missing_from_timeout,
+)
 from novacron.orchestration.hosts.neighbours import find_node
 from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import ReadEvents
@@ -44,8 +48,8 @@ class _NodeResults(Generic[_Part]):
         self.parts: dict[Node, _Part] = {}
         self.missing: list[MissingNode] = []
 
-    def missing_view(self) -> list[JsonObject]:
-        return [one.view() for one in sorted(self.missing, key=lambda one: one.node.name)]
+    def missing_nodes_to_json(self) -> list[JsonObject]:
+        return [one.to_json() for one in sorted(self.missing, key=lambda one: one.node.name)]
 
 
 class ClusterReader:
@@ -71,18 +75,18 @@ class ClusterReader:
             # A node whose disk is full must still show its own alerts and audit log.
             with suppress(NovaCronError), trio.move_on_after(TIMEOUT_SECONDS):
                 await orchestration.wait_open()
-                own, others = orchestration.neighbours.own, orchestration.peers.all()
+                own, others = orchestration.neighbours.own, orchestration.peers.all_nodes()
                 forwarder = orchestration.forwarder
         nodes = [own, *others]
         return cls(caller, own, [find_node(nodes, only)] if only else nodes, forwarder)
 
-    async def read_events(self, request: ReadClusterEvents, local: Handler) -> JsonObject:
-        cursor = Cursor("e", request.cursor)
+    async def read_merged_events(self, request: ReadClusterEvents, local: Handler) -> JsonObject:
+        cursor = PageCursor("e", request.cursor)
         filters = request.model_dump(include={"kind", "name"}, exclude_none=True)
         deadline = trio.current_time() + request.wait
         lost: set[Node] = set()
         while True:
-            after = {node: cursor.position(node.id) or 0 for node in self._nodes}
+            after = {node: cursor.position_of_node(node.id) or 0 for node in self._nodes}
             requests = {node: ReadEvents(after=after[node], **filters) for node in self._nodes}
             found = await self._gather("event.list", requests, local, _events_page, TIMEOUT_SECONDS)
             pages = {}
@@ -100,11 +104,11 @@ class ClusterReader:
                     "cursor": str(cursor),
                     "more": merged.more,
                     "lost": sorted(node.name for node in lost),
-                    "missing_nodes": found.missing_view(),
+                    "missing_nodes": found.missing_nodes_to_json(),
                 }
             await trio.sleep_until(min(deadline, trio.current_time() + POLL_INTERVAL_SECONDS))
 
-    async def read_alerts(self, local: Handler) -> JsonObject:
+    async def read_merged_alerts(self, local: Handler) -> JsonObject:
         requests = dict.fromkeys(self._nodes, Nothing())
         found = await self._gather(
             "alert.list", requests, local, _tag_alerts_with_node, TIMEOUT_SECONDS
@@ -115,16 +119,16 @@ class ClusterReader:
             "alerts": alerts,
             "receivers": [one for part in parts for one in part["receivers"]],
             "problems": [one for part in parts for one in part["problems"]],
-            "missing_nodes": found.missing_view(),
+            "missing_nodes": found.missing_nodes_to_json(),
         }
 
-    async def read_audit_log(self, request: ReadClusterAudit, local: Handler) -> JsonObject:
-        cursor = Cursor("a", request.cursor)
+    async def read_merged_audit_log(self, request: ReadClusterAudit, local: Handler) -> JsonObject:
+        cursor = PageCursor("a", request.cursor)
         filters = request.model_dump(exclude={"cursor", "node"}, exclude_defaults=True)
         requests = {
-            node: ReadAudit(before=cursor.position(node.id), **filters)
+            node: ReadAudit(before=cursor.position_of_node(node.id), **filters)
             for node in self._nodes
-            if cursor.position(node.id) != _EXHAUSTED
+            if cursor.position_of_node(node.id) != _EXHAUSTED
         }
         found = await self._gather(
             "audit.list", requests, local, _audit_page, AUDIT_TIMEOUT_SECONDS
@@ -137,7 +141,7 @@ class ClusterReader:
             "cursor": str(cursor),
             "more": merged.more,
             "damaged": sorted(node.name for node, (_, damaged) in found.parts.items() if damaged),
-            "missing_nodes": found.missing_view(),
+            "missing_nodes": found.missing_nodes_to_json(),
         }
 
     async def _gather(
@@ -151,19 +155,19 @@ class ClusterReader:
         """Query all nodes concurrently: this node through *local*, peers through *operation*."""
         found: _NodeResults[_Part] = _NodeResults()
 
-        async def ask(node: Node) -> None:
-            answer = await self._query_node(node, operation, requests[node], local, timeout_seconds)
-            if isinstance(answer, MissingNode):
-                found.missing.append(answer)
+        async def collect_node_result(node: Node) -> None:
+            result = await self._query_node(node, operation, requests[node], local, timeout_seconds)
+            if isinstance(result, MissingNode):
+                found.missing.append(result)
                 return
             try:
-                found.parts[node] = read(node, answer)
+                found.parts[node] = read(node, result)
             except (KeyError, TypeError, ValueError) as exc:
                 found.missing.append(MissingNode(node, "failed", f"invalid response: {exc!r}"))
 
         async with trio.open_nursery() as nursery:
             for node in requests:
-                nursery.start_soon(ask, node)
+                nursery.start_soon(collect_node_result, node)
         return found
 
     async def _query_node(
@@ -175,7 +179,7 @@ class ClusterReader:
                     return await local(self._caller, request)
                 except NovaCronError as exc:
                     return missing_from_error(node, exc)
-            return timed_out(node, timeout_seconds)
+            return missing_from_timeout(node, timeout_seconds)
         if self._forwarder is None:
             why = f"{self._own.name} cannot query other nodes while its orchestration component is unavailable"
             return MissingNode(node, "unreachable", why)
@@ -184,41 +188,45 @@ class ClusterReader:
         )
 
 
-def _tag_with_node(node: Node, row: JsonObject) -> JsonObject:
+def _add_node_fields(node: Node, row: JsonObject) -> JsonObject:
     return {**row, "node": node.name, "node_id": node.id}
 
 
-def _events_page(node: Node, answer: JsonObject) -> tuple[NodePage, bool]:
+def _events_page(node: Node, response: JsonObject) -> tuple[NodePage, bool]:
     """Return a node's page of events, and whether earlier events were lost."""
     rows = [
-        Row(float(event["time"]), int(event["number"]) - 1, _tag_with_node(node, event))
-        for event in answer["events"]
+        Row(float(event["time"]), int(event["number"]) - 1, _add_node_fields(node, event))
+        for event in response["events"]
     ]
-    return NodePage(rows, int(answer["next"])), bool(answer["lost"])
+    return NodePage(rows, int(response["next"])), bool(response["lost"])
 
 
-def _audit_page(node: Node, answer: JsonObject) -> tuple[NodePage, bool]:
+def _audit_page(node: Node, response: JsonObject) -> tuple[NodePage, bool]:
     """Return a node's page of audit records, and whether corrupt records were skipped."""
     rows = [
         Row(
             documents.parse_time(record["time"]),
             int(record["seq"]) + 1,
-            _tag_with_node(node, record),
+            _add_node_fields(node, record),
         )
-        for record in answer["records"]
+        for record in response["records"]
     ]
-    if answer["next"] is None:
-        return NodePage(rows, _EXHAUSTED), bool(answer["damaged"])
-    return NodePage(rows, int(answer["next"]), float(answer["next_time"])), bool(answer["damaged"])
+    if response["next"] is None:
+        return NodePage(rows, _EXHAUSTED), bool(response["damaged"])
+    return NodePage(rows, int(response["next"]), float(response["next_time"])), bool(
+        response["damaged"]
+    )
 
 
-def _tag_alerts_with_node(node: Node, answer: JsonObject) -> JsonObject:
+def _tag_alerts_with_node(node: Node, response: JsonObject) -> JsonObject:
     return {
         "alerts": sorted(
-            (_tag_with_node(node, alert) for alert in answer["alerts"]), key=_alert_sort_key
+            (_add_node_fields(node, alert) for alert in response["alerts"]), key=_alert_sort_key
         ),
-        "receivers": [_tag_with_node(node, receiver) for receiver in answer["receivers"]],
-        "problems": [_tag_with_node(node, {"problem": problem}) for problem in answer["problems"]],
+        "receivers": [_add_node_fields(node, receiver) for receiver in response["receivers"]],
+        "problems": [
+            _add_node_fields(node, {"problem": problem}) for problem in response["problems"]
+        ],
     }
 
 

@@ -48,7 +48,9 @@ class Images(Group):
     )
     async def list_in_cluster(self, caller: Caller, request: requests.ListImages) -> JsonObject:
         """List the images of all nodes, including nodes that are down, with their copies and uses."""
-        return await self._orchestration.cluster_images.survey.list_all(request, caller.principal)
+        return await self._orchestration.cluster_images.survey.list_cluster_images(
+            request, caller.principal
+        )
 
     @operation(
         "cluster.image.read",
@@ -58,7 +60,9 @@ class Images(Group):
     )
     async def view_in_cluster(self, caller: Caller, request: requests.OfClusterImage) -> JsonObject:
         """Get one image with its copies on all nodes."""
-        return await self._orchestration.cluster_images.survey.view(request.image, caller.principal)
+        return await self._orchestration.cluster_images.survey.describe_image(
+            request.image, caller.principal
+        )
 
     @operation(
         "cluster.image.delete",

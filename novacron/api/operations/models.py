@@ -27,7 +27,7 @@ class Models(Group):
     @operation("ml.read", "GET /models/{model}", answer="MlModel")
     async def read(self, caller: Caller, request: requests.OfModelVersion) -> JsonObject:
         """Get one ML model: its accuracy on this node, and the model cards of one or all versions."""
-        return await (await self._find_model(request)).view(request.version)
+        return await (await self._find_ml_model(request)).view(request.version)
 
     @operation("ml.train", "POST /models/{model}/train")
     async def train(self, caller: Caller, request: requests.TrainModel) -> JsonObject:
@@ -45,7 +45,7 @@ class Models(Group):
     @operation("ml.promote", "POST /models/{model}/promote", answer="MlModel")
     async def promote(self, caller: Caller, request: requests.OfModelVersion) -> JsonObject:
         """Activate a model version, by default the newest, if it passes a test prediction."""
-        served = await self._find_model(request)
+        served = await self._find_ml_model(request)
         await served.promote(request.version)
         return await served.view()
 
@@ -54,9 +54,9 @@ class Models(Group):
     )
     async def rollback(self, caller: Caller, request: requests.OfModel) -> JsonObject:
         """Roll a model back to the version that was active before the last promotion."""
-        served = await self._find_model(request)
+        served = await self._find_ml_model(request)
         await served.rollback()
         return await served.view()
 
-    async def _find_model(self, request: requests.OfModel) -> ServedModel:
-        return (await self._orchestration.predictor.engine()).model(request.model)
+    async def _find_ml_model(self, request: requests.OfModel) -> ServedModel:
+        return (await self._orchestration.predictor.engine()).model_named(request.model)

@@ -63,4 +63,4 @@ class Node(Group):
 
         Starts and removes a small test VM. Failed checks are reported as findings, not errors.
         """
-        return await self._orchestration.doctor.run(request.timeout_seconds)
+        return await self._orchestration.doctor.run_host_checks(request.timeout_seconds)

@@ -15,9 +15,9 @@ if TYPE_CHECKING:
 
     from novacron.api.operations.caller import Caller
     from novacron.cache import Cache
-    from novacron.cluster.state.component import State
+    from novacron.cluster.state.component import StateComponent
     from novacron.cluster.tokens.component import ClusterTokens
-    from novacron.cluster.trust.component import Trust
+    from novacron.cluster.trust.component import ClusterTrust
     from novacron.config.component import Configuration
     from novacron.data_directory import DataDirectory
     from novacron.database import Database
@@ -118,7 +118,7 @@ def operation(
     default *name*; *fields* are further fields of :class:`Operation`, such as ``answer``.
     """
 
-    def declare(handler: _Method) -> _Method:
+    def mark_as_operation_handler(handler: _Method) -> _Method:
         method, path = route.split()
         request = handler.__annotations__["request"].rpartition(".")[2]
         vars(handler)["row"] = dict(
@@ -126,7 +126,7 @@ def operation(
         )
         return handler
 
-    return declare
+    return mark_as_operation_handler
 
 
 class Services(Record):
@@ -138,7 +138,7 @@ class Services(Record):
     database: Database
     cache: Cache | None
     network: Network | None
-    trust: Trust | None
+    trust: ClusterTrust | None
     dwcp: Dwcp | None
     environment: Environment
     configuration: Configuration
@@ -147,7 +147,7 @@ class Services(Record):
     cluster_tokens: ClusterTokens | None = None
     """None if the nodes share no database."""
     orchestration: Orchestration | None = None
-    state: State | None = None
+    state: StateComponent | None = None
     monitoring: Monitoring | None = None
 
 
@@ -213,11 +213,11 @@ def audit_action(action: str, *, dry_run: bool) -> str:
 def match_path(template: str, path: str) -> dict[str, str] | None:
     """Match *path* against a route *template* and return its parameters, or None.
     Avoids regular expressions: compiling one per route would add 5 ms to boot."""
-    own, given = template.split("/"), path.split("/")
-    if len(own) != len(given):
+    own, actual = template.split("/"), path.split("/")
+    if len(own) != len(actual):
         return None
     found = {}
-    for part, value in zip(own, given, strict=True):
+    for part, value in zip(own, actual, strict=True):
         if part.startswith("{") and value:
             found[part[1:-1]] = value
         elif part != value:

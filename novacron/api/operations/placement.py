@@ -31,7 +31,9 @@ class Placement(Group):
     async def rebalance(self, caller: Caller, request: requests.Rebalance) -> JsonObject:
         """Migrate running VMs, one at a time, until no node exceeds its utilisation limit."""
         rebalancer = self._orchestration.rebalancer
-        return self._task_response(await rebalancer.start(request, str(caller), caller.principal))
+        return self._task_response(
+            await rebalancer.enqueue_rebalance(request, str(caller), caller.principal)
+        )
 
     @operation(
         "cluster.rebalance.plan",

@@ -12,7 +12,7 @@ from novacron.component import JsonObject
 if TYPE_CHECKING:
     from novacron.api.operations import requests
     from novacron.api.operations.caller import Caller
-    from novacron.cluster.state.component import State
+    from novacron.cluster.state.component import StateComponent
 
 
 class SharedState(Group):
@@ -36,8 +36,8 @@ class SharedState(Group):
     async def backup(self, caller: Caller, request: requests.BackUpCluster) -> JsonObject:
         """Download a backup of the cluster's records, one part per request. Repeat with the id and
         the next offset until the file is complete."""
-        about, data = await (await self._state.backups()).download(request.id, request.offset)
-        return {**about, "data": base64.b64encode(data).decode()}
+        summary, data = await (await self._state.backups()).download(request.id, request.offset)
+        return {**summary, "data": base64.b64encode(data).decode()}
 
     @operation(
         "cluster.upload_backup",
@@ -48,12 +48,12 @@ class SharedState(Group):
     async def upload(self, caller: Caller, request: requests.UploadClusterBackup) -> JsonObject:
         """Upload the next part of a backup file to restore. The file is limited to 64 MiB."""
         from novacron.cluster.state.backup import CHUNK_BYTES
-        from novacron.cluster.state.backup_file import restore_error
+        from novacron.cluster.state.backup_file import backup_restore_error
 
         try:
             data = base64.b64decode(request.data, validate=True)
         except ValueError:
-            raise restore_error(
+            raise backup_restore_error(
                 "a part of the file is invalid base64", "encode the data without line breaks"
             ) from None
         id = (await self._state.backups()).upload(request.id, request.offset, data)
@@ -75,7 +75,7 @@ class SharedState(Group):
         )
 
     @property
-    def _state(self) -> State:
+    def _state(self) -> StateComponent:
         """Return the cluster state component, or raise NotHereError if it is unavailable."""
         state = self._services.state
         if state is None or not state.available:

@@ -38,7 +38,7 @@ class Status(Group):
     @operation("status", "GET /status", action="status.read", answer="NodeStatus", gathered=True)
     async def status(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """Get the node's id, state, addresses, degraded components, warnings and VM counts."""
-        found = node_status(self._services.node, self._services.identity.node_id)
+        found = node_status_to_json(self._services.node, self._services.identity.node_id)
         orchestration = self._services.orchestration
         if orchestration is not None and orchestration.available:
             found["vms"] = orchestration.overview()
@@ -71,9 +71,9 @@ class Status(Group):
         check returns at once and may be 5 s old; deep may take 1 s, full 5 s."""
         found = await self._services.node.health(HealthDepth[request.depth.upper()])
         return {
-            "state": overall_health([health.state for health in found.values()]).value,
+            "state": worst_health_state([health.state for health in found.values()]).value,
             "depth": request.depth,
-            "components": {name: health_view(health) for name, health in found.items()},
+            "components": {name: health_to_json(health) for name, health in found.items()},
         }
 
     @operation(
@@ -95,7 +95,7 @@ class Status(Group):
     async def component(self, caller: Caller, request: requests.OfComponent) -> JsonObject:
         """Get one component, with its statistics if it has any."""
         status = self._services.node.component(request.name)
-        return component_view(status, self._find_component(request.name))
+        return component_view(status, self._find_component_by_name(request.name))
 
     @operation("boot.read", "GET /boot", answer="BootReport", gathered=True)
     async def boot(self, caller: Caller, request: requests.Nothing) -> JsonObject:
@@ -107,9 +107,9 @@ class Status(Group):
     )
     async def list_boots(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """List the stored boot reports, newest first."""
-        reports, problems = await trio.to_thread.run_sync(self._report_store().newest)
+        reports, problems = await trio.to_thread.run_sync(self._open_boot_reports().newest)
         return {
-            "reports": [report_summary(report.data) for report in reports],
+            "reports": [summarize_boot_report(report.data) for report in reports],
             "unreadable": [str(problem) for problem in problems],
         }
 
@@ -122,7 +122,7 @@ class Status(Group):
     )
     async def stored_boot(self, caller: Caller, request: requests.OfBoot) -> JsonObject:
         """Get a stored boot report by its boot id, or a prefix of at least four characters."""
-        report = await trio.to_thread.run_sync(self._report_store().find, request.boot_id)
+        report = await trio.to_thread.run_sync(self._open_boot_reports().find, request.boot_id)
         return report.data
 
     @operation(
@@ -148,24 +148,24 @@ class Status(Group):
     @operation("environment.read", "GET /environment", answer="Facts")
     async def environment(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """Get the detected facts about the host, one per probe."""
-        return {"facts": _facts_to_json(self._services.environment.facts())}
+        return {"facts": _host_facts_to_json(self._services.environment.facts())}
 
     @operation("environment.refresh", "POST /environment/refresh", answer="Facts")
     async def refresh(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """Probe the host again and return the new facts."""
         await self._services.environment.refresh()
-        return {"facts": _facts_to_json(self._services.environment.facts())}
+        return {"facts": _host_facts_to_json(self._services.environment.facts())}
 
     @operation("peer.list", "GET /peers", action="peers.read", answer="PeerList")
     async def list_peers(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """List the peer sessions with their link measurements, and the configured seeds."""
-        figures = self._require_network("peers").statistics()
+        figures = self._require_network_component("peers").statistics()
         return {"peers": figures["peers"], "seeds": figures["seeds"]}
 
     @operation("node.list", "GET /nodes", action="peers.read", answer="NodeList")
     async def list_nodes(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """List the known nodes, this one first, with name, id, address and time since last seen."""
-        return {"nodes": self._require_network("nodes").nodes()}
+        return {"nodes": self._require_network_component("nodes").nodes()}
 
     @operation("mode.read", "GET /mode", answer="ModeReport")
     async def mode(self, caller: Caller, request: requests.Nothing) -> JsonObject:
@@ -173,18 +173,18 @@ class Status(Group):
         path's measurements (null if missing) and mode scores, and recent switches."""
         return self._services.environment.mode_report()
 
-    def _report_store(self) -> ReportStore:
+    def _open_boot_reports(self) -> ReportStore:
         from novacron.boot.report_store import ReportStore  # Imported lazily to keep boot fast.
 
         return ReportStore(self._services.directory)
 
-    def _require_network(self, what: str) -> Network:
+    def _require_network_component(self, what: str) -> Network:
         network = self._services.network
         if network is None:
             raise NotHereError(f"cannot list {what}", why="the network component is disabled")
         return network
 
-    def _find_component(self, name: str) -> Component | None:
+    def _find_component_by_name(self, name: str) -> Component | None:
         services = self._services
         known: tuple[Component | None, ...] = (
             services.security,
@@ -199,7 +199,7 @@ class Status(Group):
         return next((c for c in known if c is not None and c.name == name), None)
 
 
-def _facts_to_json(facts: Any) -> JsonObject:
+def _host_facts_to_json(facts: Any) -> JsonObject:
     return {
         name: fact.as_json() if hasattr(fact, "as_json") else fact for name, fact in facts.items()
     }
@@ -207,7 +207,7 @@ def _facts_to_json(facts: Any) -> JsonObject:
 
 _SERVING = (ComponentState.READY, ComponentState.DEGRADED)
 
-_HEALTH_ORDER = (
+_HEALTH_WORST_FIRST = (
     HealthState.UNHEALTHY,
     HealthState.DEGRADED,
     HealthState.UNKNOWN,
@@ -215,7 +215,7 @@ _HEALTH_ORDER = (
 )
 
 
-def node_status(node: NodeView, node_id: str) -> JsonObject:
+def node_status_to_json(node: NodeView, node_id: str) -> JsonObject:
     components = node.components()
     return {
         "node_id": node_id,
@@ -240,7 +240,7 @@ def component_view(status: ComponentStatus, component: Component | None = None) 
         "phase": status.phase.value,
         "criticality": status.criticality.value,
         "state": status.state.value,
-        "health": health_view(_effective_health(status)),
+        "health": health_to_json(_effective_health(status)),
         "requires": list(status.requires),
         "wants": list(status.wants),
         "attempts": status.attempts,
@@ -253,15 +253,15 @@ def component_view(status: ComponentStatus, component: Component | None = None) 
     return view
 
 
-def health_view(health: Health) -> JsonObject:
+def health_to_json(health: Health) -> JsonObject:
     return {"state": health.state.value, "message": health.message, "details": dict(health.details)}
 
 
-def overall_health(states: list[HealthState]) -> HealthState:
-    return next((state for state in _HEALTH_ORDER if state in states), HealthState.UNKNOWN)
+def worst_health_state(states: list[HealthState]) -> HealthState:
+    return next((state for state in _HEALTH_WORST_FIRST if state in states), HealthState.UNKNOWN)
 
 
-def report_summary(report: JsonObject) -> JsonObject:
+def summarize_boot_report(report: JsonObject) -> JsonObject:
     return {key: report.get(key) for key in ("boot_id", "started", "state", "seconds")} | {
         "degraded": [entry["name"] for entry in report.get("degraded", ())],
         "failure": (report.get("failure") or {}).get("component"),

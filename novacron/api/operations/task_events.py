@@ -59,13 +59,13 @@ class TaskEvents:
     async def read(self, after: int | None, wait_seconds: float) -> JsonObject:
         """Read like :meth:`Events.read`. Raises NovaCronError if the task's node is unreachable."""
         deadline = trio.current_time() + wait_seconds
-        task = await self._watch(0, 0.0)
+        task = await self._wait_for_task_update(0, 0.0)
         # Any other number, such as a feed position, means the client lacks the current state.
         if task["version"] == after and wait_seconds:
             if task["state"] in ENDED:
                 await trio.sleep_until(deadline)
             else:
-                task = await self._watch(task["version"], wait_seconds)
+                task = await self._wait_for_task_update(task["version"], wait_seconds)
         self.ended = task["state"] in ENDED
         data = {"task": task["kind"], "state": task["state"]}
         at = task["finished_at"] or time.time()
@@ -73,7 +73,7 @@ class TaskEvents:
         events = [] if event.number == after else [event._asdict()]
         return {"events": events, "next": event.number, "lost": False}
 
-    async def _watch(self, version: int, wait_seconds: float) -> JsonObject:
+    async def _wait_for_task_update(self, version: int, wait_seconds: float) -> JsonObject:
         if self._owner is None:
             return await self._orchestration.tasks.watch(self._id, version, wait_seconds)
         request = WatchTask(task=self._id, version=version, wait=wait_seconds)

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from novacron.api.operations import requests
     from novacron.api.operations.caller import Caller
     from novacron.cluster.tokens.component import ClusterTokens
-    from novacron.cluster.tokens.state_tokens import StateTokens
+    from novacron.cluster.tokens.state_tokens import ClusterStateTokens
 
 
 class Tokens(Group):
@@ -27,15 +27,15 @@ class Tokens(Group):
         """List node and cluster tokens, including recently revoked ones, without their secrets. If
         the database is unavailable, returns the node's tokens and the reason."""
         own = self._services.security.tokens.list()
-        answer: JsonObject = {"tokens": [token | {"scope": "node"} for token in own]}
-        for store in (self._state_tokens, self._services.cluster_tokens):
+        response: JsonObject = {"tokens": [token | {"scope": "node"} for token in own]}
+        for store in (self._etcd_token_store, self._services.cluster_tokens):
             try:
                 shared = await store.list() if store else []
             except UnavailableError as exc:
-                answer["cluster_unavailable"] = str(exc)
+                response["cluster_unavailable"] = str(exc)
             else:
-                answer["tokens"] += [token | {"scope": "cluster"} for token in shared]
-        return answer
+                response["tokens"] += [token | {"scope": "cluster"} for token in shared]
+        return response
 
     @operation("token.create", "POST /tokens", answer="CreatedToken", creates=True)
     async def create(self, caller: Caller, request: requests.TokenRequest) -> JsonObject:
@@ -46,7 +46,7 @@ class Tokens(Group):
         if scope == "node":
             own = self._services.security.tokens
             created = await trio.to_thread.run_sync(own.create_blocking, *token_args)
-        elif shared := in_database or self._state_tokens:
+        elif shared := in_database or self._etcd_token_store:
             created = await shared.create(*token_args, created_by=str(caller))
         else:
             raise NotSharedError(
@@ -88,16 +88,16 @@ class Tokens(Group):
         return {"id": id, "secret": created.secret, "grace": request.grace}
 
     @cached_property
-    def _state_tokens(self) -> StateTokens | None:
-        from novacron.cluster.tokens.state_tokens import StateTokens
+    def _etcd_token_store(self) -> ClusterStateTokens | None:
+        from novacron.cluster.tokens.state_tokens import ClusterStateTokens
 
-        return None if self._services.state is None else StateTokens(self._services.state)
+        return None if self._services.state is None else ClusterStateTokens(self._services.state)
 
-    async def _cluster_store(self, id: str) -> ClusterTokens | StateTokens | None:
+    async def _cluster_store(self, id: str) -> ClusterTokens | ClusterStateTokens | None:
         """Return the cluster store that holds the token *id*, or None for a node token."""
-        if self._services.security.tokens.find(id):
+        if self._services.security.tokens.find_by_id(id):
             return None
-        in_database, in_state = self._services.cluster_tokens, self._state_tokens
+        in_database, in_state = self._services.cluster_tokens, self._etcd_token_store
         # Tokens created before the cluster added PostgreSQL stay in the cluster state.
         if in_state and (in_database is None or await in_state.has(id)):
             return in_state

@@ -28,7 +28,7 @@ class Transfers(Group):
     async def dwcp(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """Get the status of the data transfer protocol (DWCP) and of each link and its streams.
         Shows the configured and effective protocol, encryption and RDMA settings, and why."""
-        return dict(self._dwcp.statistics())
+        return dict(self._required_dwcp_component.statistics())
 
     @operation(
         "link.list",
@@ -44,7 +44,7 @@ class Transfers(Group):
 
         network = self._services.network
         names = {one["node_id"]: one["name"] for one in network.nodes()} if network else {}
-        links = await self._dwcp.pba.view(request.history)
+        links = await self._required_dwcp_component.pba.view(request.history)
         for link in links:
             link["name"] = names.get(link["peer"]) or link["peer"][:8]
             if is_restricted(caller.principal.resources):
@@ -58,7 +58,7 @@ class Transfers(Group):
 
         found = [
             transfer
-            for transfer in self._dwcp.transfers.registry
+            for transfer in self._required_dwcp_component.transfers.registry
             if decide(caller.principal, "transfer.read", self._resources_of(transfer)).allowed
         ]
         if request.state != "all":
@@ -82,7 +82,7 @@ class Transfers(Group):
         from novacron.security import Role
         from novacron.security.access import resources
 
-        transfers = self._dwcp.transfers
+        transfers = self._required_dwcp_component.transfers
         tenant = request.tenant or transfers.context.blocks.settings.tenant
         options = _transfer_options(request, tenant)
         local = request.paths if request.direction == "send" else [request.path]
@@ -100,7 +100,7 @@ class Transfers(Group):
         if not anywhere:
             for path in local:
                 if not transfers.context.confinement.contains(path):
-                    raise _outside_directories_error(path, principal.role)
+                    raise _forbidden_transfer_path_error(path, principal.role)
         # The check above only fails early. The transfer opens each directory itself without
         # following symlinks, so it cannot escape later.
         start = transfers.send if request.direction == "send" else transfers.receive
@@ -129,7 +129,7 @@ class Transfers(Group):
         return await self._control(caller, request, "limit", request.limit_bps)
 
     @property
-    def _dwcp(self) -> Dwcp:
+    def _required_dwcp_component(self) -> Dwcp:
         dwcp = self._services.dwcp
         if dwcp is None:
             raise NotHereError(
@@ -141,7 +141,7 @@ class Transfers(Group):
 
     def _find_transfer(self, caller: Caller, request: requests.OfTransfer, action: str) -> Transfer:
         """Find the requested transfer, make it the audit target and authorise *action* on it."""
-        transfer = self._dwcp.transfers.registry.find(request.id)
+        transfer = self._required_dwcp_component.transfers.registry.find(request.id)
         caller.target = transfer.id.hex()
         caller.authorize(action, self._resources_of(transfer), f"{action} of {transfer.id.hex()}")
         return transfer
@@ -159,14 +159,14 @@ class Transfers(Group):
         from novacron.security.access import resources
 
         local = transfer.options.paths if transfer.role == "sender" else [transfer.destination]
-        absolute = self._dwcp.transfers.context.confinement.absolute
+        absolute = self._required_dwcp_component.transfers.context.confinement.absolute
         found = [resources.directory(absolute(path)) for path in local if path]
         if transfer.tenant:
             found.append(resources.tenant(transfer.tenant))
         return found
 
 
-def _outside_directories_error(path: str, role: Role) -> ForbiddenError:
+def _forbidden_transfer_path_error(path: str, role: Role) -> ForbiddenError:
     from novacron.security import Role
 
     narrowed = role.allows(Role.ADMIN)
@@ -207,6 +207,8 @@ def _transfer_options(request: requests.TransferRequest, tenant: str) -> Transfe
         faults.append(("body.floor_bps", "the minimum rate exceeds the rate limit"))
     if faults:
         raise InvalidRequestError(faults)
-    given = request.model_dump(exclude={"direction", "node", "deadline_seconds"}, exclude_none=True)
+    fields = request.model_dump(
+        exclude={"direction", "node", "deadline_seconds"}, exclude_none=True
+    )
     deadline_at = time.time() + request.deadline_seconds if request.deadline_seconds else None
-    return TransferOptions(**given | {"tenant": tenant}, deadline_at=deadline_at)
+    return TransferOptions(**fields | {"tenant": tenant}, deadline_at=deadline_at)

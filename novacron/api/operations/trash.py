@@ -32,7 +32,7 @@ class Trash(Group):
         entries += [entry for _, answer in others for entry in answer["entries"]]
         return {
             "entries": sorted(entries, key=lambda entry: entry["created_at"]),
-            "missing_nodes": [one.view() for one in missing],
+            "missing_nodes": [one.to_json() for one in missing],
         }
 
     @operation("trash.restore", "POST /trash/{entry}/restore")

@@ -15,7 +15,7 @@ from novacron.component import JsonObject
 if TYPE_CHECKING:
     from novacron.api.operations import requests
     from novacron.api.operations.caller import Caller
-    from novacron.cluster.trust.authority_admission import Admission
+    from novacron.cluster.trust.authority_admission import NodeAdmission
 
 
 class Trust(Group):
@@ -96,7 +96,7 @@ class Trust(Group):
         admission = await self._admission()
         return {"revoked": await admission.revoke(request.target.strip(), request.reason)}
 
-    async def _admission(self) -> Admission:
+    async def _admission(self) -> NodeAdmission:
         """Return the service that admits nodes and revokes certificates, or raise NotHereError."""
         trust = self._services.trust
         if trust is None or not trust.available:
@@ -157,7 +157,7 @@ class Trust(Group):
 
     def _peer_address(self) -> str:
         """Return this node's peer address, or only the port if it listens on all addresses."""
-        given = self._services.configuration.loaded.settings.network.advertise_address
-        address = given or self._services.node.addresses.get("peer", "")
+        advertised = self._services.configuration.loaded.settings.network.advertise_address
+        address = advertised or self._services.node.addresses.get("peer", "")
         host, port = partition_address(address)
         return f":{port}" if port and is_wildcard(host) else address

@@ -26,7 +26,7 @@ class Disconnected(Exception):
     """The client disconnected before its request was complete."""
 
 
-class Call:
+class ApiCall:
     """One API request with its caller and response status. It has its own copy of the scope."""
 
     def __init__(self, scope: Scope, send: Send) -> None:
@@ -71,7 +71,7 @@ class Call:
             message = {**message, "body": b""}
         await self._send(message)
 
-    def annotate_span(self) -> None:
+    def annotate_trace_span(self) -> None:
         if (span := self.span) is None:
             return
         # Unauthenticated calls must not flood the trace collector.
@@ -91,22 +91,22 @@ class Call:
 
 def replay_body(body: bytes, receive: Receive) -> Receive:
     """Return an ASGI ``receive`` that yields *body* once, then delegates to *receive*."""
-    given = False
+    delivered = False
 
-    async def replayed() -> Message:
-        nonlocal given
-        if not given:
-            given = True
+    async def receive_buffered_body_first() -> Message:
+        nonlocal delivered
+        if not delivered:
+            delivered = True
             return {"type": "http.request", "body": body, "more_body": False}
         return await receive()
 
-    return replayed
+    return receive_buffered_body_first
 
 
 def linger_on_close(send: Send, receive: Receive) -> Send:
     """Return an ASGI ``send`` that discards the unread request body before ending the response."""
 
-    async def send_then_drop(message: Message) -> None:
+    async def send_then_discard_request_body(message: Message) -> None:
         if message["type"] != "http.response.body" or message.get("more_body", False):
             await send(message)
             return
@@ -120,4 +120,4 @@ def linger_on_close(send: Send, receive: Receive) -> Send:
                     break
         await send({"type": "http.response.body", "body": b""})
 
-    return send_then_drop
+    return send_then_discard_request_body

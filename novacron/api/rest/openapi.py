@@ -73,7 +73,8 @@ def build_document(operations: Iterable[Operation]) -> dict[str, Any]:
         "x-novacron": {
             "roles": ["viewer", "operator", "admin", "node"],
             "streams": [
-                describe_stream(row) for row in Streams(cast(Services, None)).list_operations()
+                describe_stream(row)
+                for row in Streams(cast(Services, None)).list_stream_operations()
             ],
         },
     }
@@ -88,7 +89,7 @@ def describe_stream(row: StreamOperation) -> dict[str, Any]:
         "action": row.action,
         "description": inspect.getdoc(row.handler),
         "parameters": [
-            _describe_parameter(name, of, schema, f"{{{name}}}" in row.path)
+            _to_openapi_parameter(name, of, schema, f"{{{name}}}" in row.path)
             for name, of in schema.get("properties", {}).items()
         ],
     }
@@ -97,17 +98,17 @@ def describe_stream(row: StreamOperation) -> dict[str, Any]:
 def _describe_operation(operation: Operation, schemas: dict[str, Any]) -> dict[str, Any]:
     """Return the OpenAPI description of *operation*, adding its schemas to *schemas*."""
     name, rule = operation.request, RULES[operation.action]
-    _, made = models_json_schema(
+    _, generated = models_json_schema(
         [(operation.request_record(), "validation"), (operation.answer_record(), "serialization")],
         ref_template=REFERENCE,
     )
-    request_schema = made["$defs"].pop(name)
-    schemas.update(made["$defs"])
+    request_schema = generated["$defs"].pop(name)
+    schemas.update(generated["$defs"])
     described: dict[str, Any] = {
         "operationId": operation.name,
         "summary": operation.name.replace(".", " "),
         "description": inspect.getdoc(operation.handler),
-        "parameters": _describe_parameters(operation, request_schema),
+        "parameters": _list_openapi_parameters(operation, request_schema),
         "responses": {
             str(operation.status): {
                 "description": "Task started" if operation.status == 202 else "Success",
@@ -137,17 +138,17 @@ def json_content(name: str) -> dict[str, Any]:
     return {"application/json": {"schema": {"$ref": REFERENCE.format(model=name)}}}
 
 
-def _describe_parameters(
+def _list_openapi_parameters(
     operation: Operation, request_schema: dict[str, Any]
 ) -> list[dict[str, Any]]:
     return [
-        _describe_parameter(name, schema, request_schema, name in operation.path_fields)
+        _to_openapi_parameter(name, schema, request_schema, name in operation.path_fields)
         for name, schema in request_schema.get("properties", {}).items()
         if name in operation.path_fields or not operation.has_body
     ]
 
 
-def _describe_parameter(
+def _to_openapi_parameter(
     name: str, schema: dict[str, Any], request_schema: dict[str, Any], in_path: bool
 ) -> dict[str, Any]:
     return {

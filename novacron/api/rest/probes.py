@@ -19,7 +19,7 @@ from novacron.http.asgi import (
 )
 
 if TYPE_CHECKING:
-    from novacron.api.gate import Gate
+    from novacron.api.gate import ApiGate
     from novacron.http.reverse_proxy import ReverseProxy
 
 PROBES = ("/livez", "/readyz", "/startupz")
@@ -29,7 +29,7 @@ GRPC = (b"application/grpc", b"application/grpc+proto")
 class Frontend:
     """Serves the probes, and passes all other requests to gRPC or to *inner*."""
 
-    def __init__(self, node: NodeView, inner: Gate) -> None:
+    def __init__(self, node: NodeView, inner: ApiGate) -> None:
         self._node = node
         self._inner = inner
         self._grpc: AsgiApp | None = None
@@ -45,7 +45,7 @@ class Frontend:
                 return
             proxy.rewrite(scope)
         if scope["path"] in PROBES:
-            await self._serve_probe(scope, send)
+            await self._serve_health_probe(scope, send)
         elif (
             scope.get("http_version") == "2"
             and find_header(scope["headers"], b"content-type") in GRPC
@@ -60,7 +60,7 @@ class Frontend:
         self._grpc = self._grpc or service.Grpc(self._inner, self.check_probe)
         return self._grpc
 
-    async def _serve_probe(self, scope: Scope, send: Send) -> None:
+    async def _serve_health_probe(self, scope: Scope, send: Send) -> None:
         if scope["method"] not in ("GET", "HEAD"):
             await respond_problem(
                 send,

@@ -63,7 +63,7 @@ class Problem(Record):
     members: dict[str, Any]
     headers: list[tuple[bytes, bytes]]
 
-    async def respond(self, send: Send, request_id: str) -> None:
+    async def send_http_response(self, send: Send, request_id: str) -> None:
         await respond_problem(
             send,
             self.status,
@@ -75,13 +75,13 @@ class Problem(Record):
         )
 
 
-def status_of(error: NovaCronError) -> int:
+def http_status_of(error: NovaCronError) -> int:
     return next((status for kind, status in STATUS if isinstance(error, kind)), 500)
 
 
 def problem_of(error: NovaCronError) -> Problem:
     """Return the HTTP problem document for *error*, which must not map to 500."""
-    status = status_of(error)
+    status = http_status_of(error)
     # The database and cluster state signal this by error code, which survives forwarding.
     in_doubt = isinstance(error, UnansweredError) or error.code.endswith(".outcome_unknown")
     headers: list[tuple[bytes, bytes]] = []

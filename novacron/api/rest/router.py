@@ -20,7 +20,7 @@ from novacron.api.operations.operation import (
     wait_for_orchestration,
 )
 from novacron.api.rest.call import PREFIX
-from novacron.api.rest.problems import problem_of, status_of
+from novacron.api.rest.problems import http_status_of, problem_of
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.http.asgi import Receive, Scope, Send, StopSignal, respond
@@ -100,9 +100,9 @@ class Router:
             request = parse_request(operation, in_path, query, body)
             content = await self.perform(operation, request, node, state)
         except NovaCronError as exc:
-            if status_of(exc) == 500:
+            if http_status_of(exc) == 500:
                 raise
-            await problem_of(exc).respond(send, state["request_id"])
+            await problem_of(exc).send_http_response(send, state["request_id"])
             return
         text = _JSON.encode(content)
         await respond(send, operation.status, text.encode(), b"application/json")
@@ -139,7 +139,7 @@ class Router:
         forwarder = orchestration.forwarder
         stranded, vm = orchestration.failover.stranded, getattr(request, "vm", "")
 
-        def from_catalog(id: str) -> Handler:
+        def stranded_vm_handler(id: str) -> Handler:
             if operation.name != "vm.read":
                 raise stranded.unavailable_error(id)
             by_id = request.model_copy(update={"vm": id})
@@ -148,38 +148,38 @@ class Router:
         # Only these calls can refer to a VM whose node is down; others skip the lookup.
         may_be_stranded = vm and (node or not orchestration.vms.has(vm))
         if may_be_stranded and (id := await stranded.find(vm, node)):
-            return from_catalog(id)
+            return stranded_vm_handler(id)
         owner = await forwarder.find_owner(request, caller.principal, node)
         if owner is None:
             caller.here = bool(node)
             return operation.handler
 
-        async def forward(caller: Caller, request: Any) -> JsonObject:
+        async def forward_to_owner(caller: Caller, request: Any) -> JsonObject:
             lasts = getattr(request, operation.lasts) if operation.lasts else 0.0
             return await forwarder.forward(
                 owner, operation.name, request, caller.principal, extra_seconds=lasts
             )
 
-        async def read(caller: Caller, request: Any) -> JsonObject:
+        async def forward_or_read_from_catalog(caller: Caller, request: Any) -> JsonObject:
             # The session with a host that lost power stays open for a while.
             with trio.move_on_after(REMOTE_READ_TIMEOUT_SECONDS):
-                return await forward(caller, request)
+                return await forward_to_owner(caller, request)
             id = await stranded.find(vm, node, live_first=False)
-            return await (from_catalog(id) if id else forward)(caller, request)
+            return await (stranded_vm_handler(id) if id else forward_to_owner)(caller, request)
 
-        return read if operation.name == "vm.read" else forward
+        return forward_or_read_from_catalog if operation.name == "vm.read" else forward_to_owner
 
     async def _get_openapi(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """Get the OpenAPI 3.1 document of this API."""
         path_prefix = self._services.configuration.loaded.settings.api.path_prefix
 
-        def describe() -> JsonObject:
+        def build_openapi_document() -> JsonObject:
             from novacron.api.rest.served_openapi import served_document
 
             return served_document(self.operations, path_prefix)
 
         # In a thread: this takes almost a second.
-        return await trio.to_thread.run_sync(describe, limiter=self._describing)
+        return await trio.to_thread.run_sync(build_openapi_document, limiter=self._describing)
 
 
 def check_forwardable(operation: Operation, node: str) -> None:
@@ -216,9 +216,9 @@ async def _poll_until_shutdown(
     handler: Handler, caller: Caller, request: Any, stopping: StopSignal
 ) -> JsonObject:
     """Run a long-polling handler, but respond immediately if the node shuts down."""
-    answer: JsonObject | None = None
+    response: JsonObject | None = None
     with stopping.cancel_scope():
-        answer = await handler(caller, request)
-    if answer is None:
-        answer = await handler(caller, request.model_copy(update={"wait": 0.0}))
-    return answer
+        response = await handler(caller, request)
+    if response is None:
+        response = await handler(caller, request.model_copy(update={"wait": 0.0}))
+    return response

@@ -50,37 +50,37 @@ _SCHEMAS: Final = {
 
 def served_document(operations: Sequence[Operation], path_prefix: str) -> Object:
     """Build the OpenAPI document of all plain HTTP calls, served under *path_prefix*."""
-    made = build_document(operations)
-    made["servers"] = [{"url": path_prefix.rstrip("/") or "/"}]
-    paths, components = made["paths"], made["components"]
+    document = build_document(operations)
+    document["servers"] = [{"url": path_prefix.rstrip("/") or "/"}]
+    paths, components = document["paths"], document["components"]
     schemas = components["schemas"]
     for operation in operations:
         call = paths[PREFIX + operation.path][operation.method.lower()]
         components["responses"] = {"Problem": call["responses"]["default"]}
         call["responses"]["default"] = _ERROR
-        call["parameters"] += _header_parameters(
+        call["parameters"] += _openapi_header_parameters(
             operation.action, forwardable=operation.forwardable
         )
         strict = operation.request_record().model_config.get("strict")
         if "requestBody" in call and operation.forgiving and not strict:
             _allow_coercions(schemas[operation.request])
-    for row in Streams(cast(Services, None)).list_operations():
+    for row in Streams(cast(Services, None)).list_stream_operations():
         if row.uploads or row.downloads:
             method = "put" if row.uploads else "get"
             paths.setdefault(PREFIX + row.path, {})[method] = _describe_file_call(row)
-    for calls in (*(path.values() for path in paths.values()), made["x-novacron"]["streams"]):
+    for calls in (*(path.values() for path in paths.values()), document["x-novacron"]["streams"]):
         for call in calls:
-            _allow_vm_at_node(call["parameters"])
+            _allow_node_suffix_in_vm_parameter(call["parameters"])
     for name, schema in schemas.items():
         _move_defaults(schema)
         if hasattr(responses, name) and schema.get("additionalProperties") is False:
             # Later releases add fields, also to responses that an older node forwards.
             del schema["additionalProperties"]
-    _add_probes_and_session(paths, schemas)
-    return made
+    _document_probe_and_session_routes(paths, schemas)
+    return document
 
 
-def _header_parameters(action: str, *, forwardable: bool) -> list[Object]:
+def _openapi_header_parameters(action: str, *, forwardable: bool) -> list[Object]:
     names = ["Novacron-Node"] * forwardable + ["Novacron-User"] * RULES[action].changes
     return [
         {
@@ -102,7 +102,7 @@ def _describe_file_call(row: StreamOperation) -> Object:
         "summary": row.name.replace(".", " "),
         "description": row.request_record().__doc__,
         "parameters": describe_stream(row)["parameters"]
-        + _header_parameters(row.action, forwardable=True),
+        + _openapi_header_parameters(row.action, forwardable=True),
         "security": [{"token": []}],
         "x-role": role.value if role else "",
     }
@@ -118,7 +118,7 @@ def _describe_file_call(row: StreamOperation) -> Object:
     }
 
 
-def _add_probes_and_session(paths: Object, schemas: Object) -> None:
+def _document_probe_and_session_routes(paths: Object, schemas: Object) -> None:
     for name, (description, member, kind) in _SCHEMAS.items():
         schemas[name] = {
             "type": "object",
@@ -136,7 +136,7 @@ def _add_probes_and_session(paths: Object, schemas: Object) -> None:
     }
 
 
-def _describe_simple_call(name: str, description: str, answer: str, *, needs_token: bool) -> Object:
+def _describe_simple_call(name: str, description: str, schema: str, *, needs_token: bool) -> Object:
     """Return the OpenAPI description of a call without parameters, such as a probe."""
     return {
         "operationId": name,
@@ -144,14 +144,14 @@ def _describe_simple_call(name: str, description: str, answer: str, *, needs_tok
         "description": description,
         "parameters": [],
         "responses": {
-            "200": {"description": "Success", "content": json_content(answer)},
+            "200": {"description": "Success", "content": json_content(schema)},
             "default": _ERROR,
         },
         "security": [{"token": []}] * needs_token,
     }
 
 
-def _allow_vm_at_node(parameters: list[Object]) -> None:
+def _allow_node_suffix_in_vm_parameter(parameters: list[Object]) -> None:
     for parameter in parameters:
         if (parameter["name"], parameter["in"]) == ("vm", "path"):
             parameter["schema"] = {"type": "string", "pattern": _VM_AT_NODE}

@@ -30,9 +30,9 @@ def parse_request(
     if not operation.has_body:
         return parse_query(record, path, query)
     faults = [(f"query.{name}"[:100], "parameters must be sent in the body") for name, _ in query]
-    given = _parse_json_object(body)
-    faults += [(f"body.{name}", "already given in the path") for name in path if name in given]
-    text = json.dumps({**given, **path})
+    fields = _parse_json_object(body)
+    faults += [(f"body.{name}", "already given in the path") for name in path if name in fields]
+    text = json.dumps({**fields, **path})
     # Strict: a number sent as a JSON string is an error, but the first release accepted some.
     strict = None if operation.forgiving else True
     return _validate(
@@ -44,16 +44,16 @@ def parse_query(
     record: type[BaseModel], path: Mapping[str, str], query: Iterable[tuple[str, str]]
 ) -> BaseModel:
     """Build a *record* from path and query strings, or raise InvalidRequestError."""
-    given = dict(path)
+    fields = dict(path)
     faults = []
     for name, text in query:
-        if name in given:
+        if name in fields:
             where = "path" if name in path else "query"
             faults.append((f"query.{name}"[:100], f"already given in the {where}"))
         else:
-            given[name] = text
+            fields[name] = text
     return _validate(
-        record, lambda record: record.model_validate_strings(given), faults, path, "query"
+        record, lambda record: record.model_validate_strings(fields), faults, path, "query"
     )
 
 
@@ -94,7 +94,7 @@ def _parse_json_object(body: bytes) -> dict[str, Any]:
     if not body.strip():
         return {}
     try:
-        found = json.loads(body, parse_constant=_reject_constant)
+        found = json.loads(body, parse_constant=_reject_nan_and_infinity)
     except (ValueError, RecursionError) as exc:
         # Report only the position, never the text.
         where = f" at line {exc.lineno}" if isinstance(exc, json.JSONDecodeError) else ""
@@ -104,5 +104,5 @@ def _parse_json_object(body: bytes) -> dict[str, Any]:
     return found
 
 
-def _reject_constant(constant: str) -> NoReturn:
+def _reject_nan_and_infinity(constant: str) -> NoReturn:
     raise ValueError(constant)

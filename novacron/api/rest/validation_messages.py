@@ -25,7 +25,7 @@ _PATTERN_MESSAGES = {
     "^[0-9a-fA-F]{64}$": "must be 64 hexadecimal digits (0-9, a-f)",
 }
 
-_CHOICES = re.compile(r"\^\(([a-z]+(?:\|[a-z]+)+)\)\$")
+_LIST_OF_ALTERNATIVES = re.compile(r"\^\(([a-z]+(?:\|[a-z]+)+)\)\$")
 
 _KINDS = {
     "int": "an integer",
@@ -48,32 +48,32 @@ def format_error(record: type[BaseModel], error: Mapping[str, Any]) -> str:
         return _unknown_field_message(record, error["loc"])
     if kind == "string_pattern_mismatch":
         pattern = context["pattern"]
-        if choices := _CHOICES.fullmatch(pattern):
+        if choices := _LIST_OF_ALTERNATIVES.fullmatch(pattern):
             return f"must be one of {choices[1].replace('|', ', ')}"
         return _PATTERN_MESSAGES.get(pattern, f"must match {pattern}")
     if kind == "literal_error":
         return f"must be one of {context['expected']}".replace("'", "").replace(" or ", ", ")
     if kind in ("greater_than_equal", "greater_than", "less_than_equal", "less_than"):
-        return _bound_message(kind, field, context)
+        return _out_of_range_message(kind, field, context)
     if kind in ("string_too_long", "string_too_short", "too_long", "too_short"):
-        return _length_message(kind, context)
-    wanted, _, fault = kind.partition("_")
-    if fault in ("type", "parsing", "from_float", "attributes_type") and wanted in _KINDS:
-        return f"must be {_KINDS[wanted]}{_bytes_hint(field, error.get('input'))}"
+        return _invalid_length_message(kind, context)
+    expected, _, fault = kind.partition("_")
+    if fault in ("type", "parsing", "from_float", "attributes_type") and expected in _KINDS:
+        return f"must be {_KINDS[expected]}{_bytes_hint(field, error.get('input'))}"
     return str(error["msg"])
 
 
-def _bytes_hint(field: str, given: object) -> str:
+def _bytes_hint(field: str, value: object) -> str:
     """Return a hint for a byte field that converts an input such as ``2G`` to a number."""
     if not field.endswith("bytes"):
         return ""
-    if isinstance(given, str) and (found := _SIZE.fullmatch(given)):
+    if isinstance(value, str) and (found := _SIZE.fullmatch(value)):
         size = int(float(found[1]) * _UNITS[found[2].upper()])
         return f" of bytes: {size}"
     return " of bytes"
 
 
-def _bound_message(kind: str, field: str, context: Mapping[str, Any]) -> str:
+def _out_of_range_message(kind: str, field: str, context: Mapping[str, Any]) -> str:
     [bound] = context.values()
     words = {
         "greater_than_equal": "at least",
@@ -88,7 +88,7 @@ def _bound_message(kind: str, field: str, context: Mapping[str, Any]) -> str:
     return f"must be {words[kind]} {shown}{unit}"
 
 
-def _length_message(kind: str, context: Mapping[str, Any]) -> str:
+def _invalid_length_message(kind: str, context: Mapping[str, Any]) -> str:
     least, most = context.get("min_length"), context.get("max_length")
     of = "characters" if kind.startswith("string") else "entries"
     if kind.endswith("long"):
@@ -128,17 +128,17 @@ def _parent_record(record: type[BaseModel], place: tuple[str | int, ...]) -> typ
         field = holder.model_fields.get(str(part))
         if field is None:
             continue
-        inner = _find_record_type(field.annotation, BaseModel)
+        inner = _find_model_in_annotation(field.annotation, BaseModel)
         if inner is not None:
             holder = inner
     return holder
 
 
-def _find_record_type(annotation: Any, base: type[BaseModel]) -> type[BaseModel] | None:
+def _find_model_in_annotation(annotation: Any, base: type[BaseModel]) -> type[BaseModel] | None:
     if isinstance(annotation, type) and issubclass(annotation, base):
         return annotation
     for argument in getattr(annotation, "__args__", ()):
-        found = _find_record_type(argument, base)
+        found = _find_model_in_annotation(argument, base)
         if found is not None:
             return found
     return None

@@ -41,7 +41,7 @@ class _File(Record):
 
 async def serve_file(scope: Scope, send: Send) -> None:
     """Serve a GET of ``/`` or ``/web/…``, or raise RouteNotFoundError for an unknown file."""
-    file = await trio.to_thread.run_sync(_load_file, scope["path"])
+    file = await trio.to_thread.run_sync(_load_static_web_file, scope["path"])
     headers = [
         (b"content-security-policy", POLICY),
         # Always revalidate, so that no browser mixes two releases after an upgrade.
@@ -70,7 +70,7 @@ def _list_files() -> dict[str, Path]:
 
 
 @cache
-def _load_file(name: str) -> _File:
+def _load_static_web_file(name: str) -> _File:
     path = _list_files().get(name)
     if path is None:
         raise RouteNotFoundError(f"no route matches {name[:200]}", remedy="the web page is at /")

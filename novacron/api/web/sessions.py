@@ -31,7 +31,7 @@ class _Login(Record):
     """Origin of the login page: a cross-origin login needs a CORS preflight, which is refused."""
 
 
-class Sessions:
+class BrowserSessions:
     """Browser sessions. They contain tokens, so they are only in memory and end on restart."""
 
     def __init__(self, node_id: str, audit: AuditLog) -> None:
@@ -44,16 +44,16 @@ class Sessions:
 
     def authorization(self, scope: Scope) -> bytes | None:
         """Return the Authorization header that the request's session cookie stands for, if any."""
-        login = self._open.get(self._session_key(scope))
+        login = self._open.get(self._session_key_from_cookie(scope))
         return login.authorization if login else None
 
     def origin(self, scope: Scope) -> str:
         """Return the origin of the page that opened the session; empty for a non-browser client."""
-        login = self._open.get(self._session_key(scope))
+        login = self._open.get(self._session_key_from_cookie(scope))
         return login.origin if login else ""
 
-    def end(self, scope: Scope) -> None:
-        self._open.pop(self._session_key(scope), None)
+    def end_session(self, scope: Scope) -> None:
+        self._open.pop(self._session_key_from_cookie(scope), None)
 
     async def send_status(self, scope: Scope, send: Send) -> None:
         """Respond with whether the browser is logged in, without auditing a denial if it is not."""
@@ -72,7 +72,7 @@ class Sessions:
             raise UnauthenticatedError(
                 "logging in requires a token", remedy="send Authorization: Bearer TOKEN"
             )
-        self.end(scope)
+        self.end_session(scope)
         await self._audit.append(
             action="session.open" if token else "session.close",
             actor=str(scope["state"]["caller"]),
@@ -103,7 +103,7 @@ class Sessions:
         self._open[value, address_key(source)] = _Login(token, origin)
         return value
 
-    def _session_key(self, scope: Scope) -> tuple[str, str]:
+    def _session_key_from_cookie(self, scope: Scope) -> tuple[str, str]:
         # http.cookies drops all cookies if another program on this host set a malformed one.
         text = b";".join(value for name, value in scope["headers"] if name == b"cookie")
         pairs = (pair.strip().partition("=") for pair in text.decode("latin-1").split(";"))

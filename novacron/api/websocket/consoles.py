@@ -12,20 +12,22 @@ MAX_BUFFER_BYTES = 256 * 1024
 """Per client. A slower client loses the oldest output rather than stall the guest or others."""
 
 
-class Consoles:
+class SerialConsolesByVm:
     def __init__(self) -> None:
         self._open: dict[str, _SharedConnection] = {}
         self._opening = trio.Lock()
 
-    async def attach(self, vm: str, connect: Callable[[], Awaitable[trio.abc.Stream]]) -> Console:
+    async def attach(
+        self, vm: str, connect: Callable[[], Awaitable[trio.abc.Stream]]
+    ) -> SerialConsoleStream:
         """Attach a client to the console of *vm*, calling *connect* if it is the first."""
         async with self._opening:
             line = self._open.get(vm)
             if line is None or line.ended:
                 line = self._open[vm] = _SharedConnection(await connect())
-            return Console(line, lambda: self._detach(vm, line))
+            return SerialConsoleStream(line, lambda: self._forget_if_no_clients(vm, line))
 
-    def _detach(self, vm: str, line: _SharedConnection) -> None:
+    def _forget_if_no_clients(self, vm: str, line: _SharedConnection) -> None:
         if not line.views and self._open.get(vm) is line:
             del self._open[vm]
 
@@ -35,7 +37,7 @@ class _SharedConnection:
 
     def __init__(self, guest: trio.abc.Stream) -> None:
         self.guest = guest
-        self.views: set[Console] = set()
+        self.views: set[SerialConsoleStream] = set()
         self.ended = False
         self.writing = trio.Lock()
         self._reading = False
@@ -60,7 +62,7 @@ class _SharedConnection:
             self._changed = trio.Event()
 
 
-class Console(trio.abc.Stream):
+class SerialConsoleStream(trio.abc.Stream):
     def __init__(self, line: _SharedConnection, leave: Callable[[], None]) -> None:
         self._line = line
         self._leave = leave

@@ -16,7 +16,7 @@ from novacron.http.websocket import unwrap_group
 _HEADERS = ((b"content-type", b"application/octet-stream"), (b"content-disposition", b"attachment"))
 
 
-class Download:
+class HttpDownload:
     """An HTTP download with the WebSocket interface. On failure the body is left unterminated."""
 
     def __init__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -33,7 +33,7 @@ class Download:
         self._complete = False
 
     async def run(
-        self, work: Callable[[Download], Awaitable[None]], guard: Callable[[], Awaitable[None]]
+        self, work: Callable[[HttpDownload], Awaitable[None]], guard: Callable[[], Awaitable[None]]
     ) -> bool:
         """Run *work* until *guard* raises; return False on shutdown, or raise Disconnected."""
         try:

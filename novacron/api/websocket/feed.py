@@ -42,7 +42,7 @@ class _Client:
         self.behind = trio.Event()
 
 
-class Feed:
+class EventFeed:
     def __init__(self, max_connections: int) -> None:
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         self._max_clients = int(MAX_CONNECTION_FRACTION * min(max_connections, files))
@@ -55,23 +55,29 @@ class Feed:
         # Before accepting: the client must get every event after it sees the stream open.
         position = events.number - 1 if request.after is None else request.after
         client = _Client(stream, request, position)
-        await self._serve(
-            stream, partial(self._catch_up, events, client), partial(self._broadcast, events)
+        await self._run_senders_until_client_closes(
+            stream,
+            partial(self._send_backlog_when_behind, events, client),
+            partial(self._broadcast, events),
         )
 
     async def serve_task(self, task: TaskEvents, after: int | None, stream: WebSocket) -> None:
         """Stream the events of one task, continuing across a restart of its node."""
 
-        async def follow(position: int | None) -> None:
+        async def send_task_events_until_done(position: int | None) -> None:
             while not task.ended:
                 page = await read_with_retry(partial(task.read, position, TASK_WAIT_SECONDS))
                 position = page["next"]
                 for event in page["events"]:
                     await stream.send_json(event)
 
-        await self._serve(stream, partial(follow, after))
+        await self._run_senders_until_client_closes(
+            stream, partial(send_task_events_until_done, after)
+        )
 
-    async def _serve(self, stream: WebSocket, *senders: Callable[[], Awaitable[None]]) -> None:
+    async def _run_senders_until_client_closes(
+        self, stream: WebSocket, *senders: Callable[[], Awaitable[None]]
+    ) -> None:
         if self._count >= self._max_clients:
             raise FeedFullError(
                 "too many event stream clients",
@@ -79,7 +85,7 @@ class Feed:
                 remedy="raise api.max_connections and the limit of open files (LimitNOFILE=)",
                 key="api.max_connections",
             )
-        self._adjust_count(1)
+        self._adjust_client_count(1)
         try:
             await stream.accept()
             async with trio.open_nursery() as nursery:
@@ -89,9 +95,9 @@ class Feed:
                     pass
                 nursery.cancel_scope.cancel()
         finally:
-            self._adjust_count(-1)
+            self._adjust_client_count(-1)
 
-    async def _catch_up(self, events: Events, client: _Client) -> None:
+    async def _send_backlog_when_behind(self, events: Events, client: _Client) -> None:
         while True:
             while client.position != events.number - 1:
                 lost = events.missed(client.position)
@@ -100,7 +106,7 @@ class Feed:
                 if lost:
                     await client.stream.send_json({"lost": True})
                 for event in found:
-                    await client.stream.send(_encode_event(event))
+                    await client.stream.send(_event_to_json(event))
             client.behind = trio.Event()
             self._up_to_date.add(client)
             try:
@@ -114,31 +120,31 @@ class Feed:
             while True:
                 position, clients = events.number - 1, list(self._up_to_date)
                 for start in range(0, len(clients), BATCH_SIZE):
-                    self._send_without_blocking(
+                    self._send_events_without_blocking(
                         events, self._up_to_date.intersection(clients[start : start + BATCH_SIZE])
                     )
                     await trio.lowlevel.checkpoint()
                 await events.wait_after(position)
 
-    def _send_without_blocking(self, events: Events, clients: set[_Client]) -> None:
+    def _send_events_without_blocking(self, events: Events, clients: set[_Client]) -> None:
         @cache
-        def frames(position: int, kind: str | None, name: str | None) -> bytes:
-            return text_frames(map(_encode_event, events.since(position, kind, name)))
+        def encode_events_since(position: int, kind: str | None, name: str | None) -> bytes:
+            return text_frames(map(_event_to_json, events.since(position, kind, name)))
 
         newest = events.number - 1
         for client in clients:
             if newest - client.position <= BATCH_SIZE and client.stream.try_send(
-                frames(client.position, *client.filters)
+                encode_events_since(client.position, *client.filters)
             ):
                 client.position = newest
             else:
                 self._up_to_date.remove(client)
                 client.behind.set()
 
-    def _adjust_count(self, clients: int) -> None:
+    def _adjust_client_count(self, clients: int) -> None:
         self._count += clients
         _followers.set(self._count)
 
 
-def _encode_event(event: Event) -> str:
+def _event_to_json(event: Event) -> str:
     return json.dumps(event._asdict(), separators=(",", ":"))

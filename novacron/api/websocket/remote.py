@@ -9,12 +9,12 @@ from typing import Any, Final
 
 import trio
 
-from novacron.api.websocket.upload import Upload
+from novacron.api.websocket.upload import HttpUpload
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.http.websocket import MAX_MESSAGE_BYTES, StreamLostError, WebSocket
 
-_HEAD: Final = struct.Struct(">BI")
+_TYPE_AND_LENGTH: Final = struct.Struct(">BI")
 ACCEPT: Final = 0
 BYTES: Final = 1
 TEXT: Final = 2
@@ -24,7 +24,7 @@ END: Final = 4
 CLOSE_TIMEOUT_SECONDS: Final = 5.0
 
 
-class Frames:
+class LengthPrefixedFrames:
     def __init__(self, stream: trio.abc.HalfCloseableStream) -> None:
         self.stream = stream
         self._buffer = bytearray()
@@ -32,13 +32,13 @@ class Frames:
     async def send(self, kind: int, content: bytes = b"") -> None:
         """Send one frame, or raise StreamLostError."""
         try:
-            await self.stream.send_all(_HEAD.pack(kind, len(content)) + content)
+            await self.stream.send_all(_TYPE_AND_LENGTH.pack(kind, len(content)) + content)
         except (trio.BrokenResourceError, trio.ClosedResourceError) as exc:
             raise _stream_lost_error(exc) from exc
 
     async def receive(self) -> tuple[int, bytes]:
         """Receive one frame, or raise StreamLostError, also on an unexpected EOF."""
-        kind, length = _HEAD.unpack(await self._read_exactly(_HEAD.size))
+        kind, length = _TYPE_AND_LENGTH.unpack(await self._read_exactly(_TYPE_AND_LENGTH.size))
         if length > MAX_MESSAGE_BYTES:
             raise StreamLostError(
                 "stream between nodes failed", why=f"message too large ({length} bytes)"
@@ -59,9 +59,9 @@ class Frames:
         return taken
 
 
-class RemoteStream:
+class ForwardedClientStream:
     def __init__(self, stream: trio.abc.HalfCloseableStream) -> None:
-        self._frames = Frames(stream)
+        self._frames = LengthPrefixedFrames(stream)
         self.accepted = False
 
     async def accept(self) -> None:
@@ -106,15 +106,15 @@ class RemoteStream:
                 return
 
 
-async def relay(stream: WebSocket | Upload, remote: trio.abc.HalfCloseableStream) -> None:
+async def relay(stream: WebSocket | HttpUpload, remote: trio.abc.HalfCloseableStream) -> None:
     """Relay messages between a client and the *remote* node until either ends; raise its errors."""
     from novacron.orchestration.hosts.forwarder import PeerUnansweredError, error_from_problem
 
-    frames = Frames(remote)
+    frames = LengthPrefixedFrames(remote)
     failure: NovaCronError | None = None
     uploaded = False
 
-    async def relay_to_peer() -> None:
+    async def relay_client_messages_to_peer() -> None:
         nonlocal failure, uploaded
         try:
             while (message := await stream.receive()) is not None:
@@ -137,7 +137,7 @@ async def relay(stream: WebSocket | Upload, remote: trio.abc.HalfCloseableStream
                 kind, content = await frames.receive()
                 if kind == ACCEPT:
                     await stream.accept()
-                    nursery.start_soon(relay_to_peer)
+                    nursery.start_soon(relay_client_messages_to_peer)
                 elif kind == BYTES:
                     await stream.send(content)  # type: ignore[union-attr]
                 elif kind == TEXT:

@@ -26,11 +26,11 @@ from novacron.api.operations.operation import (
     wait_for_orchestration,
 )
 from novacron.api.operations.task_events import TaskEvents
-from novacron.api.rest.problems import problem_of, status_of
-from novacron.api.websocket.consoles import Consoles
-from novacron.api.websocket.download import Download
-from novacron.api.websocket.feed import Feed
-from novacron.api.websocket.upload import Upload
+from novacron.api.rest.problems import http_status_of, problem_of
+from novacron.api.websocket.consoles import SerialConsolesByVm
+from novacron.api.websocket.download import HttpDownload
+from novacron.api.websocket.feed import EventFeed
+from novacron.api.websocket.upload import HttpUpload
 from novacron.errors import NovaCronError
 from novacron.http.asgi import Receive, Scope, Send, problem_document, wants_websocket
 from novacron.http.websocket import (
@@ -83,11 +83,11 @@ class Streams(Group):
 
     def __init__(self, services: Services) -> None:
         super().__init__(services)
-        self._consoles = Consoles()
+        self._consoles = SerialConsolesByVm()
 
     @cached_property
-    def _feed(self) -> Feed:
-        return Feed(self._services.configuration.loaded.settings.api.max_connections)
+    def _event_feed(self) -> EventFeed:
+        return EventFeed(self._services.configuration.loaded.settings.api.max_connections)
 
     async def events(
         self, caller: Caller, request: requests.FollowEvents, stream: WebSocket
@@ -95,9 +95,9 @@ class Streams(Group):
         """Stream events, one text message each; `{"lost": true}` means that some were discarded.
         With `kind=task` and a task id as `name`, follow that task on whichever node it runs."""
         if task := await TaskEvents.find(self._orchestration, caller, request):
-            await self._feed.serve_task(task, request.after, stream)
+            await self._event_feed.serve_task(task, request.after, stream)
         else:
-            await self._feed.serve(self._orchestration.events, request, stream)
+            await self._event_feed.serve(self._orchestration.events, request, stream)
 
     async def console(
         self, caller: Caller, request: requests.OpenConsole, stream: WebSocket
@@ -107,7 +107,11 @@ class Streams(Group):
         vm = (await vms.view(request.vm))["id"]
         guest = await self._consoles.attach(vm, partial(vms.console, vm))
         async with guest:
-            shown = await vms.log(_replay_request(request)) if request.replay else {"text": ""}
+            shown = (
+                await vms.log(_console_log_replay_request(request))
+                if request.replay
+                else {"text": ""}
+            )
             await stream.accept()
             if shown["text"]:
                 await stream.send(shown["text"].encode())
@@ -134,7 +138,7 @@ class Streams(Group):
                 )
 
     async def upload_image(
-        self, caller: Caller, request: requests.SendImage, stream: WebSocket | Upload
+        self, caller: Caller, request: requests.SendImage, stream: WebSocket | HttpUpload
     ) -> None:
         """Upload an image file in messages of up to 1 MiB, followed by `{"end": true}`. The
         response is the task that imports it."""
@@ -153,7 +157,7 @@ class Streams(Group):
         await stream.send_json(self._task_response(task))
 
     async def import_vm(
-        self, caller: Caller, request: requests.SendVm, stream: WebSocket | Upload
+        self, caller: Caller, request: requests.SendVm, stream: WebSocket | HttpUpload
     ) -> None:
         """Import a VM from an exported archive, uploaded in the same way as an image."""
         vms: Any = self._orchestration.vms
@@ -181,7 +185,7 @@ class Streams(Group):
                 chunk = await anext(chunks, b"")
         await stream.send_json({"end": True, "sha256": found.hexdigest()})
 
-    def list_operations(self) -> tuple[StreamOperation, ...]:
+    def list_stream_operations(self) -> tuple[StreamOperation, ...]:
         row = StreamOperation
         one = "/vms/{vm}"
         return (
@@ -203,7 +207,7 @@ class Streams(Group):
 
     def find(self, prefix: str, path: str) -> tuple[StreamOperation, dict[str, str]] | None:
         """Return the stream operation at *path* and its path parameters, or None."""
-        for row in self.list_operations():
+        for row in self.list_stream_operations():
             found = match_path(prefix + row.path, path)
             if found is not None:
                 return row, found
@@ -230,17 +234,17 @@ class Streams(Group):
         work = await self.select_handler(row, scope["state"]["caller"], request, node)
         if uploaded:
             with scope["state"]["stopping"].cancel_scope() as stop:
-                await work(Upload(scope, receive, send))
+                await work(HttpUpload(scope, receive, send))
             if stop.cancelled_caught:
                 raise StoppingError(STOPPED)
             return
         if downloaded:
             guard = partial(watch_token, scope["state"]["authenticate"])
-            if not await Download(scope, receive, send).run(work, guard):
+            if not await HttpDownload(scope, receive, send).run(work, guard):
                 raise StoppingError(STOPPED)
             return
 
-        async def run_handler(stream: WebSocket) -> None:
+        async def run_handler_while_token_valid(stream: WebSocket) -> None:
             stream.wait_for_slow = not row.resumable
             try:
                 async with trio.open_nursery() as nursery:
@@ -252,12 +256,14 @@ class Streams(Group):
                     await _send_error(stream, cause)
                 raise
 
-        async def send_handshake(message: Any) -> None:
+        async def clear_deadline_and_send(message: Any) -> None:
             # An open stream has no deadline.
             scope["state"]["deadline"].deadline = math.inf
             await send(message)
 
-        await serve_websocket(scope, send_handshake, run_handler, STOPPED)
+        await serve_websocket(
+            scope, clear_deadline_and_send, run_handler_while_token_valid, STOPPED
+        )
 
     async def select_handler(
         self, row: StreamOperation, caller: Caller, request: BaseModel, node: str
@@ -268,7 +274,7 @@ class Streams(Group):
         owner = await forwarder.find_owner(request, caller.principal, node)
         caller.here = bool(node)
 
-        async def work(stream: WebSocket | Upload) -> None:
+        async def run_or_relay_stream(stream: WebSocket | HttpUpload) -> None:
             if owner is None:
                 await self.run(row, caller, request, stream)
                 return
@@ -277,7 +283,7 @@ class Streams(Group):
             async with await forwarder.open(owner, row.name, request, caller.principal) as remote:
                 await relay(stream, remote)
 
-        return work
+        return run_or_relay_stream
 
     async def run(self, row: StreamOperation, caller: Caller, request: Any, stream: Any) -> None:
         """Run the stream operation *row* on this node."""
@@ -305,7 +311,7 @@ async def watch_token(authenticate: Callable[[], Awaitable[object]]) -> None:
 
 async def _send_error(stream: WebSocket, error: NovaCronError) -> None:
     """Send the problem document as a message: a close frame has room for only 123 bytes."""
-    if not stream.accepted or status_of(error) == 500:
+    if not stream.accepted or http_status_of(error) == 500:
         return
     problem = problem_of(error)
     document = problem_document(problem.status, problem.title, problem.detail, **problem.members)
@@ -313,13 +319,13 @@ async def _send_error(stream: WebSocket, error: NovaCronError) -> None:
         await stream.send_json({"error": document})
 
 
-async def _receive_upload(stream: WebSocket | Upload) -> AsyncIterator[bytes]:
+async def _receive_upload(stream: WebSocket | HttpUpload) -> AsyncIterator[bytes]:
     """Yield uploaded chunks up to the end marker; raise StreamInvalidError if it is missing."""
     while True:
         message = await stream.receive()
         if isinstance(message, bytes):
             yield message
-        elif message is not None and _is_end(message):
+        elif message is not None and _is_end_marker(message):
             return
         else:
             raise StreamInvalidError(
@@ -331,7 +337,7 @@ async def _receive_upload(stream: WebSocket | Upload) -> AsyncIterator[bytes]:
             )
 
 
-def _is_end(message: str) -> bool:
+def _is_end_marker(message: str) -> bool:
     try:
         content = json.loads(message)
     except (ValueError, RecursionError):
@@ -353,7 +359,7 @@ async def _relay(stream: WebSocket, guest: trio.abc.Stream) -> bool:
                 except trio.BrokenResourceError:
                     return  # The guest's earlier output still reaches the client.
                 undelivered = False
-            elif _is_end(message) and isinstance(guest, trio.abc.HalfCloseableStream):
+            elif _is_end_marker(message) and isinstance(guest, trio.abc.HalfCloseableStream):
                 with suppress(trio.BrokenResourceError):
                     await guest.send_eof()
         nursery.cancel_scope.cancel()
@@ -369,7 +375,7 @@ async def _relay(stream: WebSocket, guest: trio.abc.Stream) -> bool:
     return not (undelivered or reset)
 
 
-def _replay_request(request: requests.OpenConsole) -> requests.ReadLog:
+def _console_log_replay_request(request: requests.OpenConsole) -> requests.ReadLog:
     from novacron.orchestration.requests import ReadLog
 
     return ReadLog(vm=request.vm, bytes=request.replay)

@@ -9,7 +9,7 @@ from novacron.http.asgi import Receive, Scope, Send, respond_json
 END = '{"end": true}'
 
 
-class Upload:
+class HttpUpload:
     """A file uploaded as the body of a ``PUT``, with the WebSocket interface."""
 
     def __init__(self, scope: Scope, receive: Receive, send: Send) -> None:

@@ -13,13 +13,13 @@ from typing import Final
 
 from novacron import rights
 from novacron.boot.analysis import blame, critical_path, diff, plot
-from novacron.boot.report import Report, ReportError
+from novacron.boot.report import BootReport, ReportError
 from novacron.boot.report_store import ReportStore
 
 main_choices: Final = ("blame", "critical-path", "plot", "json", "diff")  # of ``--analyze``
 
 
-def render(kind: str, *reports: Report, as_json: bool = False) -> str:
+def render(kind: str, *reports: BootReport, as_json: bool = False) -> str:
     """Render a boot analysis as text, as SVG for ``plot``, or as JSON where supported.
 
     *reports*: one, or for ``diff`` two, the earlier first.
@@ -46,17 +46,17 @@ def run(
     *selectors* are as for :meth:`ReportStore.find` and default to the latest boot. ``diff``
     compares the last two boots by default, or a single given boot with the latest.
     """
-    wanted = list(selectors)
+    boots = list(selectors)
     if kind == "diff":
-        wanted = [*wanted, "-1"] if len(wanted) == 1 else wanted or ["-2", "-1"]
+        boots = [*boots, "-1"] if len(boots) == 1 else boots or ["-2", "-1"]
     needed = 2 if kind == "diff" else 1
-    wanted = wanted or ["-1"]
-    if len(wanted) != needed:
-        return _print_error(f"--analyze {kind} takes {needed} boot(s), not {len(wanted)}", 2)
+    boots = boots or ["-1"]
+    if len(boots) != needed:
+        return _print_error(f"--analyze {kind} takes {needed} boot(s), not {len(boots)}", 2)
     if kind == "plot" and as_json:
         return _print_error("--analyze plot draws SVG; for JSON use --analyze json", 2)
     try:
-        reports = [store.find(selector) for selector in wanted]
+        reports = [store.find(selector) for selector in boots]
     except ReportError as exc:
         return _print_error(str(exc), 1)
     if kind == "diff" and reports[0].boot_id == reports[1].boot_id:

@@ -9,10 +9,10 @@ from __future__ import annotations
 from typing import Any, Final
 
 from novacron.boot.analysis.text import duration, heading, table
-from novacron.boot.report import ComponentRecord, Report, finish_time
+from novacron.boot.report import BootReport, ComponentRecord, finish_time
 
 
-class Blame:
+class StartupBreakdown:
     """One component's startup time in seconds, broken down by activity."""
 
     __slots__ = ("attempts", "fallback", "name", "phase", "sleep", "state", "wait", "work")
@@ -63,13 +63,13 @@ class Blame:
         }
 
 
-def blame(report: Report) -> list[Blame]:
+def blame(report: BootReport) -> list[StartupBreakdown]:
     """Return the startup time of each component that was started, slowest first."""
-    entered = [Blame(record) for record in report.components if record["attempts"]]
+    entered = [StartupBreakdown(record) for record in report.components if record["attempts"]]
     return sorted(entered, key=lambda entry: (-entry.own, entry.name))
 
 
-def as_json(report: Report) -> dict[str, Any]:
+def as_json(report: BootReport) -> dict[str, Any]:
     """Return each component's startup time, slowest first, as a JSON-serializable dict."""
     return {
         "boot_id": report.boot_id,
@@ -78,7 +78,7 @@ def as_json(report: Report) -> dict[str, Any]:
     }
 
 
-def as_text(report: Report) -> str:
+def as_text(report: BootReport) -> str:
     """Format a table of each component's startup time, slowest first."""
     entries = blame(report)
     rows = [
@@ -89,7 +89,7 @@ def as_text(report: Report) -> str:
             duration(entry.wait),
             entry.phase,
             entry.name,
-            _format_remarks(entry),
+            _format_startup_remarks(entry),
         )
         for entry in entries
     ]
@@ -110,7 +110,7 @@ def as_text(report: Report) -> str:
     return "\n".join(lines)
 
 
-def _format_remarks(entry: Blame) -> str:
+def _format_startup_remarks(entry: StartupBreakdown) -> str:
     remarks = []
     if entry.state not in ("ready", "stopped"):
         remarks.append(entry.state)

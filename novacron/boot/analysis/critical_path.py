@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from novacron.boot.analysis.text import duration, heading, table
-from novacron.boot.report import ComponentRecord, PhaseRecord, Report, finish_time
+from novacron.boot.report import BootReport, ComponentRecord, PhaseRecord, finish_time
 from novacron.record import Record
 
 _TOLERANCE_SECONDS: Final = 0.001
@@ -20,7 +20,7 @@ _TOLERANCE_SECONDS: Final = 0.001
 _MIN_SHOWN_SECONDS: Final = 0.0005
 
 
-class Step(Record):
+class CriticalPathStep(Record):
     """One segment of the critical path.
 
     *kind* is ``prelude``, ``wait``, ``component``, ``barrier`` (between phases) or ``unexplained``.
@@ -43,43 +43,45 @@ class Step(Record):
         return self._asdict() | times
 
 
-def steps(report: Report) -> list[Step]:
+def steps(report: BootReport) -> list[CriticalPathStep]:
     """Return the critical path from process start to READY or failure, as contiguous steps."""
-    path: list[Step] = []
+    path: list[CriticalPathStep] = []
 
-    def reached() -> float:
+    def path_end_time() -> float:
         return path[-1].end if path else 0.0
 
-    def extend(until: float, kind: str, name: str, phase: str = "", because: str = "") -> None:
-        if until > reached() or kind == "component":
-            path.append(Step(kind, name, reached(), until, phase, because))
+    def append_path_step(
+        until: float, kind: str, name: str, phase: str = "", because: str = ""
+    ) -> None:
+        if until > path_end_time() or kind == "component":
+            path.append(CriticalPathStep(kind, name, path_end_time(), until, phase, because))
 
     for record in sorted(report.prelude, key=lambda record: record["start"]):
-        extend(record["start"], "unexplained", "before " + record["name"])
-        extend(record["end"], "prelude", record["name"])
+        append_path_step(record["start"], "unexplained", "before " + record["name"])
+        append_path_step(record["end"], "prelude", record["name"])
     for phase in report.phases:
-        because = _describe_checkpoints(report, reached(), phase["start"])
+        because = _describe_checkpoints(report, path_end_time(), phase["start"])
         kind = "barrier" if because or (path and path[-1].phase) else "unexplained"
-        extend(phase["start"], kind, "before " + phase["name"], because=because)
+        append_path_step(phase["start"], kind, "before " + phase["name"], because=because)
         for component, cause in _critical_chain(report, phase):
             start, end = component["started"], finish_time(component)
-            if start is not None and end is not None and end >= max(start, reached()):
-                extend(start, "wait", component["name"], phase["name"], cause)
-                extend(end, "component", component["name"], phase["name"], cause)
+            if start is not None and end is not None and end >= max(start, path_end_time()):
+                append_path_step(start, "wait", component["name"], phase["name"], cause)
+                append_path_step(end, "component", component["name"], phase["name"], cause)
         if phase["end"] is not None:
-            extend(phase["end"], "barrier", "end of " + phase["name"], phase["name"])
+            append_path_step(phase["end"], "barrier", "end of " + phase["name"], phase["name"])
     if report.seconds is not None:
-        because = _describe_checkpoints(report, reached(), report.seconds)
-        extend(report.seconds, "barrier", "after the last phase", because=because)
+        because = _describe_checkpoints(report, path_end_time(), report.seconds)
+        append_path_step(report.seconds, "barrier", "after the last phase", because=because)
     return path
 
 
-def names(report: Report) -> list[str]:
+def names(report: BootReport) -> list[str]:
     """Return the names of the components on the critical path, in order."""
     return [step.name for step in steps(report) if step.kind == "component"]
 
 
-def lower_bound_seconds(report: Report) -> float:
+def lower_bound_seconds(report: BootReport) -> float:
     """Return the minimum boot time: the longest dependency chain of each phase, summed."""
     total = 0.0
     for phase in report.phases:
@@ -91,13 +93,15 @@ def lower_bound_seconds(report: Report) -> float:
         ends: dict[str, float] = {}
         # Start order is topological: a dependency finishes before its dependents start.
         for record in sorted(members.values(), key=lambda record: record["started"] or 0.0):
-            dependencies = [ends.get(name, 0.0) for name in _dependencies(record)]
-            ends[record["name"]] = max(dependencies, default=0.0) + _startup_seconds(record)
+            dependencies = [ends.get(name, 0.0) for name in _required_and_wanted_names(record)]
+            ends[record["name"]] = max(dependencies, default=0.0) + _component_startup_seconds(
+                record
+            )
         total += max(ends.values(), default=0.0)
     return total
 
 
-def efficiency(report: Report) -> float | None:
+def efficiency(report: BootReport) -> float | None:
     """Return the boot's parallel efficiency: :func:`lower_bound_seconds` over the actual time.
 
     1.0 is optimal. None if no component has finished.
@@ -113,7 +117,7 @@ def efficiency(report: Report) -> float | None:
     return min(1.0, lower_bound_seconds(report) / actual) if actual > 0 else None
 
 
-def as_json(report: Report) -> dict[str, Any]:
+def as_json(report: BootReport) -> dict[str, Any]:
     """Return a boot's critical path and parallel efficiency as a JSON-serializable dict."""
     path = steps(report)
     return {
@@ -128,7 +132,7 @@ def as_json(report: Report) -> dict[str, Any]:
     }
 
 
-def as_text(report: Report) -> str:
+def as_text(report: BootReport) -> str:
     """Format a boot's critical path as a table, followed by its parallel efficiency."""
     path = steps(report)
     total = sum(step.seconds for step in path)
@@ -144,7 +148,7 @@ def as_text(report: Report) -> str:
             duration(step.seconds),
             f"{step.seconds / total:.0%}" if total else "",
             step.phase or step.kind,
-            _describe_step(step),
+            _format_critical_path_step(step),
         )
         for step in path
         if step not in small
@@ -170,7 +174,7 @@ def as_text(report: Report) -> str:
     return "\n".join(lines)
 
 
-def _describe_step(step: Step) -> str:
+def _format_critical_path_step(step: CriticalPathStep) -> str:
     cause = f"  ({step.because})" if step.because else ""
     match step.kind:
         case "component":
@@ -183,14 +187,14 @@ def _describe_step(step: Step) -> str:
             return f"  {step.name}{cause}"
 
 
-def _explained_fraction(path: list[Step]) -> float:
+def _explained_fraction(path: list[CriticalPathStep]) -> float:
     """Return the fraction of the critical path's time that the boot report accounts for."""
     total = sum(step.seconds for step in path)
     missing = sum(step.seconds for step in path if step.kind == "unexplained")
     return 1.0 - missing / total if total else 1.0
 
 
-def _describe_checkpoints(report: Report, start: float, end: float) -> str:
+def _describe_checkpoints(report: BootReport, start: float, end: float) -> str:
     """List the boot checkpoints written between *start* and *end*, with their durations."""
     written = [
         f"checkpoint {record['name']} {duration(record['took'])}"
@@ -200,7 +204,7 @@ def _describe_checkpoints(report: Report, start: float, end: float) -> str:
     return ", ".join(written)
 
 
-def _critical_chain(report: Report, phase: PhaseRecord) -> list[tuple[ComponentRecord, str]]:
+def _critical_chain(report: BootReport, phase: PhaseRecord) -> list[tuple[ComponentRecord, str]]:
     """Return the critical chain of *phase*: its components in order, each with its start cause."""
     members = {
         record["name"]: record
@@ -229,12 +233,12 @@ def _critical_chain(report: Report, phase: PhaseRecord) -> list[tuple[ComponentR
 
 
 def _find_predecessor(
-    report: Report, record: ComponentRecord, members: dict[str, ComponentRecord]
+    report: BootReport, record: ComponentRecord, members: dict[str, ComponentRecord]
 ) -> tuple[ComponentRecord | None, str]:
     """Return the component whose completion let *record* start, and the reason."""
     started = record["started"] or 0.0
-    dependency = _last_finished(
-        [members[name] for name in _dependencies(record) if name in members]
+    dependency = _last_component_to_finish(
+        [members[name] for name in _required_and_wanted_names(record) if name in members]
     )
     ready = finish_time(dependency) if dependency is not None else record["phase_started"]
     ready = started if ready is None else ready
@@ -243,21 +247,21 @@ def _find_predecessor(
     schedule, at_once = report.data["schedule"], report.data["max_concurrency"]
     held_back = schedule != "dataflow" or (at_once is not None and len(members) > at_once)
     if held_back and started - ready > _TOLERANCE_SECONDS:
-        made_room = _last_finished(
+        freed_slot = _last_component_to_finish(
             [
                 other
                 for other in members.values()
                 if other is not record and ready < (finish_time(other) or 0.0) <= started + 1e-6
             ]
         )
-        if made_room is not None:
-            return made_room, f"{schedule}: after {made_room['name']}"
+        if freed_slot is not None:
+            return freed_slot, f"{schedule}: after {freed_slot['name']}"
     if dependency is None:
         return None, ""
     return dependency, f"after {dependency['name']}"
 
 
-def _last_finished(records: list[ComponentRecord]) -> ComponentRecord | None:
+def _last_component_to_finish(records: list[ComponentRecord]) -> ComponentRecord | None:
     return max(
         (record for record in records if finish_time(record) is not None),
         key=lambda record: (finish_time(record) or 0.0, record["name"]),
@@ -265,10 +269,10 @@ def _last_finished(records: list[ComponentRecord]) -> ComponentRecord | None:
     )
 
 
-def _dependencies(record: ComponentRecord) -> list[str]:
+def _required_and_wanted_names(record: ComponentRecord) -> list[str]:
     return [*record["requires"], *record["wants"]]
 
 
-def _startup_seconds(record: ComponentRecord) -> float:
+def _component_startup_seconds(record: ComponentRecord) -> float:
     end, start = finish_time(record), record["started"]
     return max(0.0, end - start) if end is not None and start is not None else 0.0

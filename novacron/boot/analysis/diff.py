@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from novacron.boot.analysis.blame import blame
 from novacron.boot.analysis.text import duration, heading, table
-from novacron.boot.report import ComponentRecord, Report
+from novacron.boot.report import BootReport, ComponentRecord
 from novacron.record import Record
 
 SLOWER_BY_SHARE: Final = 0.20
@@ -14,7 +14,7 @@ SLOWER_BY_SECONDS: Final = 0.020
 """Both must be exceeded: either alone would flag noise in very fast or very slow components."""
 
 
-class Change(Record):
+class BootTimingChange(Record):
     """One boot part compared. *before* and *after* are seconds, or None if that boot lacks it."""
 
     kind: str
@@ -25,7 +25,7 @@ class Change(Record):
     after_state: str = ""
 
     @property
-    def delta(self) -> float:
+    def delta_seconds(self) -> float:
         return (self.after or 0.0) - (self.before or 0.0)
 
     @property
@@ -40,38 +40,38 @@ class Change(Record):
             found.append("state")
         if self.before is None or self.after is None:
             return found
-        if _is_slower(self.before, self.after):
+        if _is_significantly_slower(self.before, self.after):
             found.append("slower")
-        elif _is_slower(self.after, self.before):
+        elif _is_significantly_slower(self.after, self.before):
             found.append("faster")
         return found
 
     def as_json(self) -> dict[str, Any]:
         return {
             **self._asdict(),
-            "delta": round(self.delta, 6),
+            "delta": round(self.delta_seconds, 6),
             "before_state": self.before_state or None,
             "after_state": self.after_state or None,
             "flags": self.flags,
         }
 
 
-def changes(before: Report, after: Report) -> list[Change]:
+def changes(before: BootReport, after: BootReport) -> list[BootTimingChange]:
     """Compare two boots by total time, prelude steps, phases and components."""
-    found: list[Change] = []
+    found: list[BootTimingChange] = []
     for (kind, old), new in zip(_timings(before).items(), _timings(after).values(), strict=True):
         compared = []
         for name in old | new:
             took, state = old.get(name, (None, ""))
             takes, new_state = new.get(name, (None, ""))
-            compared.append(Change(kind, name, took, takes, state, new_state))
+            compared.append(BootTimingChange(kind, name, took, takes, state, new_state))
         if kind == "component":
-            compared.sort(key=lambda change: (-abs(change.delta), change.name))
+            compared.sort(key=lambda change: (-abs(change.delta_seconds), change.name))
         found += compared
     return found
 
 
-def _timings(report: Report) -> dict[str, dict[str, tuple[float | None, str]]]:
+def _timings(report: BootReport) -> dict[str, dict[str, tuple[float | None, str]]]:
     """Return the duration in seconds and state of each part of a boot, by kind and name."""
     own = {entry.name: entry.own for entry in blame(report)}
     return {
@@ -87,7 +87,7 @@ def _timings(report: Report) -> dict[str, dict[str, tuple[float | None, str]]]:
     }
 
 
-def as_json(before: Report, after: Report) -> dict[str, Any]:
+def as_json(before: BootReport, after: BootReport) -> dict[str, Any]:
     """Return the differences between two boots as a JSON-serializable dict."""
     compared = changes(before, after)
     return {
@@ -98,7 +98,7 @@ def as_json(before: Report, after: Report) -> dict[str, Any]:
     }
 
 
-def as_text(before: Report, after: Report) -> str:
+def as_text(before: BootReport, after: BootReport) -> str:
     """Format a table of the timing and state differences between two boots."""
     compared = changes(before, after)
     lines = [f"before: {heading(before)}", f"after:  {heading(after)}", ""]
@@ -110,7 +110,7 @@ def as_text(before: Report, after: Report) -> str:
             change.name,
             duration(change.before),
             duration(change.after),
-            _format_delta(change),
+            _format_duration_change(change),
             ", ".join(_describe_flag(change, flag) for flag in change.flags),
         )
         for change in shown
@@ -125,13 +125,13 @@ def as_text(before: Report, after: Report) -> str:
     return "\n".join(lines)
 
 
-def _is_slower(reference: float, value: float) -> bool:
+def _is_significantly_slower(reference: float, value: float) -> bool:
     # Round to the reports' microsecond precision, so that the threshold is exact.
     delta = round(value - reference, 6)
     return delta >= SLOWER_BY_SECONDS and delta >= round(SLOWER_BY_SHARE * reference, 6)
 
 
-def _boot_outcome(report: Report) -> str:
+def _boot_outcome(report: BootReport) -> str:
     """Return whether the boot ended ``failed``, ``degraded`` or ``ready``."""
     if report.failure is not None:
         return "failed"
@@ -147,15 +147,15 @@ def _startup_outcome(component: ComponentRecord) -> str:
     return "degraded" if component["fallback"] else "ready"
 
 
-def _format_delta(change: Change) -> str:
+def _format_duration_change(change: BootTimingChange) -> str:
     if change.before is None or change.after is None:
         return ""
-    share = f" ({change.delta / change.before:+.0%})" if change.before > 0.0005 else ""
-    sign = "+" if change.delta >= 0 else "-"
-    return f"{sign}{duration(abs(change.delta))}{share}"
+    share = f" ({change.delta_seconds / change.before:+.0%})" if change.before > 0.0005 else ""
+    sign = "+" if change.delta_seconds >= 0 else "-"
+    return f"{sign}{duration(abs(change.delta_seconds))}{share}"
 
 
-def _describe_flag(change: Change, flag: str) -> str:
+def _describe_flag(change: BootTimingChange, flag: str) -> str:
     """Format a flag of a boot comparison, showing a state change as ``old -> new``."""
     if flag == "state":
         return f"{change.before_state} -> {change.after_state}"

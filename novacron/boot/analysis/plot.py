@@ -12,9 +12,9 @@ import time
 from typing import Final
 
 from novacron.boot.analysis.critical_path import efficiency, names, steps
-from novacron.boot.analysis.svg import Canvas
-from novacron.boot.analysis.text import duration, outcome
-from novacron.boot.report import ComponentRecord, PhaseRecord, Report, finish_time
+from novacron.boot.analysis.svg import SvgCanvas
+from novacron.boot.analysis.text import describe_boot_outcome, duration
+from novacron.boot.report import BootReport, ComponentRecord, PhaseRecord, finish_time
 
 _ROW_PX: Final = 20.0
 _BAR_PX: Final = 12.0
@@ -39,10 +39,10 @@ _BANDS: Final = {
 }
 
 
-class Waterfall:
+class BootChart:
     """Draws one boot report as a waterfall chart: one row per component, time on the x axis."""
 
-    def __init__(self, report: Report) -> None:
+    def __init__(self, report: BootReport) -> None:
         self.report: Final = report
         self.path: Final = frozenset(names(report))
         labels = [_BOLD_CHAR_PX * len(record["name"]) for record in report.components]
@@ -52,13 +52,13 @@ class Waterfall:
         # Leave a margin, so that the READY line is clear of the edge.
         self.scale: Final = _PLOT_WIDTH_PX / (self.end * 1.02)
         rights = [
-            self._x(finish_time(record) or self.end)
+            self._time_to_x(finish_time(record) or self.end)
             + 24
             + _CHAR_PX * len(_bar_label(record, self.end))
             for record in report.components
             if record["attempts"]
         ]
-        self.canvas: Final = Canvas(max([*rights, self.left + _PLOT_WIDTH_PX + 80]))
+        self.canvas: Final = SvgCanvas(max([*rights, self.left + _PLOT_WIDTH_PX + 80]))
         self.anchors: Final[dict[str, float]] = {}  # centre line of each component's row
 
     def draw(self) -> str:
@@ -66,88 +66,95 @@ class Waterfall:
         self._draw_title()
         top = self.canvas.height
         self.canvas.height += 22.0
-        self._draw_prelude()
+        self._draw_pre_engine_steps()
         for phase in self.report.phases:
-            self._draw_phase(phase)
-        self._draw_not_started()
-        self._draw_checkpoints()
+            self._draw_phase_band(phase)
+        self._draw_never_started_list()
+        self._draw_checkpoint_markers()
         bottom = self.canvas.height
-        self._draw_axis(top, bottom)
+        self._draw_time_axis(top, bottom)
         self._draw_critical_path()
         self._draw_legend()
-        return self.canvas.document(self._summary())
+        return self.canvas.document(self._accessible_description())
 
-    def _x(self, moment: float) -> float:
+    def _time_to_x(self, moment: float) -> float:
         return self.left + moment * self.scale
 
-    def _summary(self) -> str:
-        return f"NovaCron boot {self.report.boot_id}: {outcome(self.report)}"
+    def _accessible_description(self) -> str:
+        return f"NovaCron boot {self.report.boot_id}: {describe_boot_outcome(self.report)}"
 
     def _draw_title(self) -> None:
         report, canvas = self.report, self.canvas
         when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(report.started))
         colour = _FAILED if report.failure is not None else _INK
-        canvas.text(
-            16, 30, f"Boot {report.boot_id[:8]}: {outcome(report)}", size=19, fill=colour, bold=True
+        canvas.draw_text(
+            16,
+            30,
+            f"Boot {report.boot_id[:8]}: {describe_boot_outcome(report)}",
+            size=19,
+            fill=colour,
+            bold=True,
         )
         entered = sum(1 for record in report.components if record["attempts"])
         details = f"{when}, {entered} of {len(report.components)} components started, schedule {report.data['schedule']}"
         found = efficiency(report)
         if found is not None:
             details += f", parallel efficiency {found:.3f}"
-        canvas.text(16, 50, details, fill=_MUTED)
+        canvas.draw_text(16, 50, details, fill=_MUTED)
         canvas.height = 62.0
         failure = report.failure
         if failure is not None:
             why = f": {failure['why']}" if failure["why"] else ""
-            self._draw_note(f"{failure['what']}{why}", _FAILED)
+            self._draw_note_under_title(f"{failure['what']}{why}", _FAILED)
         degraded = report.data["degraded"]
         for entry in degraded[:5]:
-            self._draw_note(f"{entry['name']} is degraded: {entry['why']}", _FALLBACK)
+            self._draw_note_under_title(f"{entry['name']} is degraded: {entry['why']}", _FALLBACK)
         if len(degraded) > 5:
-            self._draw_note(f"and {len(degraded) - 5} more are degraded", _FALLBACK)
+            self._draw_note_under_title(f"and {len(degraded) - 5} more are degraded", _FALLBACK)
 
-    def _draw_note(self, words: str, colour: str) -> None:
+    def _draw_note_under_title(self, text: str, colour: str) -> None:
         room = int((self.canvas.width - 32) / _CHAR_PX)
-        words = words if len(words) <= room else words[: room - 1] + "…"
-        self.canvas.text(16, self.canvas.height + 8, words, fill=colour)
+        text = text if len(text) <= room else text[: room - 1] + "…"
+        self.canvas.draw_text(16, self.canvas.height + 8, text, fill=colour)
         self.canvas.height += 18.0
 
     def _add_row(self, label: str, *, bold: bool = False, fill: str = _INK) -> float:
         """Add a labelled row to the chart, and return the y coordinate of its bar."""
         top = self.canvas.height
         self.canvas.height += _ROW_PX
-        self.canvas.text(self.left - 10, top + 14.5, label, anchor="end", bold=bold, fill=fill)
+        self.canvas.draw_text(self.left - 10, top + 14.5, label, anchor="end", bold=bold, fill=fill)
         return top + (_ROW_PX - _BAR_PX) / 2
 
     def _draw_bar(self, start: float, end: float, y: float, style: str, hint: str) -> None:
-        x, width = self._x(start), max((end - start) * self.scale, 1.2)
+        x, width = self._time_to_x(start), max((end - start) * self.scale, 1.2)
         canvas = self.canvas
         if style == "wait":
-            canvas.rect(x, y + _BAR_PX / 2 - 1.5, width, 3, _WAIT, hint=hint)
+            canvas.draw_rect(x, y + _BAR_PX / 2 - 1.5, width, 3, _WAIT, hint=hint)
         elif style == "sleep":
-            canvas.rect(x, y, width, _BAR_PX, "url(#sleep)", hint=hint, stroke="#a9771b")
+            canvas.draw_rect(x, y, width, _BAR_PX, "url(#sleep)", hint=hint, stroke="#a9771b")
         elif style == "failed":
-            canvas.rect(x, y, width, _BAR_PX, "#f3d3d0", hint=hint, stroke=_FAILED)
+            canvas.draw_rect(x, y, width, _BAR_PX, "#f3d3d0", hint=hint, stroke=_FAILED)
             reach = min(width / 2, 4.0)
             middle = x + width / 2
-            canvas.line(middle - reach, y + 2, middle + reach, y + _BAR_PX - 2, _FAILED, 1.6)
-            canvas.line(middle - reach, y + _BAR_PX - 2, middle + reach, y + 2, _FAILED, 1.6)
+            canvas.draw_line(middle - reach, y + 2, middle + reach, y + _BAR_PX - 2, _FAILED, 1.6)
+            canvas.draw_line(middle - reach, y + _BAR_PX - 2, middle + reach, y + 2, _FAILED, 1.6)
         else:
             colour = {"work": _WORK, "fallback": _FALLBACK, "prelude": _PRELUDE}[style]
-            canvas.rect(x, y, width, _BAR_PX, colour, hint=hint)
+            canvas.draw_rect(x, y, width, _BAR_PX, colour, hint=hint)
 
-    def _draw_label(self, end: float, y: float, words: str, fill: str = _MUTED) -> None:
-        self.canvas.text(self._x(end) + 6, y + 10, words, size=11, fill=fill, halo=True)
+    def _draw_bar_label(self, end: float, y: float, words: str, fill: str = _MUTED) -> None:
+        self.canvas.draw_text(
+            self._time_to_x(end) + 6, y + 10, words, size=11, fill=fill, halo=True
+        )
 
-    def _draw_prelude(self) -> None:
+    def _draw_pre_engine_steps(self) -> None:
         for record in self.report.prelude:
             y = self._add_row(record["name"], fill=_MUTED)
             took = duration(record["end"] - record["start"])
             self._draw_bar(record["start"], record["end"], y, "prelude", f"{record['name']} {took}")
-            self._draw_label(record["end"], y, took)
+            self._draw_bar_label(record["end"], y, took)
 
-    def _draw_phase(self, phase: PhaseRecord) -> None:
+    def _draw_phase_band(self, phase: PhaseRecord) -> None:
         members = sorted(
             (
                 record
@@ -160,20 +167,22 @@ class Waterfall:
         top = self.canvas.height + 4
         height = 22.0 + _ROW_PX * len(members)
         colour = _BANDS.get(phase["name"], "#eceff3")
-        self.canvas.rect(8, top, self.canvas.width - 16, height, colour, opacity=0.45)
+        self.canvas.draw_rect(8, top, self.canvas.width - 16, height, colour, opacity=0.45)
         width = max((end - phase["start"]) * self.scale, 2.0)
-        self.canvas.rect(self._x(phase["start"]), top, width, height, colour, stroke="#c5ced8")
+        self.canvas.draw_rect(
+            self._time_to_x(phase["start"]), top, width, height, colour, stroke="#c5ced8"
+        )
         words = f"{phase['name']}, {duration(end - phase['start'])}"
         if phase["outcome"] not in ("ready", None):
             words += f", {phase['outcome']}"
         bad = phase["outcome"] in ("failed", "timeout")
-        self.canvas.text(16, top + 15, words, bold=True, fill=_FAILED if bad else _INK)
+        self.canvas.draw_text(16, top + 15, words, bold=True, fill=_FAILED if bad else _INK)
         self.canvas.height = top + 20.0
         for record in members:
-            self._draw_component(record)
+            self._draw_component_row(record)
         self.canvas.height = top + height
 
-    def _draw_component(self, record: ComponentRecord) -> None:
+    def _draw_component_row(self, record: ComponentRecord) -> None:
         critical = record["name"] in self.path
         y = self._add_row(record["name"], bold=critical)
         self.anchors[record["name"]] = y + _BAR_PX / 2
@@ -204,15 +213,15 @@ class Waterfall:
             hint = f"{name} started its fallback in {duration(end - previous)}"
             self._draw_bar(previous, end, y, "fallback", hint)
         if critical:
-            self.canvas.rect(
-                self._x(first), y + _BAR_PX, max((end - first) * self.scale, 1.2), 3, _INK
+            self.canvas.draw_rect(
+                self._time_to_x(first), y + _BAR_PX, max((end - first) * self.scale, 1.2), 3, _INK
             )
         fill = _MUTED if record["ready"] is not None else _FAILED
-        self._draw_label(
+        self._draw_bar_label(
             end, y, _bar_label(record, self.end), "#9a5510" if record["fallback"] else fill
         )
 
-    def _draw_not_started(self) -> None:
+    def _draw_never_started_list(self) -> None:
         skipped = [record["name"] for record in self.report.components if not record["attempts"]]
         if not skipped:
             return
@@ -221,10 +230,10 @@ class Waterfall:
         for index, words in enumerate(textwrap.wrap(", ".join(skipped), room)):
             self.canvas.height += 17.0
             if index == 0:
-                self.canvas.text(16, self.canvas.height - 4, "never started:", fill=_MUTED)
-            self.canvas.text(112, self.canvas.height - 4, words, fill=_MUTED)
+                self.canvas.draw_text(16, self.canvas.height - 4, "never started:", fill=_MUTED)
+            self.canvas.draw_text(112, self.canvas.height - 4, words, fill=_MUTED)
 
-    def _draw_checkpoints(self) -> None:
+    def _draw_checkpoint_markers(self) -> None:
         if not self.report.checkpoints:
             return
         self.canvas.height += 6.0
@@ -232,33 +241,33 @@ class Waterfall:
         first = 1
         records = self.report.checkpoints
         for number, record in enumerate(records, 1):
-            x = self._x(record["at"])
+            x = self._time_to_x(record["at"])
             hint = f"{record['name']} at {duration(record['at'])}, took {duration(record['took'])}"
-            self.canvas.diamond(x, y, 4.5, _INK, hint)
+            self.canvas.draw_diamond(x, y, 4.5, _INK, hint)
             # Overlapping checkpoints share a label: "1-2".
-            if number < len(records) and self._x(records[number]["at"]) - x < 18:
+            if number < len(records) and self._time_to_x(records[number]["at"]) - x < 18:
                 continue
             words = str(number) if first == number else f"{first}-{number}"
-            self.canvas.text(x + 6, y + 4, words, size=11, fill=_MUTED, halo=True)
+            self.canvas.draw_text(x + 6, y + 4, words, size=11, fill=_MUTED, halo=True)
             first = number + 1
 
-    def _draw_axis(self, top: float, bottom: float) -> None:
+    def _draw_time_axis(self, top: float, bottom: float) -> None:
         step = tick_step(self.end)
         unit, factor, digits = ("ms", 1000.0, 0) if self.end < 2.0 else ("s", 1.0, 1)
         if step * factor < 1.0 and unit == "ms":
             digits = 1
         count = int(self.end / step) + 1
         seconds = self.report.seconds
-        marked = self._x(seconds) if seconds is not None else -math.inf
+        marked = self._time_to_x(seconds) if seconds is not None else -math.inf
         for index in range(count):
             moment = index * step
-            x = self._x(moment)
-            self.canvas.grid_line(x, top + 20, x, bottom, _GRID)
+            x = self._time_to_x(moment)
+            self.canvas.draw_grid_line(x, top + 20, x, bottom, _GRID)
             if abs(x - marked) < 20:
                 continue
             words = f"{moment * factor:.{digits}f}"
             for y in (top + 14, bottom + 14):
-                self.canvas.text(
+                self.canvas.draw_text(
                     x,
                     y,
                     words + (f" {unit}" if index == 0 else ""),
@@ -269,10 +278,10 @@ class Waterfall:
         if seconds is not None:
             failed = self.report.failure is not None
             colour = _FAILED if failed else _READY
-            x = self._x(seconds)
-            self.canvas.line(x, top + 4, x, bottom, colour, 1.5)
+            x = self._time_to_x(seconds)
+            self.canvas.draw_line(x, top + 4, x, bottom, colour, 1.5)
             word = "FAILED" if failed else "READY"
-            self.canvas.text(x + 5, top + 4, word, size=11, fill=colour, bold=True, halo=True)
+            self.canvas.draw_text(x + 5, top + 4, word, size=11, fill=colour, bold=True, halo=True)
         self.canvas.height = bottom + 22.0
 
     def _draw_critical_path(self) -> None:
@@ -284,9 +293,9 @@ class Waterfall:
             y = self.anchors[step.name] + _BAR_PX / 2 + 1.5
             if previous is not None:
                 x, before = previous
-                turn = self._x(step.start)
-                self.canvas.polyline([(x, before), (turn, before), (turn, y)], _INK)
-            previous = (self._x(step.end), y)
+                corner_x = self._time_to_x(step.start)
+                self.canvas.draw_polyline([(x, before), (corner_x, before), (corner_x, y)], _INK)
+            previous = (self._time_to_x(step.end), y)
 
     def _draw_legend(self) -> None:
         canvas = self.canvas
@@ -302,17 +311,17 @@ class Waterfall:
         for style, words in entries:
             start = (x - self.left) / self.scale
             self._draw_bar(start, start + 26 / self.scale, y, style, words)
-            canvas.text(x + 32, y + 10, words)
+            canvas.draw_text(x + 32, y + 10, words)
             x += 32 + _CHAR_PX * len(words) + 22
-        canvas.rect(x, y + 5, 26, 3, _INK)
-        canvas.text(x + 32, y + 10, "critical path (bold names)")
+        canvas.draw_rect(x, y + 5, 26, 3, _INK)
+        canvas.draw_text(x + 32, y + 10, "critical path (bold names)")
         canvas.height = y + 26
         if self.report.checkpoints:
             words = "checkpoints: " + ", ".join(
                 f"{number} {record['name']} ({duration(record['took'])})"
                 for number, record in enumerate(self.report.checkpoints, 1)
             )
-            canvas.text(16, canvas.height + 4, words, size=11, fill=_MUTED)
+            canvas.draw_text(16, canvas.height + 4, words, size=11, fill=_MUTED)
             canvas.height += 16
         canvas.height += 6
 
@@ -340,6 +349,6 @@ def tick_step(span: float) -> float:
     return 10.0 * magnitude
 
 
-def as_svg(report: Report) -> str:
+def as_svg(report: BootReport) -> str:
     """Render a boot report as a self-contained SVG waterfall chart."""
-    return Waterfall(report).draw()
+    return BootChart(report).draw()

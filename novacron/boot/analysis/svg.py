@@ -14,7 +14,7 @@ _HATCH: Final = (
 )
 
 
-class Canvas:
+class SvgCanvas:
     """An SVG canvas that grows downwards; ``height`` is where the next row starts."""
 
     def __init__(self, width: float) -> None:
@@ -23,7 +23,7 @@ class Canvas:
         self._background: list[str] = []
         self._shapes: list[str] = []
 
-    def rect(
+    def draw_rect(
         self,
         x: float,
         y: float,
@@ -43,27 +43,35 @@ class Canvas:
             attributes += f' stroke="{stroke}" stroke-width="1"'
         if opacity < 1.0:
             attributes += f' opacity="{opacity}"'
-        shape = f"<rect {attributes}>{_title(hint)}</rect>" if hint else f"<rect {attributes}/>"
+        shape = (
+            f"<rect {attributes}>{_svg_title_element(hint)}</rect>"
+            if hint
+            else f"<rect {attributes}/>"
+        )
         self._shapes.append(shape)
 
-    def line(self, x1: float, y1: float, x2: float, y2: float, stroke: str, width: float) -> None:
-        self._shapes.append(_line(x1, y1, x2, y2, stroke, width))
+    def draw_line(
+        self, x1: float, y1: float, x2: float, y2: float, stroke: str, width: float
+    ) -> None:
+        self._shapes.append(_svg_line_element(x1, y1, x2, y2, stroke, width))
 
-    def grid_line(self, x1: float, y1: float, x2: float, y2: float, stroke: str) -> None:
+    def draw_grid_line(self, x1: float, y1: float, x2: float, y2: float, stroke: str) -> None:
         """Draw a grid line behind all other shapes."""
-        self._background.append(_line(x1, y1, x2, y2, stroke, 1.0))
+        self._background.append(_svg_line_element(x1, y1, x2, y2, stroke, 1.0))
 
-    def polyline(self, points: Sequence[tuple[float, float]], stroke: str) -> None:
+    def draw_polyline(self, points: Sequence[tuple[float, float]], stroke: str) -> None:
         path = " ".join(f"{x:.2f},{y:.2f}" for x, y in points)
         self._shapes.append(
             f'<polyline points="{path}" fill="none" stroke="{stroke}" stroke-width="1.2"/>'
         )
 
-    def diamond(self, x: float, y: float, radius: float, fill: str, hint: str) -> None:
+    def draw_diamond(self, x: float, y: float, radius: float, fill: str, hint: str) -> None:
         points = f"{x:.2f},{y - radius:.2f} {x + radius:.2f},{y:.2f} {x:.2f},{y + radius:.2f} {x - radius:.2f},{y:.2f}"
-        self._shapes.append(f'<polygon points="{points}" fill="{fill}">{_title(hint)}</polygon>')
+        self._shapes.append(
+            f'<polygon points="{points}" fill="{fill}">{_svg_title_element(hint)}</polygon>'
+        )
 
-    def text(
+    def draw_text(
         self,
         x: float,
         y: float,
@@ -92,7 +100,7 @@ class Canvas:
             [
                 f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" '
                 f'viewBox="0 0 {width} {height}" font-family="{_FONT}" role="img">',
-                _title(description),
+                _svg_title_element(description),
                 f"<defs>{_HATCH}</defs>",
                 f'<rect width="{width}" height="{height}" fill="#ffffff"/>',
                 *self._background,
@@ -105,22 +113,22 @@ class Canvas:
 
 def escape(words: str) -> str:
     """Escape text for XML, replacing characters that XML 1.0 forbids with U+FFFD."""
-    kept = "".join(
+    valid = "".join(
         character
         if character >= " " and not "\ud800" <= character <= "\udfff" and character not in "￾￿"
         else "�"
         for character in words
     )
     return (
-        kept.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;").replace('"', "&quot;")
+        valid.replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;").replace('"', "&quot;")
     )
 
 
-def _title(words: str) -> str:
+def _svg_title_element(words: str) -> str:
     return f"<title>{escape(words)}</title>"
 
 
-def _line(x1: float, y1: float, x2: float, y2: float, stroke: str, width: float) -> str:
+def _svg_line_element(x1: float, y1: float, x2: float, y2: float, stroke: str, width: float) -> str:
     return (
         f'<line x1="{x1:.2f}" y1="{y1:.2f}" x2="{x2:.2f}" y2="{y2:.2f}" '
         f'stroke="{stroke}" stroke-width="{width:g}"/>'

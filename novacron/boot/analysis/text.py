@@ -6,7 +6,7 @@ import time
 from collections.abc import Sequence
 from typing import Literal
 
-from novacron.boot.report import Report
+from novacron.boot.report import BootReport
 
 
 def duration(seconds: float | None) -> str:
@@ -20,13 +20,13 @@ def duration(seconds: float | None) -> str:
     return f"{seconds:.1f} s"
 
 
-def heading(report: Report) -> str:
+def heading(report: BootReport) -> str:
     """Return a one-line heading with the boot's id, start time and outcome."""
     when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(report.started))
-    return f"boot {report.boot_id[:8]} at {when}: {outcome(report)}"
+    return f"boot {report.boot_id[:8]} at {when}: {describe_boot_outcome(report)}"
 
 
-def outcome(report: Report) -> str:
+def describe_boot_outcome(report: BootReport) -> str:
     if report.seconds is None:
         return f"{report.state}, still in progress"
     if report.failure is not None:

@@ -32,15 +32,15 @@ class AdminServiceError(ApiError, UnavailableError):
     code = "cli.admin_service"
 
 
-def admin_group() -> grp.struct_group | None:
+def lookup_admin_group() -> grp.struct_group | None:
     try:
         return grp.getgrnam(installation.ADMIN_GROUP)
     except KeyError:
         return None
 
 
-def is_administrator() -> bool:
-    group = admin_group()
+def is_caller_in_admin_group() -> bool:
+    group = lookup_admin_group()
     return group is not None and group.gr_gid in (os.getegid(), *os.getgroups())
 
 
@@ -54,8 +54,8 @@ def run_command(arguments: Sequence[str]) -> int:
 
 def send_request(content: dict[str, Any]) -> dict[str, Any]:
     """Return the admin service's response; raise NotAdministratorError or AdminServiceError."""
-    if not is_administrator():
-        raise _permission_error()
+    if not is_caller_in_admin_group():
+        raise _not_administrator_error()
     line = json.dumps({**content, "environment": dict(os.environ)}).encode() + b"\n"
     with socket.socket(socket.AF_UNIX) as connection:
         try:
@@ -72,7 +72,7 @@ def send_request(content: dict[str, Any]) -> dict[str, Any]:
         try:
             socket.send_fds(connection, [b"\0"], [0, 1, 2, directory])
             connection.sendall(line)
-            response: dict[str, Any] = json.loads(_read_response(connection))
+            response: dict[str, Any] = json.loads(_read_admin_service_response(connection))
         except (OSError, ValueError) as exc:
             raise AdminServiceError(
                 "the command ended without a result",
@@ -84,7 +84,7 @@ def send_request(content: dict[str, Any]) -> dict[str, Any]:
     return response
 
 
-def _read_response(connection: socket.socket) -> bytes:
+def _read_admin_service_response(connection: socket.socket) -> bytes:
     received = b""
     while not received.endswith(b"\n"):
         try:
@@ -97,8 +97,8 @@ def _read_response(connection: socket.socket) -> bytes:
     return received
 
 
-def _permission_error() -> NotAdministratorError:
-    name, group = installation.ADMIN_GROUP, admin_group()
+def _not_administrator_error() -> NotAdministratorError:
+    name, group = installation.ADMIN_GROUP, lookup_admin_group()
     try:
         user = pwd.getpwuid(os.geteuid()).pw_name
     except KeyError:

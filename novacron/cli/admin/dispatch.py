@@ -42,10 +42,10 @@ def run(args: argparse.Namespace, arguments: Sequence[str], command: Callable[[]
     root = find_data_directory(args, os.environ)
     if is_root:
         return _run_as_root(args, root, command)
-    if needs_service(root) and (uses_data_directory(args) or _is_one_of(args, _SHOW_SETTINGS)):
+    if needs_service(root) and (uses_data_directory(args) or _is_command_in(args, _SHOW_SETTINGS)):
         from novacron.cli.admin import channel
 
-        if channel.is_administrator() or not _is_one_of(args, _CONFIGURATION_ONLY):
+        if channel.is_caller_in_admin_group() or not _is_command_in(args, _CONFIGURATION_ONLY):
             return channel.run_command(arguments)
     return command()
 
@@ -72,15 +72,15 @@ def asks_node(args: argparse.Namespace) -> bool:
 
 def uses_data_directory(args: argparse.Namespace) -> bool:
     """Return whether the command reads more of the data directory than address and token."""
-    if _is_one_of(args, ("audit verify",)):
+    if _is_command_in(args, ("audit verify",)):
         return not args.path
-    if _is_one_of(args, ("hde train",)):
+    if _is_command_in(args, ("hde train",)):
         return args.samples is None
-    if _is_one_of(args, ("database verify",)):
+    if _is_command_in(args, ("database verify",)):
         return not args.backup
-    if _is_one_of(args, _CONFIGURATION_ONLY):
+    if _is_command_in(args, _CONFIGURATION_ONLY):
         return default_files(os.F_OK) != default_files(os.R_OK)
-    if _is_one_of(args, _PASS_PATHS_TO_NODE):
+    if _is_command_in(args, _PASS_PATHS_TO_NODE):
         return not args.address and selected_context(args) == LOCAL
     return not args.asks_node
 
@@ -91,7 +91,7 @@ def _run_as_node(args: argparse.Namespace, root: Path, command: Callable[[], int
         # For credential: references, which systemd resolves while the service runs.
         if os.path.isdir(installation.CREDENTIALS_DIRECTORY):
             os.environ.setdefault("CREDENTIALS_DIRECTORY", installation.CREDENTIALS_DIRECTORY)
-        if _is_one_of(args, _BEFORE_FIRST_START) and not os.path.lexists(root):
+        if _is_command_in(args, _BEFORE_FIRST_START) and not os.path.lexists(root):
             _create_data_directory(root)
     umask = os.umask(0o077)
     try:
@@ -105,7 +105,7 @@ def _run_as_root(args: argparse.Namespace, root: Path, command: Callable[[], int
     """Run *command* for root, as the node's user if it uses the data directory."""
     caller = rights.current_user()
     node = node_user(root) or caller
-    sudo_user = _sudo_user()
+    sudo_user = _user_who_ran_sudo()
     if sudo_user and not _can_run_novacron(sudo_user):
         sudo_user = None
     if uses_data_directory(args) and not _can_run_novacron(node):
@@ -139,7 +139,7 @@ def _can_run_novacron(user: rights.User) -> bool:
     return rights.can_access(user, __file__, os.R_OK)
 
 
-def _sudo_user() -> rights.User | None:
+def _user_who_ran_sudo() -> rights.User | None:
     uid, gid = os.environ.get("SUDO_UID", ""), os.environ.get("SUDO_GID", "")
     if not (uid.isdecimal() and gid.isdecimal() and int(uid)):
         return None
@@ -156,5 +156,5 @@ def _create_data_directory(root: Path) -> None:
         os.chown(root, node.uid, node.gid)
 
 
-def _is_one_of(args: argparse.Namespace, names: Sequence[str]) -> bool:
+def _is_command_in(args: argparse.Namespace, names: Sequence[str]) -> bool:
     return args.command in names or f"{args.command} {getattr(args, 'action', '')}" in names

@@ -21,7 +21,7 @@ from typing import Any
 
 from novacron import exits, installation, locales, rights
 from novacron.cli import main as run_command_line
-from novacron.cli.admin.channel import admin_group
+from novacron.cli.admin.channel import lookup_admin_group
 from novacron.cli.admin.dispatch import node_user
 from novacron.cli.local_node import describe_access
 from novacron.config.provenance import Override
@@ -35,7 +35,7 @@ _REQUEST_TIMEOUT_SECONDS = 30.0
 def main() -> int:
     """Check the caller's group, serve its request and return the service's exit status."""
     connection = socket.socket(fileno=os.dup(0))
-    caller, group = _peer_credentials(connection), admin_group()
+    caller, group = _socket_peer_user(connection), lookup_admin_group()
     node = node_user(installation.DATA_DIRECTORY)
     # The socket's mode enforces this too, but may have been changed.
     if group is None or group.gr_gid not in (caller.gid, *caller.groups):
@@ -46,7 +46,7 @@ def main() -> int:
         return exits.FAILED
     connection.settimeout(_REQUEST_TIMEOUT_SECONDS)
     _, (*streams, directory), _, _ = socket.recv_fds(connection, 1, 4)
-    request = _read_request(connection)
+    request = _read_json_request(connection)
     connection.settimeout(None)
     os.environ.clear()
     os.environ.update(request["environment"])
@@ -54,7 +54,7 @@ def main() -> int:
         with suppress(PermissionError):
             os.fchdir(directory)
         if "arguments" in request:
-            response = {"status": _run_request(connection, request, streams)}
+            response = {"status": _run_on_client_streams(connection, request, streams)}
         else:
             response = _describe_node_access(request["options"])
     with suppress(BrokenPipeError):
@@ -62,7 +62,7 @@ def main() -> int:
     return exits.OK
 
 
-def _peer_credentials(connection: socket.socket) -> rights.User:
+def _socket_peer_user(connection: socket.socket) -> rights.User:
     credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
     _, uid, gid = struct.unpack("iII", credentials)
     try:
@@ -73,7 +73,7 @@ def _peer_credentials(connection: socket.socket) -> rights.User:
     return rights.User(uid, gid, tuple(array.array("I", groups)))
 
 
-def _read_request(connection: socket.socket) -> dict[str, Any]:
+def _read_json_request(connection: socket.socket) -> dict[str, Any]:
     with connection.makefile("rb") as stream:
         request: dict[str, Any] = json.loads(stream.readline(_MAX_REQUEST_BYTES))
     return request
@@ -86,7 +86,9 @@ def _describe_node_access(options: dict[str, Any]) -> dict[str, Any]:
     return describe_access(args)
 
 
-def _run_request(connection: socket.socket, request: dict[str, Any], streams: Sequence[int]) -> int:
+def _run_on_client_streams(
+    connection: socket.socket, request: dict[str, Any], streams: Sequence[int]
+) -> int:
     for number, stream in enumerate(streams):
         os.dup2(stream, number)
         os.close(stream)
@@ -94,7 +96,7 @@ def _run_request(connection: socket.socket, request: dict[str, Any], streams: Se
     sys.stdout.reconfigure(line_buffering=os.isatty(1))  # type: ignore[union-attr]
     locales.set_up_output(request.get("encoding", "utf-8"))
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    threading.Thread(target=_relay_interrupts, args=(connection,), daemon=True).start()
+    threading.Thread(target=_relay_ctrl_c_from_client, args=(connection,), daemon=True).start()
     try:
         return run_command_line(request["arguments"])
     finally:
@@ -103,7 +105,7 @@ def _run_request(connection: socket.socket, request: dict[str, Any], streams: Se
             sys.stdout.flush()
 
 
-def _relay_interrupts(connection: socket.socket) -> None:
+def _relay_ctrl_c_from_client(connection: socket.socket) -> None:
     main_thread = threading.main_thread().ident or 0
     with suppress(OSError):
         while connection.recv(1):

@@ -30,7 +30,7 @@ _HIDDEN_FROM_SERVICE = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
 _BLOCK_BYTES = 8 * 1024 * 1024
 
 
-class Staging:
+class FileStaging:
     """One command's temporary copies in the data directory; a lazy context manager."""
 
     def __init__(self, args: argparse.Namespace, *, detaching_option: str = "") -> None:
@@ -42,7 +42,7 @@ class Staging:
         self._cleanup = ExitStack()
         self.skipped: list[str] = []  # Directory entries, each with the reason.
 
-    def __enter__(self) -> Staging:
+    def __enter__(self) -> FileStaging:
         return self
 
     def __exit__(self, *exc: object) -> None:
@@ -58,14 +58,14 @@ class Staging:
         if not is_utf8:
             if not self._shares_data_directory():
                 return None
-        elif not self._may_need_copy(path) or (
-            not self._is_hidden(path) and _is_readable_tree(path)
+        elif not self._may_need_staging(path) or (
+            not self._is_hidden_by_sandbox(path) and _is_readable_tree(path)
         ):
             return None
-        with _map_os_errors("read", path):
+        with _os_errors_as_cli_errors("read", path):
             with rights.as_reader(path):
-                found = path.stat()
-            if stat.S_ISDIR(found.st_mode) and not recursive:
+                file_stat = path.stat()
+            if stat.S_ISDIR(file_stat.st_mode) and not recursive:
                 raise ArgumentError(
                     f"cannot send {text}", why="the path is a directory", remedy="add --recursive"
                 )
@@ -74,29 +74,33 @@ class Staging:
                 if path.name in ("", "..") or not locales.is_utf8(path.name)
                 else path.name
             )
-            copy = self._new_directory(text) / name
-            self._copy(path, copy, found, overwrite=False)
+            copy = self._create_temp_directory(text) / name
+            self._copy(path, copy, file_stat, overwrite=False)
         return copy
 
     def stage_destination(self, text: str, *, is_utf8: bool = True) -> Path | None:
         """Return an empty staging directory to receive into, or None as :meth:`stage_source` does."""
         path = Path(text)
-        if not (self._may_need_copy(path) if is_utf8 else self._shares_data_directory()):
+        if not (self._may_need_staging(path) if is_utf8 else self._shares_data_directory()):
             return None
-        with _map_os_errors("write to", path):
+        with _os_errors_as_cli_errors("write to", path):
             with rights.as_caller():
                 directory = next(one for one in (path, *path.absolute().parents) if one.is_dir())
-            if is_utf8 and not self._is_hidden(path) and os.access(directory, os.W_OK | os.X_OK):
+            if (
+                is_utf8
+                and not self._is_hidden_by_sandbox(path)
+                and os.access(directory, os.W_OK | os.X_OK)
+            ):
                 return None
             # Check now: the transfer may take hours.
             with rights.as_writer(directory / "file"):
                 if not os.access(directory, os.W_OK | os.X_OK):
                     raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
-            return self._new_directory(text)
+            return self._create_temp_directory(text)
 
     def deliver(self, received: Path, target: Path, *, overwrite: bool) -> None:
         """Copy the file or directory *received* to *target*, which the caller named."""
-        with _map_os_errors("write to", target):
+        with _os_errors_as_cli_errors("write to", target):
             with rights.as_caller():
                 missing = [one for one in target.parents if not one.exists()]
             for directory in reversed(missing):
@@ -105,10 +109,10 @@ class Staging:
             self._copy(received, target, received.lstat(), overwrite=overwrite)
 
     @cached_property
-    def _root(self) -> Path:
+    def _data_directory(self) -> Path:
         return find_data_directory(self._args, os.environ)
 
-    def _may_need_copy(self, path: Path) -> bool:
+    def _may_need_staging(self, path: Path) -> bool:
         return self._enabled and not rights.belongs_to_node(path)
 
     def _shares_data_directory(self) -> bool:
@@ -119,43 +123,45 @@ class Staging:
         )
         return (
             is_local
-            and installation.owner_of(self._root) == os.geteuid()
-            and locales.is_utf8(str(self._root))
+            and installation.owner_of(self._data_directory) == os.geteuid()
+            and locales.is_utf8(str(self._data_directory))
         )
 
-    def _is_hidden(self, path: Path) -> bool:
+    def _is_hidden_by_sandbox(self, path: Path) -> bool:
         with rights.as_caller():
             real = Path(os.path.realpath(path))
         hidden = any(real.is_relative_to(one) for one in _HIDDEN_FROM_SERVICE)
-        return hidden and installation.is_service_directory(self._root)
+        return hidden and installation.is_service_directory(self._data_directory)
 
-    def _new_directory(self, text: str) -> Path:
+    def _create_temp_directory(self, text: str) -> Path:
         if self._detaching_option:
             raise ArgumentError(
                 f"cannot use {self._detaching_option} with {text}",
                 why="the path is inaccessible to the node or is not UTF-8, so this command must copy the files",
-                remedy=f"omit {self._detaching_option}, or use a path in {self._root}/transfers",
+                remedy=f"omit {self._detaching_option}, or use a path in {self._data_directory}/transfers",
             )
-        area = self._root / "staging"
+        area = self._data_directory / "staging"
         area.mkdir(0o700, exist_ok=True)
         # Each command holds a shared lock. One that gets it exclusively removes stale copies.
         lock = os.open(area, os.O_RDONLY | os.O_DIRECTORY)
         self._cleanup.callback(os.close, lock)
         with suppress(BlockingIOError):
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            for left in area.iterdir():
-                _remove_tree(left)
+            for stale in area.iterdir():
+                _remove_tree(stale)
         fcntl.flock(lock, fcntl.LOCK_SH)
         directory = Path(tempfile.mkdtemp(dir=area))
         self._cleanup.callback(_remove_tree, directory)
         return directory
 
-    def _copy(self, source: Path, target: Path, found: os.stat_result, *, overwrite: bool) -> None:
+    def _copy(
+        self, source: Path, target: Path, file_stat: os.stat_result, *, overwrite: bool
+    ) -> None:
         """Copy a file or tree with its modes and times, opening each side as the proper user."""
-        if stat.S_ISREG(found.st_mode):
-            _copy_file(source, target, overwrite=overwrite)
+        if stat.S_ISREG(file_stat.st_mode):
+            _copy_file_atomically(source, target, overwrite=overwrite)
             return
-        if not stat.S_ISDIR(found.st_mode):
+        if not stat.S_ISDIR(file_stat.st_mode):
             raise OSError(errno.EINVAL, "not a regular file or directory", str(source))
         with rights.as_reader(source):
             entries = {entry: entry.lstat() for entry in sorted(source.iterdir())}
@@ -174,7 +180,7 @@ class Staging:
                 self._copy(entry, target / entry.name, status, overwrite=overwrite)
         if is_new:
             with rights.as_writer(target):
-                _copy_attributes(target, found)
+                _copy_mode_and_times(target, file_stat)
 
 
 def refuse_existing(target: Path) -> None:
@@ -198,18 +204,18 @@ def _is_readable_tree(path: Path) -> bool:
     )
 
 
-def _copy_file(source: Path, target: Path, *, overwrite: bool) -> None:
+def _copy_file_atomically(source: Path, target: Path, *, overwrite: bool) -> None:
     if not overwrite:
         refuse_existing(target)
     with rights.as_reader(source):
         original = source.open("rb", buffering=0)
     part = target.with_name(f".{secrets.token_hex(4)}.novacron-part")
     with original, rights.as_writer(target):
-        found = os.fstat(original.fileno())
+        file_stat = os.fstat(original.fileno())
         descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         try:
-            _copy_data(original.fileno(), descriptor, found.st_size)
-            _copy_attributes(descriptor, found)
+            _copy_data(original.fileno(), descriptor, file_stat.st_size)
+            _copy_mode_and_times(descriptor, file_stat)
             os.fsync(descriptor)
             part.replace(target)
         finally:
@@ -236,10 +242,10 @@ def _copy_data(source: int, target: int, size_bytes: int) -> None:
             offset += copied
 
 
-def _copy_attributes(target: Path | int, found: os.stat_result) -> None:
+def _copy_mode_and_times(target: Path | int, file_stat: os.stat_result) -> None:
     # No set-user-ID bit: the copy may become root's.
-    os.chmod(target, found.st_mode & 0o777)
-    os.utime(target, ns=(found.st_atime_ns, found.st_mtime_ns))
+    os.chmod(target, file_stat.st_mode & 0o777)
+    os.utime(target, ns=(file_stat.st_atime_ns, file_stat.st_mtime_ns))
 
 
 def _remove_tree(path: Path) -> None:
@@ -255,7 +261,7 @@ def _remove_tree(path: Path) -> None:
 
 
 @contextmanager
-def _map_os_errors(action: str, path: Path) -> Iterator[None]:
+def _os_errors_as_cli_errors(action: str, path: Path) -> Iterator[None]:
     try:
         yield
     except OSError as exc:

@@ -23,11 +23,11 @@ from novacron.durable import write_durably
 MAX_FILE_BYTES: Final = 64 * 1024**2
 
 
-def add_actions(actions: Subparsers) -> None:
+def add_backup_commands(actions: Subparsers) -> None:
     parser = add_node_action(
         actions,
         "backup",
-        backup,
+        back_up_cluster,
         "Back up the cluster state to a file",
         "Save the cluster state to FILE, readable only by you: members, VMs, images, pools,\ncertificates and token hashes. The backup contains no disks and no keys.",
         [("novacron cluster backup /mnt/backup/cluster-$(date +%F).backup", "run on any node")],
@@ -37,7 +37,7 @@ def add_actions(actions: Subparsers) -> None:
     parser = add_node_action(
         actions,
         "restore",
-        restore,
+        restore_cluster,
         "Restore missing records from a backup",
         "Restore the records in FILE that are missing from the cluster state, for example after\n`cluster recover --start-over`. Existing records are kept, no VM is started, and revocations\nstay in effect. Shows the plan and asks for confirmation. FILE may be up to 64 MiB.",
         [("novacron cluster restore /mnt/backup/cluster-2026-05-01.backup", "run on a voter")],
@@ -51,7 +51,7 @@ def add_actions(actions: Subparsers) -> None:
     )
 
 
-def backup(args: argparse.Namespace) -> int:
+def back_up_cluster(args: argparse.Namespace) -> int:
     path: Path = args.file
     with rights.as_writer(path):
         if os.path.lexists(path) and not (args.force and path.is_file()):
@@ -59,8 +59,8 @@ def backup(args: argparse.Namespace) -> int:
             raise ArgumentError(
                 f"cannot write {path}", why="the file already exists", remedy=remedy
             )
-    follower, data = RetryingClient(args, warn), bytearray()
-    part = follower.client.post("cluster/backup", {})
+    retrying, data = RetryingClient(args, warn), bytearray()
+    part = retrying.client.post("cluster/backup", {})
     while True:
         data += base64.b64decode(part["data"])
         if len(data) >= part["size_bytes"]:
@@ -73,7 +73,7 @@ def backup(args: argparse.Namespace) -> int:
             )
         # Fetching a part is read-only, so retrying is safe.
         request = {"id": part["id"], "offset": len(data)}
-        part = follower.retry(partial(_fetch_part, follower, request))
+        part = retrying.retry(partial(_fetch_backup_part, retrying, request))
     try:
         with rights.as_writer(path):
             write_durably(path, bytes(data))
@@ -84,11 +84,11 @@ def backup(args: argparse.Namespace) -> int:
     return 0
 
 
-def _fetch_part(follower: RetryingClient, request: Mapping[str, Any]) -> Any:
-    return follower.client.post("cluster/backup", request)
+def _fetch_backup_part(retrying: RetryingClient, request: Mapping[str, Any]) -> Any:
+    return retrying.client.post("cluster/backup", request)
 
 
-def restore(args: argparse.Namespace) -> int:
+def restore_cluster(args: argparse.Namespace) -> int:
     try:
         with rights.as_reader(args.file), args.file.open("rb") as file:
             data = file.read(MAX_FILE_BYTES + 1)
@@ -97,15 +97,15 @@ def restore(args: argparse.Namespace) -> int:
     if len(data) > MAX_FILE_BYTES:
         raise ArgumentError(f"{args.file} is not a cluster backup", why="the file exceeds 64 MiB")
     client = client_for(args)
-    request = {"id": _upload(client, data), "with_tokens": args.with_tokens}
+    request = {"id": _upload_backup(client, data), "with_tokens": args.with_tokens}
     if not args.yes:
-        _confirm(args, client.post("cluster/restore", request | {"dry_run": True}))
-    answer = client.post("cluster/restore", request)
-    print(as_json(answer) if args.json else _format_summary(answer, "Restored"))
+        _confirm_restore(args, client.post("cluster/restore", request | {"dry_run": True}))
+    response = client.post("cluster/restore", request)
+    print(as_json(response) if args.json else _format_restore_summary(response, "Restored"))
     return 0
 
 
-def _upload(client: NodeClient, data: bytes) -> str:
+def _upload_backup(client: NodeClient, data: bytes) -> str:
     upload = client.post("cluster/restore/parts", {})
     step = upload["part_bytes"]
     for offset in range(0, len(data), step):
@@ -114,8 +114,8 @@ def _upload(client: NodeClient, data: bytes) -> str:
     return str(upload["id"])
 
 
-def _confirm(args: argparse.Namespace, plan: Mapping[str, Any]) -> None:
-    print(_format_summary(plan, "Would restore"), file=sys.stderr)
+def _confirm_restore(args: argparse.Namespace, plan: Mapping[str, Any]) -> None:
+    print(_format_restore_summary(plan, "Would restore"), file=sys.stderr)
     if not sys.stdin.isatty() or args.json:
         raise ArgumentError(
             "nothing was restored", why="cannot prompt for confirmation", remedy="add --yes"
@@ -125,13 +125,13 @@ def _confirm(args: argparse.Namespace, plan: Mapping[str, Any]) -> None:
         raise ArgumentError("nothing was restored", why="cancelled at the prompt")
 
 
-def _format_summary(answer: Mapping[str, Any], verb: str) -> str:
-    restored = answer["restored"]
+def _format_restore_summary(response: Mapping[str, Any], verb: str) -> str:
+    restored = response["restored"]
     text = (
-        f"{verb} {sum(restored.values())} of the {answer['records']} records in the backup of "
-        f"{cell(answer['created'])}."
+        f"{verb} {sum(restored.values())} of the {response['records']} records in the backup of "
+        f"{cell(response['created'])}."
     )
     text += "".join(f"\n  {cell(name)}: {count}" for name, count in sorted(restored.items()))
-    if answer["tokens_left_out"]:
-        text += f"\nAPI tokens skipped because they may have been revoked since: {answer['tokens_left_out']}. Use --with-tokens to restore them."
+    if response["tokens_left_out"]:
+        text += f"\nAPI tokens skipped because they may have been revoked since: {response['tokens_left_out']}. Use --with-tokens to restore them."
     return text

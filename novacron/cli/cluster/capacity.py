@@ -39,7 +39,7 @@ def register(subparsers: Subparsers) -> None:
     capacity = add_node_action(
         actions,
         "capacity",
-        show_capacity,
+        show_node_capacity,
         "Show a node's capacity",
         "Show the node's memory and vCPU limits, how much is allocated to VMs, and the hypervisor.",
         [("novacron node capacity --json", "")],
@@ -117,7 +117,7 @@ def register(subparsers: Subparsers) -> None:
     remove.add_argument("node", metavar="NODE", help="node name or id")
     add_quiet_option(remove)
     add_shared_options(actions, forwardable=False)
-    stop_guests.register(actions)
+    stop_guests.add_stop_guests_command(actions)
 
 
 def _add_node_argument(parser: argparse.ArgumentParser) -> None:
@@ -131,25 +131,25 @@ def _node_path(args: argparse.Namespace, path: str) -> str:
     return f"nodes/{quote_segment(args.node)}/{path}" if args.node else path
 
 
-def _node_label(args: argparse.Namespace) -> str:
+def _node_display_name(args: argparse.Namespace) -> str:
     return cell(args.node) if args.node else "this node"
 
 
 def remove_node(args: argparse.Namespace) -> int:
-    answer = client_for(args).delete(f"cluster/nodes/{quote_segment(args.node)}")
-    fates = answer.get("fates", [])
-    left = "".join(f"{_describe_vm_outcome(vm)}\n" for vm in fates)
-    if others := sorted(set(answer["vms"]) - {vm["name"] for vm in fates}):
-        left += f"VMs that have not failed over: {cell(others)}\n"
+    response = client_for(args).delete(f"cluster/nodes/{quote_segment(args.node)}")
+    fates = response.get("fates", [])
+    vm_lines = "".join(f"{_describe_vm_after_node_removal(vm)}\n" for vm in fates)
+    if others := sorted(set(response["vms"]) - {vm["name"] for vm in fates}):
+        vm_lines += f"VMs that have not failed over: {cell(others)}\n"
     text = (
-        f"Removed node {cell(answer['name'])}\n{left}"
+        f"Removed node {cell(response['name'])}\n{vm_lines}"
         "The node rejoins if it is started again. To prevent that: "
-        f"novacron certificate revoke {cell(answer['node_id'])}"
+        f"novacron certificate revoke {cell(response['node_id'])}"
     )
-    return print_result(args, answer, text)
+    return print_result(args, response, text)
 
 
-def _describe_vm_outcome(vm: Mapping[str, Any]) -> str:
+def _describe_vm_after_node_removal(vm: Mapping[str, Any]) -> str:
     name = cell(vm["name"])
     if vm["fate"] == "lost":
         return f"{name} was lost with the node: {cell(vm['why'])}"
@@ -169,83 +169,86 @@ def drain_node(args: argparse.Namespace) -> int:
         else:
             print(_format_drain_plan(plan["moves"]))
         return 0 if all(move["node"] for move in plan["moves"]) else EXIT_FAILED
-    with TaskRunner(args) as work:
-        return work.run(
+    with TaskRunner(args) as runner:
+        return runner.run(
             [lambda client: client.post(_node_path(args, "node/drain"), body)],
             lambda task: (
-                f"{_node_label(args)} is drained: {_format_migrated(task['result']['moved'])}"
+                f"{_node_display_name(args)} is drained: {_format_migrated_vms(task['result']['moved'])}"
             ),
         )
 
 
-def _format_drain_plan(moves: Sequence[Mapping[str, Any]]) -> str:
-    if not moves:
+def _format_drain_plan(migrations: Sequence[Mapping[str, Any]]) -> str:
+    if not migrations:
         return "no VMs on this node"
     rows = [
-        [move["vm"], move["node"] or "stays", _format_duration([move]), move["why"]]
-        for move in moves
+        [move["vm"], move["node"] or "stays", _format_migration_time([move]), move["why"]]
+        for move in migrations
     ]
     text = table(("vm", "destination", "duration", "reason"), rows, wrap_last=True)
-    going = [move for move in moves if move["node"]]
-    total = _format_duration(going) if len(going) > 1 else None
+    placed = [move for move in migrations if move["node"]]
+    total = _format_migration_time(placed) if len(placed) > 1 else None
     return f"{text}\ntotal: {total}" if total else text
 
 
-def _format_duration(moves: Sequence[Mapping[str, Any]]) -> str | None:
-    if any(move.get("seconds_high") is None for move in moves):
+def _format_migration_time(migrations: Sequence[Mapping[str, Any]]) -> str | None:
+    if any(move.get("seconds_high") is None for move in migrations):
         return None
     return format_estimate(
-        *(sum(move[end] for move in moves) for end in ("seconds_low", "seconds_high"))
+        *(sum(move[end] for move in migrations) for end in ("seconds_low", "seconds_high"))
     )
 
 
-def _format_migrated(names: Sequence[str]) -> str:
+def _format_migrated_vms(names: Sequence[str]) -> str:
     return f"migrated {', '.join(map(cell, names))}" if names else "no VMs to migrate"
 
 
 def undrain_node(args: argparse.Namespace) -> int:
-    def summarize(task: Task) -> str:
-        return f"{_node_label(args)} accepts new VMs"
+    def describe_undrained_node(task: Task) -> str:
+        return f"{_node_display_name(args)} accepts new VMs"
 
-    with TaskRunner(args) as work:
-        return work.run(
-            [lambda client: client.post(_node_path(args, "node/undrain"), None)], summarize
+    with TaskRunner(args) as runner:
+        return runner.run(
+            [lambda client: client.post(_node_path(args, "node/undrain"), None)],
+            describe_undrained_node,
         )
 
 
 def cordon_node(args: argparse.Namespace) -> int:
     body = {"reason": args.reason} | ({"until": args.until} if args.until else {})
-    answer = client_for(args).post(_node_path(args, "node/cordon"), body)
+    response = client_for(args).post(_node_path(args, "node/cordon"), body)
     undo = f"`novacron node uncordon{' ' + cell(args.node) if args.node else ''}`"
     ends = f" until {format_time(args.until)}" if args.until else ""
-    return print_result(args, answer, f"{_node_label(args)} is cordoned{ends}; undo with {undo}")
+    return print_result(
+        args, response, f"{_node_display_name(args)} is cordoned{ends}; undo with {undo}"
+    )
 
 
 def uncordon_node(args: argparse.Namespace) -> int:
-    answer = client_for(args).post(_node_path(args, "node/uncordon"), None)
-    return print_result(args, answer, f"{_node_label(args)} accepts new VMs")
+    response = client_for(args).post(_node_path(args, "node/uncordon"), None)
+    return print_result(args, response, f"{_node_display_name(args)} accepts new VMs")
 
 
-def show_capacity(args: argparse.Namespace) -> int:
-    answer = client_for(args).get(_node_path(args, "node/capacity"), "")
-    print(as_json(answer) if args.json else pairs(_capacity_fields(answer)))
+def show_node_capacity(args: argparse.Namespace) -> int:
+    response = client_for(args).get(_node_path(args, "node/capacity"), "")
+    print(as_json(response) if args.json else pairs(_format_capacity_fields(response)))
     return 0
 
 
-def _capacity_fields(found: Mapping[str, Any]) -> dict[str, str]:
-    qemu = found["qemu"]
+def _format_capacity_fields(capacity: Mapping[str, Any]) -> dict[str, str]:
+    qemu = capacity["qemu"]
     why = f": {qemu['why']}" if qemu["why"] else ""
-    shown = {
-        "memory": f"{format_size(found['memory_committed_bytes'])} of {format_size(found['memory_limit_bytes'])} "
-        f"allocated (host has {format_size(found['memory_bytes'])})",
-        "vCPUs": f"{found['cpus_committed']} of {found['cpus_limit']} allocated "
-        f"(host has {found['cpus']})",
+    fields = {
+        "memory": f"{format_size(capacity['memory_committed_bytes'])} of {format_size(capacity['memory_limit_bytes'])} "
+        f"allocated (host has {format_size(capacity['memory_bytes'])})",
+        "vCPUs": f"{capacity['cpus_committed']} of {capacity['cpus_limit']} allocated "
+        f"(host has {capacity['cpus']})",
         "hypervisor": f"QEMU {qemu['version']} ({qemu['path']}), {qemu['accelerator']}{why}"
         if qemu["version"]
         else f"no QEMU{why}",
     }
-    if found["cordoned"]:
-        reason = f": {found['reason']}" if found["reason"] else ""
-        until = f" until {format_time(found['until'])}" if found.get("until") else ""
-        shown["cordoned"] = f"no new VMs{until}{reason}"
-    return shown
+    if capacity["cordoned"]:
+        reason = f": {capacity['reason']}" if capacity["reason"] else ""
+        until = f" until {format_time(capacity['until'])}" if capacity.get("until") else ""
+        fields["cordoned"] = f"no new VMs{until}{reason}"
+    return fields

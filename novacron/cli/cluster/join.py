@@ -77,10 +77,10 @@ def register(subparsers: Subparsers) -> None:
     )
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
     add_configuration_options(parser)
-    parser.set_defaults(run=run)
+    parser.set_defaults(run=join_cluster_ca)
 
 
-def run(args: argparse.Namespace) -> int:
+def join_cluster_ca(args: argparse.Namespace) -> int:
     from novacron import documents
     from novacron.cluster.trust.addressed_token import parse_join_token as parse
     from novacron.cluster.trust.join import join_any
@@ -92,7 +92,7 @@ def run(args: argparse.Namespace) -> int:
     hide(token.secret)
     settings = load_for_command(args).settings
     data = data_directory_for(settings)
-    url = _parse_join_url(args.address)
+    url = _parse_join_address(args.address)
     # For compatibility, https://HOST tries the node's default port before the scheme's.
     ports = [url.port or DEFAULT_PORT]
     if url.scheme and not url.port:
@@ -107,8 +107,8 @@ def run(args: argparse.Namespace) -> int:
         force=args.force,
     )
     if args.json:
-        found = outcome._asdict()
-        print(as_json({**found, "not_after": documents.format_time(outcome.not_after)}))
+        fields = outcome._asdict()
+        print(as_json({**fields, "not_after": documents.format_time(outcome.not_after)}))
         return 0
     print(f"Node {outcome.node_id} joined the CA {outcome.authority}.")
     print(
@@ -150,7 +150,7 @@ def format_config_options(args: argparse.Namespace) -> str:
     return "".join(f" {name} {shlex.quote(value)}" for name, value in options)
 
 
-def _parse_join_url(text: str) -> urls.Url:
+def _parse_join_address(text: str) -> urls.Url:
     # An IPv6 address without a port needs no brackets.
     is_bare = text.count(":") > 1 and not any(mark in text for mark in "[/@")
     url = parse_address(f"[{text.strip()}]" if is_bare else text)

@@ -25,7 +25,7 @@ def register(subparsers: Subparsers) -> None:
     parser = add_node_action(
         subparsers,
         "nodes",
-        show_nodes,
+        list_cluster_nodes,
         "List the nodes of the cluster",
         "List all known nodes, this one first, with their state, how many peers are connected to them,\ntheir running and total VMs, and their free memory. A node that does not respond is shown as\nunknown, not dead; notes below the table say which peers still see it.",
         [
@@ -37,14 +37,14 @@ def register(subparsers: Subparsers) -> None:
     add_client_options(parser, forwardable=False)
 
 
-def show_nodes(args: argparse.Namespace) -> int:
-    answer = _fetch_nodes(client_for(args).get)
-    shown = args.essence = _format_nodes(answer["nodes"])
-    print(as_json(answer) if args.json else shown)
+def list_cluster_nodes(args: argparse.Namespace) -> int:
+    response = _fetch_cluster_nodes(client_for(args).get)
+    shown = args.essence = _format_node_table(response["nodes"])
+    print(as_json(response) if args.json else shown)
     return 0
 
 
-def _fetch_nodes(get: Callable[[str], Any]) -> Any:
+def _fetch_cluster_nodes(get: Callable[[str], Any]) -> Any:
     try:
         return get("cluster/nodes")
     except (ResourceMissingError, NodeBusyError):
@@ -52,19 +52,19 @@ def _fetch_nodes(get: Callable[[str], Any]) -> Any:
         return get("nodes")
 
 
-def _format_nodes(nodes: list[Node]) -> str:
+def _format_node_table(nodes: list[Node]) -> str:
     notes = [note for node in nodes if (note := _node_note(node))]
-    lines = [table(_COLUMNS, [_node_row(node) for node in nodes], optional=_OPTIONAL_COLUMNS)]
+    lines = [table(_COLUMNS, [_node_table_row(node) for node in nodes], optional=_OPTIONAL_COLUMNS)]
     return "\n".join([*lines, "", *notes] if notes else lines)
 
 
-def _node_row(node: Node) -> list[Any]:
+def _node_table_row(node: Node) -> list[Any]:
     vms, limit = node.get("vms"), node.get("memory_limit_bytes")
     seen = len(node.get("seen_by", ()))
     others = seen + len(node.get("not_seen_by", ()))
     return [
         node["name"],
-        _format_state(node),
+        _format_node_state(node),
         f"{seen} of {others}" if others else None,
         f"{vms['running']} of {vms['all']}" if vms else None,
         None if limit is None else format_size(max(0, limit - node["memory_committed_bytes"])),
@@ -76,7 +76,7 @@ def _node_row(node: Node) -> list[Any]:
     ]
 
 
-def _format_state(node: Node) -> str:
+def _format_node_state(node: Node) -> str:
     if node["state"] in ("this node", "id in use twice"):
         state = str(node["state"])
     else:

@@ -19,7 +19,7 @@ def register(subparsers: Subparsers) -> None:
     parser = add_node_action(
         subparsers,
         "rebalance",
-        rebalance,
+        rebalance_vms,
         "Migrate VMs to balance the load",
         "Live-migrate VMs, one at a time, off nodes that are fuller than orchestration.fill_to, and\nseparate VMs that violate anti-affinity rules. The migration with the highest gain goes first;\nmigrations that gain less than 5 % are skipped.",
         [
@@ -37,45 +37,51 @@ def register(subparsers: Subparsers) -> None:
     add_client_options(parser, forwardable=False)
 
 
-def rebalance(args: argparse.Namespace) -> int:
+def rebalance_vms(args: argparse.Namespace) -> int:
     body = {"even": args.even}
     if args.dry_run:
         plan = client_for(args).post("cluster/rebalance/plan", body)
-        print(as_json(plan) if args.json else _format_plan(plan, args.even))
+        print(as_json(plan) if args.json else _format_rebalance_plan(plan, args.even))
         return 0
-    with TaskRunner(args) as work:
-        return work.run([lambda client: client.post("cluster/rebalance", body)], _format_result)
+    with TaskRunner(args) as runner:
+        return runner.run(
+            [lambda client: client.post("cluster/rebalance", body)], _format_rebalance_result
+        )
 
 
-def _format_plan(plan: Mapping[str, Any], even: bool) -> str:
+def _format_rebalance_plan(plan: Mapping[str, Any], even: bool) -> str:
     if not plan["moves"]:
         hint = "" if even else "; `novacron rebalance --even` spreads VMs evenly"
-        return f"no migration would improve the balance{hint}{_format_refused(plan['refused'])}"
+        return (
+            f"no migration would improve the balance{hint}{_format_unmigrated_vms(plan['refused'])}"
+        )
     rows = [
         [
             move["vm"],
-            f"{cell(move['from_node'])} {_format_load_change(move, 0)}",
-            f"{cell(move['to_node'])} {_format_load_change(move, 1)}",
+            f"{cell(move['from_node'])} {_format_node_load_change(move, 0)}",
+            f"{cell(move['to_node'])} {_format_node_load_change(move, 1)}",
             f"{move['gain']:.0%}",
             f"up to {format_size(move['bytes'])}" + ("" if move["live"] else ", stopped"),
         ]
         for move in plan["moves"]
     ]
-    return table(("vm", "from", "to", "gain", "cost"), rows) + _format_refused(plan["refused"])
+    return table(("vm", "from", "to", "gain", "cost"), rows) + _format_unmigrated_vms(
+        plan["refused"]
+    )
 
 
-def _format_load_change(move: Mapping[str, Any], node: int) -> str:
-    return f"({move['before'][node]:.0%} to {move['after'][node]:.0%} full)"
+def _format_node_load_change(migration: Mapping[str, Any], node: int) -> str:
+    return f"({migration['before'][node]:.0%} to {migration['after'][node]:.0%} full)"
 
 
-def _format_refused(refused: Sequence[str]) -> str:
+def _format_unmigrated_vms(refused: Sequence[str]) -> str:
     return "".join(f"\nnot migrated: {cell(one)}" for one in refused)
 
 
-def _format_result(task: Task) -> str:
+def _format_rebalance_result(task: Task) -> str:
     result = task["result"]
-    moves = [f"{cell(move['vm'])} migrated to {cell(move['to_node'])}" for move in result["moves"]]
+    lines = [f"{cell(move['vm'])} migrated to {cell(move['to_node'])}" for move in result["moves"]]
     nothing = "no VM was migrated" if result.get("failed") else "nothing to migrate"
     # Failed migrations are reported as an error afterwards.
     refused = [one for one in result["refused"] if one not in result.get("failed", ())]
-    return ("\n".join(moves) or nothing) + _format_refused(refused)
+    return ("\n".join(lines) or nothing) + _format_unmigrated_vms(refused)

@@ -27,12 +27,12 @@ if TYPE_CHECKING:
     from novacron.cluster.trust.addressed_token import AddressedToken
     from novacron.cluster.trust.join import Outcome
 
-FIRST_SESSION_SECONDS: Final = 20.0
+FIRST_PEER_TIMEOUT_SECONDS: Final = 20.0
 _ADVERTISED: Final = "network.advertise_address"
 _EXIT_CODES: Final = {"1": "failed; the error message says whether anything was changed"}
 
 
-def register(actions: Subparsers) -> None:
+def add_cluster_setup_commands(actions: Subparsers) -> None:
     parser = add_action(
         actions,
         "init",
@@ -42,12 +42,12 @@ def register(actions: Subparsers) -> None:
         _EXIT_CODES,
     )
     parser.add_argument("--address", metavar="IP", help="address to advertise to other hosts")
-    parser.set_defaults(run=init)
+    parser.set_defaults(run=create_cluster)
 
     parser = add_node_action(
         actions,
         "add",
-        add,
+        create_join_token,
         "Create a join token for a new node",
         "Print a single-use token for `novacron cluster join` on a new host. It contains the node's name,\nthe voters' addresses and the CA's hash. Run this on any voter.",
         [
@@ -85,7 +85,7 @@ def register(actions: Subparsers) -> None:
         action="store_true",
         help="join even if this node belongs to another cluster or other nodes have joined it",
     )
-    parser.set_defaults(run=join)
+    parser.set_defaults(run=join_cluster)
 
 
 class LocalNode:
@@ -100,7 +100,7 @@ class LocalNode:
         self.running = running_configuration(self.directory)
         self.is_service = systemd_service.can_control(self.directory.root)
 
-    def given_address(self) -> str:
+    def advertised_host(self) -> str:
         """Return the host from ``--address``, the configuration or an earlier run, else ""."""
         from novacron.cluster.trust.host_settings import parse_local_address
 
@@ -118,7 +118,9 @@ class LocalNode:
         from novacron.cluster.trust import host_settings
 
         port = self.configured.settings.network.port
-        if self.running and not host_settings.is_set(self.configured, "network.port"):
+        if self.running and not host_settings.is_explicitly_configured(
+            self.configured, "network.port"
+        ):
             port = self.running["network"]["port"]  # The service may have been given an option.
         name, seeds = (token.node_name, token.seeds) if token else ("", ())
         return host_settings.choose_settings(self.configured, host, port, name=name, seeds=seeds)
@@ -178,7 +180,7 @@ class LocalNode:
         return notes
 
 
-def init(args: argparse.Namespace) -> int:
+def create_cluster(args: argparse.Namespace) -> int:
     from novacron.cli.systemd_service import systemctl
     from novacron.cluster.errors import NodeInitializedError
     from novacron.security.pki.joined_material import read_joined
@@ -190,7 +192,7 @@ def init(args: argparse.Namespace) -> int:
             why="the node has already joined a cluster, or its certificate comes from an external CA",
             remedy="run `novacron nodes` to list members, or `novacron cluster add NAME` to add a host",
         )
-    host = node.given_address()
+    host = node.advertised_host()
     if not host:
         raise ArgumentError(
             "cannot determine the address to advertise to other hosts",
@@ -212,22 +214,24 @@ def init(args: argparse.Namespace) -> int:
     return report(args, {"settings": values, "notes": notes}, "\n".join(lines))
 
 
-def add(args: argparse.Namespace) -> int:
+def create_join_token(args: argparse.Namespace) -> int:
     from novacron.cli.output.tables import cell
 
     request = {"node_name": args.name.strip(), "with_addresses": True}
-    answer = client_for(args).post("join-tokens", request | ({"ttl": args.ttl} if args.ttl else {}))
-    report(args, answer, answer["token"])
+    response = client_for(args).post(
+        "join-tokens", request | ({"ttl": args.ttl} if args.ttl else {})
+    )
+    report(args, response, response["token"])
     if not args.json and sys.stdout.isatty():
         print(
-            f"\nOn {cell(answer['node_name'])}, before {cell(answer['expires'])}, run this and paste "
+            f"\nOn {cell(response['node_name'])}, before {cell(response['expires'])}, run this and paste "
             "the token:\n  sudo novacron cluster join --token-file -",
             file=sys.stderr,
         )
     return 0
 
 
-def join(args: argparse.Namespace) -> int:
+def join_cluster(args: argparse.Namespace) -> int:
     from novacron.cli.systemd_service import systemctl
     from novacron.cluster.trust import addressed_token, host_settings
     from novacron.cluster.trust.join import previous_join
@@ -237,7 +241,7 @@ def join(args: argparse.Namespace) -> int:
     hide(token.token.secret)
     node = LocalNode(args)
     values = node.choose_settings(
-        node.given_address() or host_settings.source_address_for(token.seeds), token
+        node.advertised_host() or host_settings.source_address_for(token.seeds), token
     )
     outcome = previous_join(node.directory, token.token, time.time()) if node.running else None
     if outcome is None and node.running and not node.is_service:
@@ -256,7 +260,7 @@ def join(args: argparse.Namespace) -> int:
                     undo.callback(_recover_service, node)
                     systemctl("stop")
                 host_settings.check_ports_free(loaded)
-                outcome = _join_via_voters(node, loaded, token, force=args.force)
+                outcome = _join_cluster_via_voters(node, loaded, token, force=args.force)
         undo.pop_all()
     try:
         if node.is_service and node.pending_keys(loaded):
@@ -267,17 +271,17 @@ def join(args: argparse.Namespace) -> int:
             name = token.node_name or "This node"
             print(f"{name} joined the cluster at {values[_ADVERTISED]}.", flush=True)
     notes = [*join_warnings(outcome), *node.notes(values, loaded)]
-    if not node.pending_keys(loaded) and not _wait_for_peer(args):
+    if not node.pending_keys(loaded) and not _wait_for_connected_peer(args):
         notes.append(
             f"No peer is connected yet: check that {', '.join(token.seeds)} is reachable from this host. See `novacron peers` for details."
         )
     if args.json or notes:
-        about = {"node_id": outcome.node_id, "settings": values, "notes": notes}
-        report(args, about, "\n".join(notes))
+        summary = {"node_id": outcome.node_id, "settings": values, "notes": notes}
+        report(args, summary, "\n".join(notes))
     return 0
 
 
-def _join_via_voters(
+def _join_cluster_via_voters(
     node: LocalNode, loaded: LoadedConfiguration, token: AddressedToken, *, force: bool
 ) -> Outcome:
     from novacron.address import split_address
@@ -287,9 +291,9 @@ def _join_via_voters(
     return join_any(node.directory, loaded.settings, addresses, token.token, force=force)
 
 
-def _wait_for_peer(args: argparse.Namespace) -> bool:
+def _wait_for_connected_peer(args: argparse.Namespace) -> bool:
     local = {"context": LOCAL, "address": None, "token_file": None, "ca_file": None}
-    deadline = time.monotonic() + FIRST_SESSION_SECONDS
+    deadline = time.monotonic() + FIRST_PEER_TIMEOUT_SECONDS
     # If the node cannot be queried, e.g. without an admin token, do not warn.
     with contextlib.suppress(NovaCronError):
         client = client_for(argparse.Namespace(**vars(args) | local))

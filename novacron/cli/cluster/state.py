@@ -37,7 +37,7 @@ def register(subparsers: Subparsers) -> None:
     add_node_action(
         actions,
         "status",
-        status,
+        show_cluster_status,
         "Show the quorum and fail-over readiness",
         "Show the cluster mode and its reason, the voters and the leader, the effect of losing a node,\nand why the other nodes are not voters.",
         [
@@ -48,7 +48,7 @@ def register(subparsers: Subparsers) -> None:
     parser = add_node_action(
         actions,
         "recover",
-        recover,
+        recover_cluster_state,
         "Recover the cluster state after losing the quorum",
         "Continue with this node as the only voter, using its copy of the cluster state, after most\nvoters are permanently lost. The last changes before the loss may be missing. Nodes that\nreturn receive a new copy.",
         [
@@ -67,53 +67,53 @@ def register(subparsers: Subparsers) -> None:
         action="store_true",
         help="create a new cluster state from this node's copy of the records, if no node has the state",
     )
-    backup.add_actions(actions)
+    backup.add_backup_commands(actions)
     add_shared_options(actions)
-    setup.register(actions)
+    setup.add_cluster_setup_commands(actions)
 
 
-def recover(args: argparse.Namespace) -> int:
+def recover_cluster_state(args: argparse.Namespace) -> int:
     body = {"others_stay_off": args.others_stay_off}
     if args.start_over:
         # Older nodes reject this field.
         body["start_over"] = True
-    answer = client_for(args).post("cluster/recover", body)
-    print(as_json(answer) if args.json else _format_status(answer))
+    response = client_for(args).post("cluster/recover", body)
+    print(as_json(response) if args.json else _format_cluster_status(response))
     return 0
 
 
-def status(args: argparse.Namespace) -> int:
+def show_cluster_status(args: argparse.Namespace) -> int:
     client = client_for(args)
-    answer = client.get("cluster")
+    response = client.get("cluster")
     # Show the status even if listing VMs is denied or fails.
     with contextlib.suppress(
         NodeBusyError, NodeDeniedError, ResourceMissingError, NodeRefusedError
     ):
         listed = client.get("cluster/vms")
-        answer["vms"] = [
+        response["vms"] = [
             {name: vm.get(name) for name in _VM_FIELDS}
             for vm in (*listed["vms"], *listed["elsewhere"])
             if vm.get("replica") or vm.get("on_node_loss") == "restart"
         ]
-        answer["forecast"] = client.get("cluster/forecast")["nodes"]
-    print(as_json(answer) if args.json else _format_status(answer))
+        response["forecast"] = client.get("cluster/forecast")["nodes"]
+    print(as_json(response) if args.json else _format_cluster_status(response))
     return 0
 
 
-def _format_status(answer: Mapping[str, Any]) -> str:
-    lines = [f"{cell(answer.get('mode'))}: {cell(answer.get('why'))}"]
-    if answer.get("mode") == "gossip":
+def _format_cluster_status(response: Mapping[str, Any]) -> str:
+    lines = [f"{cell(response.get('mode'))}: {cell(response.get('why'))}"]
+    if response.get("mode") == "gossip":
         lines.append("No VM fails over to this node; VMs arrive only by migration.")
-    if answer.get("loss"):
-        lines.append(f"If a node is lost: {cell(answer['loss'])}.")
-    authority = answer.get("authority") or {}
+    if response.get("loss"):
+        lines.append(f"If a node is lost: {cell(response['loss'])}.")
+    authority = response.get("authority") or {}
     if authority.get("holders"):
         lines.append(f"The CA key is on {', '.join(map(cell, authority['holders']))}.")
     if authority.get("warning"):
         lines.append(f"Warning: {cell(authority['warning'])}.")
-    if answer.get("next"):
-        lines.append(f"Next: {cell(answer['next'])}")
-    voters = items_of(answer, "voters")
+    if response.get("next"):
+        lines.append(f"Next: {cell(response['next'])}")
+    voters = items_of(response, "voters")
     if voters:
         columns = ("node", "role", "state", "version")
         rows = [
@@ -126,17 +126,19 @@ def _format_status(answer: Mapping[str, Any]) -> str:
             for row in voters
         ]
         lines += ["", table(columns, rows)]
-    others = [row for row in items_of(answer, "others") if row.get("cannot_vote")]
+    others = [row for row in items_of(response, "others") if row.get("cannot_vote")]
     if others:
         lines += ["", "Nodes that cannot vote:"]
         lines += [f"  {cell(row.get('name'))}: {cell(row['cannot_vote'])}" for row in others]
-    if answer.get("vms"):
-        lines += ["", *_format_failover_vms(answer["vms"], answer.get("forecast", []))]
-    losses = [_format_node_loss(node) for node in answer.get("forecast", []) if node["vms"]]
+    if response.get("vms"):
+        lines += ["", *_format_failover_vms(response["vms"], response.get("forecast", []))]
+    losses = [
+        _format_node_failure_forecast(node) for node in response.get("forecast", []) if node["vms"]
+    ]
     return "\n".join([*lines, "", *losses] if losses else lines)
 
 
-def _format_node_loss(node: Mapping[str, Any]) -> str:
+def _format_node_failure_forecast(node: Mapping[str, Any]) -> str:
     waiting = [cell(vm["name"]) for vm in node["vms"] if not vm["restarts_on"]]
     count = len(node["vms"])
     text = f"If {cell(node['name'])} fails: {count - len(waiting)} of {count} fail-over VMs restart"

@@ -11,10 +11,10 @@ from novacron.cli.stored import StoredNode, Subparsers, add_action
 from novacron.cli.task_progress import EXIT_FAILED
 
 if TYPE_CHECKING:
-    from novacron.orchestration.vms.host_shutdown import Outcome
+    from novacron.orchestration.vms.host_shutdown import ShutdownOutcome
 
 
-def register(actions: Subparsers) -> None:
+def add_stop_guests_command(actions: Subparsers) -> None:
     add_action(
         actions,
         "stop-guests",
@@ -25,28 +25,28 @@ def register(actions: Subparsers) -> None:
         "novacron-guests.service runs this at every shutdown.",
         [("novacron node stop-guests", "in a shutdown script, after `novacron stop`")],
         {"1": "a guest did not shut down cleanly, or the node is running"},
-    ).set_defaults(run=stop_guests)
+    ).set_defaults(run=shut_down_host_guests)
 
 
-def stop_guests(args: argparse.Namespace) -> int:
+def shut_down_host_guests(args: argparse.Namespace) -> int:
     import trio
 
     from novacron.lock import DataDirectoryBusyError, DataDirectoryLock, DataDirectoryUnusableError
     from novacron.orchestration.vms.host_shutdown import shut_down_guests
 
     node = StoredNode(args, change=True)
-    outcomes: list[Outcome] = []
+    outcomes: list[ShutdownOutcome] = []
 
-    def report(outcome: Outcome) -> None:
+    def report_guest_shutdown(outcome: ShutdownOutcome) -> None:
         outcomes.append(outcome)
         if not args.json:
             why = f": {cell(outcome.why)}" if outcome.why else ""
             # Flush for the journal: systemd may kill this command before the last guest is down.
             print(f"{cell(outcome.name)} {outcome.result.replace('_', ' ')}{why}", flush=True)
 
-    with contextlib.ExitStack() as held:
+    with contextlib.ExitStack() as stack:
         try:
-            held.callback(DataDirectoryLock(node.directory, "stop-guests").release)
+            stack.callback(DataDirectoryLock(node.directory, "stop-guests").release)
         except DataDirectoryBusyError as exc:
             raise DataDirectoryBusyError(
                 "cannot shut down the guests",
@@ -57,7 +57,13 @@ def stop_guests(args: argparse.Namespace) -> int:
             # No node can run on a full or read-only disk, and the guests still need shutting down.
             pass
         settings = node.settings
-        trio.run(shut_down_guests, settings.vm, settings.orchestration, node.directory, report)
+        trio.run(
+            shut_down_guests,
+            settings.vm,
+            settings.orchestration,
+            node.directory,
+            report_guest_shutdown,
+        )
     if args.json:
         print(as_json({"vms": [outcome._asdict() for outcome in outcomes]}))
     elif not outcomes:

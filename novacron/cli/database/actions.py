@@ -18,21 +18,21 @@ from novacron.cli.stored import ArgumentError, NoNodeError, StoredNode
 from novacron.config.options import load_for_command
 from novacron.database.copies.loader import check_revision
 from novacron.database.copies.operations import (
+    DatabaseAdmin,
     ExistingContent,
     Finding,
-    Operations,
     RestoreResult,
     Verification,
-    format_timestamp,
+    format_utc_timestamp,
 )
 from novacron.database.copies.reader import BackupFile, open_file
-from novacron.database.copies.sqlite import SqliteOperations
+from novacron.database.copies.sqlite import SqliteAdmin
 from novacron.database.copies.sqlite_restore import lock_out_node
 from novacron.database.copies.sqlite_tables import SqliteSnapshot
 from novacron.database.copies.tables import (
     BackupInvalidError,
     DatabaseNotEmptyError,
-    Snapshot,
+    DatabaseSnapshot,
     describe,
 )
 from novacron.database.copies.writer import unused_name, write_backup
@@ -73,13 +73,13 @@ def read_node_id(node: StoredNode) -> NodeId:
     )
 
 
-def operations_of(node: StoredNode, engine: str | None = None) -> Operations:
+def operations_of(node: StoredNode, engine: str | None = None) -> DatabaseAdmin:
     """Return the maintenance operations for *engine*, by default the configured one."""
-    kind: type[Operations] = SqliteOperations
+    kind: type[DatabaseAdmin] = SqliteAdmin
     if (engine or node.settings.database.engine) == "postgresql":
-        from novacron.database.copies.postgresql import PostgresqlOperations
+        from novacron.database.copies.postgresql import PostgresqlAdmin
 
-        kind = PostgresqlOperations
+        kind = PostgresqlAdmin
     return kind(
         node.settings.database, node.directory, read_node_id(node), lambda: cluster_ca_hashes(node)
     )
@@ -104,23 +104,23 @@ def cluster_ca_hashes(node: StoredNode) -> tuple[str, ...]:
     return tuple(dict.fromkeys((document.cluster, *trusted, *document.former)))
 
 
-def show_status(args: argparse.Namespace) -> int:
-    found = operations_of(StoredNode(args, change=False)).status()
+def show_database_status(args: argparse.Namespace) -> int:
+    status = operations_of(StoredNode(args, change=False)).status()
     if args.json:
-        print(as_json(found))
+        print(as_json(status))
     else:
-        _print_status(found)
-    if found["state"] == "unusable":
+        _print_database_status(status)
+    if status["state"] == "unusable":
         return 1
-    return 0 if found["state"] == "current" else EXIT_PENDING
+    return 0 if status["state"] == "current" else EXIT_PENDING
 
 
-def _print_status(found: dict[str, Any]) -> None:
-    tables, backups = found.pop("tables"), found.pop("backups")
-    shown = {name.replace("_", " "): value for name, value in found.items() if value is not None}
-    if found["size"] is not None:
-        shown["size"] = format_size(found["size"])
-    shown["pending"] = ", ".join(found["pending"]) or "none"
+def _print_database_status(status: dict[str, Any]) -> None:
+    tables, backups = status.pop("tables"), status.pop("backups")
+    shown = {name.replace("_", " "): value for name, value in status.items() if value is not None}
+    if status["size"] is not None:
+        shown["size"] = format_size(status["size"])
+    shown["pending"] = ", ".join(status["pending"]) or "none"
     print(pairs(shown))
     if tables:
         print()
@@ -133,10 +133,10 @@ def _print_status(found: dict[str, Any]) -> None:
         print("No backups found.")
 
 
-def migrate_schema(args: argparse.Namespace) -> int:
+def migrate_database_schema(args: argparse.Namespace) -> int:
     node = StoredNode(args, change=not args.dry_run)
     target = operations_of(node)
-    pending = migrations_after(target.revision())
+    pending = migrations_after(target.schema_revision())
     if args.dry_run or not pending:
         if args.json:
             print(as_json({"pending": pending, "migrated": False}))
@@ -148,52 +148,54 @@ def migrate_schema(args: argparse.Namespace) -> int:
         return EXIT_PENDING if pending else 0
     node.audit("database.migrate", target.place, steps=pending)
     with DatabaseProgress(silent=args.json) as report:
-        done = target.migrate(report)
+        result = target.migrate_schema(report)
     if args.json:
-        document = {"pending": [], "migrated": True, "from": done.before, "to": done.after}
-        print(as_json(document | {"backup": None if done.backup is None else str(done.backup)}))
+        document = {"pending": [], "migrated": True, "from": result.before, "to": result.after}
+        print(as_json(document | {"backup": None if result.backup is None else str(result.backup)}))
         return 0
-    print(f"Migrated from version {done.before or 'none'} to {done.after}.")
-    if done.backup is not None:
-        print(f"Backup from before the migration: {done.backup}")
+    print(f"Migrated from version {result.before or 'none'} to {result.after}.")
+    if result.backup is not None:
+        print(f"Backup from before the migration: {result.backup}")
     return 0
 
 
 def verify_database(args: argparse.Namespace) -> int:
     if args.backup:
-        return _verify_backup(args)
+        return _verify_backup_file(args)
 
     target = operations_of(StoredNode(args, change=False))
-    done = target.verify(full=not args.quick)
-    _print_findings(target.place, done, as_document=args.json)
-    return 1 if done.findings else 0
+    result = target.verify(full=not args.quick)
+    _print_verification_findings(target.place, result, as_document=args.json)
+    return 1 if result.findings else 0
 
 
-def _print_findings(place: str, done: Verification, *, as_document: bool) -> None:
-    found = done.findings
+def _print_verification_findings(place: str, result: Verification, *, as_document: bool) -> None:
+    found = result.findings
     if as_document:
         rows = [{"what": one.what, "remedy": one.remedy} for one in found]
-        print(as_json({"place": place, "ok": not found, "findings": rows, "notes": done.notes}))
+        print(as_json({"place": place, "ok": not found, "findings": rows, "notes": result.notes}))
         return
     for one in found:
         print(f"{cell(one.what)}. {one.remedy[:1].upper()}{one.remedy[1:]}.")
-    for note in done.notes:
+    for note in result.notes:
         print(f"Note: {cell(note)}.")
     count = "1 finding." if len(found) == 1 else f"{len(found)} findings."
     print(f"{place}: " + (count if found else "no problems found."))
 
 
-def _verify_backup(args: argparse.Namespace) -> int:
+def _verify_backup_file(args: argparse.Namespace) -> int:
     busy_timeout = load_for_command(args).settings.database.busy_timeout
     try:
-        source = _open_backup(Path(args.backup), busy_timeout)
+        source = _open_backup_file(Path(args.backup), busy_timeout)
         with closing(source), DatabaseProgress(silent=args.json) as report:
             source.verify(report)
             document = _describe_file(source)
     except (BackupInvalidError, DatabaseCorruptError) as error:
         # Corruption is a finding here, not a failure of the command.
         finding = Finding(error.why or error.what, error.remedy)
-        _print_findings(args.backup, Verification([finding], []), as_document=args.json)
+        _print_verification_findings(
+            args.backup, Verification([finding], []), as_document=args.json
+        )
         return 1
     if args.json:
         print(as_json(document | {"ok": True}))
@@ -206,46 +208,49 @@ def _verify_backup(args: argparse.Namespace) -> int:
     return 0
 
 
-def _open_backup(path: Path, busy_timeout: float) -> BackupFile | SqliteSnapshot:
+def _open_backup_file(path: Path, busy_timeout: float) -> BackupFile | SqliteSnapshot:
     with rights.as_reader(path):
         return open_file(path, busy_timeout=busy_timeout)
 
 
-def back_up(args: argparse.Namespace) -> int:
+def back_up_database(args: argparse.Namespace) -> int:
     node = StoredNode(args, change=True)
     source = operations_of(node)
     path = Path(args.file) if args.file else unused_name(source.backups, "novacron")
     started = time.monotonic()
-    with DatabaseProgress(silent=args.json) as report, closing(source.open_snapshot()) as snapshot:
+    with (
+        DatabaseProgress(silent=args.json) as report,
+        closing(source.open_read_snapshot()) as snapshot,
+    ):
         node.audit("database.backup", source.place, file=str(path.absolute()))
         with rights.as_writer(path) if args.file else nullcontext():
-            made = write_backup(snapshot, path, __version__, report)
+            backup = write_backup(snapshot, path, __version__, report)
     took = time.monotonic() - started
     if args.json:
         document = {
-            "file": str(made.path),
-            "size": made.size,
-            "sha256": made.sha256,
+            "file": str(backup.path),
+            "size": backup.size,
+            "sha256": backup.sha256,
             "seconds": round(took, 3),
             **describe(snapshot),
         }
         print(as_json(document))
     else:
-        rows = made.header.rows
-        print(f"{made.path}: {rows} rows, {format_size(made.size)}, in {took:.1f} s.")
-        print(f"SHA-256 (stored in the trailer): {made.sha256}")
+        rows = backup.header.total_rows
+        print(f"{backup.path}: {rows} rows, {format_size(backup.size)}, in {took:.1f} s.")
+        print(f"SHA-256 (stored in the trailer): {backup.sha256}")
     return 0
 
 
-def restore_backup(args: argparse.Namespace) -> int:
+def restore_database(args: argparse.Namespace) -> int:
     node = StoredNode(args, change=True)
     target = operations_of(node)
     busy_timeout = node.settings.database.busy_timeout
-    with closing(_open_backup(Path(args.file), busy_timeout)) as source:
+    with closing(_open_backup_file(Path(args.file), busy_timeout)) as source:
         return _replace_database(args, node, target, source)
 
 
-def copy_database(args: argparse.Namespace) -> int:
+def copy_sqlite_to_postgresql(args: argparse.Namespace) -> int:
     kind, colon, name = args.source.partition(":")
     if kind != "sqlite" or not colon:
         raise ArgumentError(
@@ -260,8 +265,8 @@ def copy_database(args: argparse.Namespace) -> int:
     # Writes by a running node after the copy starts would be lost.
     with rights.as_reader(path):
         found = path.stat() if path.exists() else None
-    mine = found is not None and own.exists() and os.path.samestat(found, own.stat())
-    stopped = mine and not args.force
+    is_own = found is not None and own.exists() and os.path.samestat(found, own.stat())
+    stopped = is_own and not args.force
     with lock_out_node(node.directory, "copy") if stopped else nullcontext():
         with rights.as_reader(path):
             source = SqliteSnapshot(path, busy_timeout=node.settings.database.busy_timeout)
@@ -272,7 +277,7 @@ def copy_database(args: argparse.Namespace) -> int:
 def _replace_database(
     args: argparse.Namespace,
     node: StoredNode,
-    target: Operations,
+    target: DatabaseAdmin,
     source: BackupFile | SqliteSnapshot,
 ) -> int:
     """Verify *source*, ask for confirmation, and restore it over *target*."""
@@ -283,27 +288,29 @@ def _replace_database(
     with DatabaseProgress(silent=args.json) as report:
         source.verify(report)
     with target.exclusive_access(args.action, force=args.force):
-        there = target.existing_content()
+        existing = target.describe_existing_data()
         if not args.adopt:
-            target.check_existing_owner(there)
-        if there is not None and (there.rows or there.fault):
-            _confirm(args, target, there, yes=args.force if args.action == "copy" else args.yes)
+            target.check_existing_owner(existing)
+        if existing is not None and (existing.rows or existing.fault):
+            _confirm_replacement(
+                args, target, existing, yes=args.force if args.action == "copy" else args.yes
+            )
         node.audit(
             f"database.{args.action}",
             target.place,
             source=source.place,
-            replaces=None if there is None else {"rows": there.rows, "fault": there.fault},
+            replaces=None if existing is None else {"rows": existing.rows, "fault": existing.fault},
         )
         with DatabaseProgress(silent=args.json) as report:
-            done = target.restore(source, report, keep=not args.discard)
-    _print_restored(args, target, source, there, done)
+            result = target.restore(source, report, keep=not args.discard)
+    _print_restore_result(args, target, source, existing, result)
     return 0
 
 
-def _confirm(
-    args: argparse.Namespace, target: Operations, there: ExistingContent, *, yes: bool
+def _confirm_replacement(
+    args: argparse.Namespace, target: DatabaseAdmin, existing: ExistingContent, *, yes: bool
 ) -> None:
-    words = _describe_existing(there)
+    words = _describe_existing_database(existing)
     if not args.json or not yes:
         print(f"{target.place} will be replaced: {words}.", file=sys.stderr)
     if yes:
@@ -329,54 +336,54 @@ def _confirm(
     )
 
 
-def _describe_existing(there: ExistingContent) -> str:
-    parts = [f"{there.rows} rows", format_size(there.size)]
-    if there.revision is not None:
-        parts.append(f"schema version {there.revision}")
-    if there.owner is not None:
-        parts.append(f"owned by {there.owner}")
-    if there.fault:
-        parts.append(f"corrupt ({cell(there.fault)})")
+def _describe_existing_database(existing: ExistingContent) -> str:
+    parts = [f"{existing.rows} rows", format_size(existing.size)]
+    if existing.revision is not None:
+        parts.append(f"schema version {existing.revision}")
+    if existing.owner is not None:
+        parts.append(f"owned by {existing.owner}")
+    if existing.fault:
+        parts.append(f"corrupt ({cell(existing.fault)})")
     return ", ".join(parts)
 
 
-def _print_restored(
+def _print_restore_result(
     args: argparse.Namespace,
-    target: Operations,
-    source: Snapshot,
-    there: ExistingContent | None,
-    done: RestoreResult,
+    target: DatabaseAdmin,
+    source: DatabaseSnapshot,
+    existing: ExistingContent | None,
+    result: RestoreResult,
 ) -> None:
     if args.json:
         document = {
             "place": target.place,
             "source": source.place,
-            "revision": done.revision,
-            "replaced": None if there is None else there._asdict(),
-            "kept": None if done.kept is None else str(done.kept),
-            "tables": [one._asdict() for one in done.tables],
+            "revision": result.revision,
+            "replaced": None if existing is None else existing._asdict(),
+            "kept": None if result.kept is None else str(result.kept),
+            "tables": [one._asdict() for one in result.tables],
         }
         print(as_json(document))
         return
-    rows = sum(one.rows for one in done.tables)
+    rows = sum(one.rows for one in result.tables)
     if args.action == "copy":
         columns = ("table", "rows", "checksum")
-        print(table(columns, [[one.table, one.rows, one.checksum] for one in done.tables]))
+        print(table(columns, [[one.table, one.rows, one.checksum] for one in result.tables]))
         print("\nRow counts and checksums match.")
     print(f"Wrote and verified {rows} rows from {source.place} in {target.place}.")
-    if source.revision != done.revision:
-        print(f"The schema was migrated from version {source.revision} to {done.revision}.")
-    if done.kept is not None:
-        print(f"Previous database: {done.kept}")
+    if source.revision != result.revision:
+        print(f"The schema was migrated from version {source.revision} to {result.revision}.")
+    if result.kept is not None:
+        print(f"Previous database: {result.kept}")
 
 
-def _describe_file(source: Snapshot) -> dict[str, Any]:
+def _describe_file(source: DatabaseSnapshot) -> dict[str, Any]:
     """Return the JSON description of a verified backup."""
 
     document: dict[str, Any] = {"file": source.place}
     if isinstance(source, BackupFile):
         document |= {
-            "made": format_timestamp(source.header.created),
+            "made": format_utc_timestamp(source.header.created),
             "novacron": source.header.version,
             "size": source.size,
             "sha256": source.sha256,
@@ -385,10 +392,10 @@ def _describe_file(source: Snapshot) -> dict[str, Any]:
 
 
 ACTIONS = {
-    "status": show_status,
-    "migrate": migrate_schema,
+    "status": show_database_status,
+    "migrate": migrate_database_schema,
     "verify": verify_database,
-    "backup": back_up,
-    "restore": restore_backup,
-    "copy": copy_database,
+    "backup": back_up_database,
+    "restore": restore_database,
+    "copy": copy_sqlite_to_postgresql,
 }

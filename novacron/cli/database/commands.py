@@ -30,7 +30,7 @@ def register(subparsers: Subparsers) -> None:
             files=_FILES,
         ),
     )
-    parser.set_defaults(run=_run)
+    parser.set_defaults(run=_run_database_action)
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
 
     add_action(
@@ -78,10 +78,10 @@ def register(subparsers: Subparsers) -> None:
     )
     verify.add_argument("--quick", action="store_true", help="skip index contents")
 
-    _register_copies(actions)
+    _add_backup_restore_copy_commands(actions)
 
 
-def _register_copies(actions: Subparsers) -> None:
+def _add_backup_restore_copy_commands(actions: Subparsers) -> None:
     backup = add_action(
         actions,
         "backup",
@@ -111,7 +111,7 @@ def _register_copies(actions: Subparsers) -> None:
         action="store_true",
         help="PostgreSQL: restore even while nodes are registered as running",
     )
-    _add_replace_options(restore)
+    _add_database_overwrite_options(restore)
 
     copy = add_action(
         actions,
@@ -142,10 +142,10 @@ def _register_copies(actions: Subparsers) -> None:
         action="store_true",
         help="replace existing data, even while nodes are using either database",
     )
-    _add_replace_options(copy)
+    _add_database_overwrite_options(copy)
 
 
-def _add_replace_options(parser: argparse.ArgumentParser) -> None:
+def _add_database_overwrite_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--adopt",
         action="store_true",
@@ -158,7 +158,7 @@ def _add_replace_options(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def _run(args: argparse.Namespace) -> int:
+def _run_database_action(args: argparse.Namespace) -> int:
     # Imported lazily: other commands build this parser too, and need no database code.
     from novacron.cli.database.actions import ACTIONS
 

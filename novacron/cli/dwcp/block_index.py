@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 _FILES = {"DATA_DIR/dwcp/blocks/": "index files; safe to delete while the node is stopped"}
 
 
-def register(actions: Subparsers) -> None:
+def add_dedup_index_commands(actions: Subparsers) -> None:
     parser = actions.add_parser(
         "index",
         help="Show or clear the deduplication index",
@@ -30,35 +30,35 @@ def register(actions: Subparsers) -> None:
             files=_FILES,
         ),
     )
-    below = parser.add_subparsers(dest="index_action", metavar="ACTION", required=True)
+    index_actions = parser.add_subparsers(dest="index_action", metavar="ACTION", required=True)
     show = add_action(
-        below,
+        index_actions,
         "show",
         "Show the index size per tenant",
         "Show each tenant's number of indexed files and blocks, and the size of its index.",
         [("novacron hde index show --json", "")],
     )
-    show.set_defaults(run=show_index)
+    show.set_defaults(run=show_dedup_index)
     clear = add_action(
-        below,
+        index_actions,
         "clear",
         "Clear the index",
         "Clear the index of one or all tenants. No file is changed. Later transfers are sent in full,\nexcept where they overwrite an existing file.",
         [("novacron hde index clear --tenant acme", "one tenant only")],
     )
     clear.add_argument("--tenant", metavar="NAME", help="tenant to clear (default: all)")
-    clear.set_defaults(run=clear_index)
+    clear.set_defaults(run=clear_dedup_index)
 
 
-def _open_library(node: StoredNode) -> BlockLibrary:
+def _open_dedup_index(node: StoredNode) -> BlockLibrary:
     from novacron.dwcp.hde.blocks.library import BlockLibrary
 
     directory = node.directory.root / "dwcp" / "blocks"
     return BlockLibrary(directory, node.settings.dwcp.hde, None, sweep=False)
 
 
-def show_index(args: argparse.Namespace) -> int:
-    with contextlib.closing(_open_library(StoredNode(args, change=False))) as library:
+def show_dedup_index(args: argparse.Namespace) -> int:
+    with contextlib.closing(_open_dedup_index(StoredNode(args, change=False))) as library:
         found = sorted(library.index_statistics())
     rows = [
         [
@@ -79,10 +79,10 @@ def show_index(args: argparse.Namespace) -> int:
     return 0
 
 
-def clear_index(args: argparse.Namespace) -> int:
+def clear_dedup_index(args: argparse.Namespace) -> int:
     node = StoredNode(args, change=True)
     node.audit("hde.index.clear", args.tenant or "all")
-    with contextlib.closing(_open_library(node)) as library:
+    with contextlib.closing(_open_dedup_index(node)) as library:
         library.clear(args.tenant)
     if args.json:
         print(as_json({"cleared": args.tenant}))

@@ -17,7 +17,9 @@ def format_encoding(coding: Mapping[str, Any]) -> str:
     """Format the ``coding`` field of a transfer as a table with notes."""
     if not coding["bytes"]:
         return "encoding: no data yet"
-    rows = [_row(name, coding[way]) for way, name in _ENCODINGS if coding[way]["chunks"]]
+    rows = [
+        _codec_table_row(name, coding[way]) for way, name in _ENCODINGS if coding[way]["chunks"]
+    ]
     chunks = sum(coding[way]["chunks"] for way, _ in _ENCODINGS)
     rows.append(
         [
@@ -29,9 +31,9 @@ def format_encoding(coding: Mapping[str, Any]) -> str:
         ]
     )
     if coding["delta"]["chunks"]:
-        rows.append(_row("delta", coding["delta"]))
+        rows.append(_codec_table_row("delta", coding["delta"]))
     lines = [table(("encoding", "chunks", "content", "on the wire", "ratio"), rows)]
-    lines += _notes(coding)
+    lines += _encoding_footnotes(coding)
     spent = {stage: spent for stage, spent in coding["cpu_seconds"].items() if spent >= 0.0005}
     if spent:
         total = format_seconds(sum(spent.values()))
@@ -42,17 +44,17 @@ def format_encoding(coding: Mapping[str, Any]) -> str:
     decisions = coding["decisions"]
     if decisions:
         lines += ["", "recent codec changes:"]
-        lines += [f"  {_format_decision(one)}" for one in decisions[-MAX_SHOWN_DECISIONS:]]
+        lines += [f"  {_format_codec_change(one)}" for one in decisions[-MAX_SHOWN_DECISIONS:]]
     return "\n".join(lines)
 
 
-def _row(name: str, coded: Mapping[str, Any]) -> list[Any]:
+def _codec_table_row(name: str, coded: Mapping[str, Any]) -> list[Any]:
     content, wire = coded["bytes"], coded["wire_bytes"]
     shown = format_ratio(content / wire) if wire else None
     return [name, coded["chunks"], format_size(content), format_size(wire), shown]
 
 
-def _notes(coding: Mapping[str, Any]) -> list[str]:
+def _encoding_footnotes(coding: Mapping[str, Any]) -> list[str]:
     notes = []
     if coding["delta"]["chunks"]:
         notes.append("delta chunks are also counted under lz4, zstd and raw")
@@ -68,13 +70,13 @@ def _notes(coding: Mapping[str, Any]) -> list[str]:
     return ["", *notes] if notes else []
 
 
-def _format_decision(one: Mapping[str, Any]) -> str:
-    at = time.strftime("%H:%M:%S", time.localtime(one["at"]))
-    parts = [f"link {format_size(one['link_bps'])}/s" if one["link_bps"] else ""]
-    if one["encode_bps"]:
-        parts.append(f"encoder {format_size(one['encode_bps'])}/s per thread")
-    if one["ratio"] > 0:
-        parts.append(format_ratio(one["ratio"]))
+def _format_codec_change(change: Mapping[str, Any]) -> str:
+    at = time.strftime("%H:%M:%S", time.localtime(change["at"]))
+    parts = [f"link {format_size(change['link_bps'])}/s" if change["link_bps"] else ""]
+    if change["encode_bps"]:
+        parts.append(f"encoder {format_size(change['encode_bps'])}/s per thread")
+    if change["ratio"] > 0:
+        parts.append(format_ratio(change["ratio"]))
     figures = ", ".join(part for part in parts if part)
     shown = f" ({figures})" if figures else ""
-    return f"{at} {cell(one['before'])} to {cell(one['after'])}: {cell(one['why'])}{shown}"
+    return f"{at} {cell(change['before'])} to {cell(change['after'])}: {cell(change['why'])}{shown}"

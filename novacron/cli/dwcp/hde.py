@@ -46,7 +46,7 @@ def register(subparsers: Subparsers) -> None:
         [("novacron hde show --json", "")],
         {"0": "all are available", "1": "a codec or dictionary is missing; the reason is printed"},
     )
-    show.set_defaults(run=show_encoding)
+    show.set_defaults(run=show_codecs_and_dictionaries)
 
     train = add_action(
         actions,
@@ -81,20 +81,20 @@ def register(subparsers: Subparsers) -> None:
         type=int,
         help="maximum dictionary size, 1024 to 262144 (default: 8192)",
     )
-    train.set_defaults(run=train_dictionary)
-    block_index.register(actions)
+    train.set_defaults(run=train_compression_dictionary)
+    block_index.add_dedup_index_commands(actions)
 
 
-def show_encoding(args: argparse.Namespace) -> int:
+def show_codecs_and_dictionaries(args: argparse.Namespace) -> int:
     from novacron.config.options import load_for_command
     from novacron.dwcp.hde.overview import overview
 
     found = overview(load_for_command(args).settings.dwcp.hde)
     codecs, messages = found["codecs"], found["messages"]
-    whole = all(not one["why"] for one in codecs) and not messages["faults"]
+    all_usable = all(not one["why"] for one in codecs) and not messages["faults"]
     if args.json:
         print(as_json(found))
-        return 0 if whole else EXIT_FAILED
+        return 0 if all_usable else EXIT_FAILED
     rows = [
         [one["codec"], "no" if one["why"] else "yes", one["version"] or None, one["why"] or None]
         for one in codecs
@@ -113,10 +113,10 @@ def show_encoding(args: argparse.Namespace) -> int:
         print(f"not used: {cell(fault)}")
     print()
     print(pairs(found["settings"]))
-    return 0 if whole else EXIT_FAILED
+    return 0 if all_usable else EXIT_FAILED
 
 
-def train_dictionary(args: argparse.Namespace) -> int:
+def train_compression_dictionary(args: argparse.Namespace) -> int:
     from novacron.durable import write_durably
     from novacron.dwcp.hde.dictionary import serialize_dictionary
     from novacron.dwcp.hde.training import DEFAULT_BYTES, read_samples, train
@@ -125,10 +125,10 @@ def train_dictionary(args: argparse.Namespace) -> int:
     with rights.as_reader(directory):
         samples = read_samples(directory)
     trained = train(samples, DEFAULT_BYTES if args.size is None else args.size)
-    made = trained.dictionary
+    dictionary = trained.dictionary
     try:
         with rights.as_writer(args.output):
-            write_durably(args.output, serialize_dictionary(made.id, made.content))
+            write_durably(args.output, serialize_dictionary(dictionary.id, dictionary.content))
     except OSError as exc:
         from novacron.dwcp.hde.errors import TrainingError
 
@@ -138,9 +138,9 @@ def train_dictionary(args: argparse.Namespace) -> int:
             remedy="choose a file in an existing, writable directory",
         ) from exc
     print(
-        as_json(_as_json(trained, args.output))
+        as_json(_trained_dictionary_json(trained, args.output))
         if args.json
-        else _format_training(trained, args.output)
+        else _format_dictionary_gain(trained, args.output)
     )
     return 0
 
@@ -161,8 +161,8 @@ def _recorded_messages_dir(args: argparse.Namespace) -> Path:
     return directory
 
 
-def _format_training(trained: Trained, path: Path) -> str:
-    made, gain = trained.dictionary, trained.gain
+def _format_dictionary_gain(trained: Trained, path: Path) -> str:
+    dictionary, gain = trained.dictionary, trained.gain
     saved = 1 - gain.trained / gain.shipped if gain.shipped else 0.0
     verdict = (
         f"{saved:.1%} smaller than with the built-in dictionary"
@@ -170,31 +170,31 @@ def _format_training(trained: Trained, path: Path) -> str:
         else "no smaller than with the built-in dictionary; not worth using"
     )
     lines = [
-        f"{path}: dictionary {made.id} of {len(made.content)} bytes, from {trained.samples} messages",
+        f"{path}: dictionary {dictionary.id} of {len(dictionary.content)} bytes, from {trained.samples} messages",
         f"{gain.messages} held-out messages: {verdict}",
         table(
             ("", "bytes", "relative"),
             [
                 ["uncompressed", format_size(gain.plain), "100%"],
-                ["built-in", format_size(gain.shipped), _percent(gain.shipped, gain.plain)],
-                ["trained", format_size(gain.trained), _percent(gain.trained, gain.plain)],
+                ["built-in", format_size(gain.shipped), _format_percent(gain.shipped, gain.plain)],
+                ["trained", format_size(gain.trained), _format_percent(gain.trained, gain.plain)],
             ],
         ),
     ]
     return "\n".join(lines)
 
 
-def _percent(part: int, whole: int) -> str:
+def _format_percent(part: int, whole: int) -> str:
     return f"{part / whole:.1%}" if whole else "-"
 
 
-def _as_json(trained: Trained, path: Path) -> dict[str, Any]:
-    made = trained.dictionary
+def _trained_dictionary_json(trained: Trained, path: Path) -> dict[str, Any]:
+    dictionary = trained.dictionary
     return {
         "file": str(path),
-        "id": made.id,
-        "bytes": len(made.content),
-        "sha256": made.digest.hex(),
+        "id": dictionary.id,
+        "bytes": len(dictionary.content),
+        "sha256": dictionary.digest.hex(),
         "samples": trained.samples,
         "held_out": trained.gain._asdict(),
     }

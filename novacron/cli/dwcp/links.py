@@ -19,7 +19,7 @@ def register(subparsers: Subparsers) -> None:
     parser = add_node_action(
         subparsers,
         "links",
-        show,
+        show_link_bandwidth,
         "Show measured and predicted link bandwidth",
         "Show each outgoing link: its current rate, the predicted range for the next 30 s, and which\npredictor is used and why. Then list the transfers and migrations that share it.",
         [
@@ -30,36 +30,39 @@ def register(subparsers: Subparsers) -> None:
     add_client_options(parser, forwardable=False)
 
 
-def show(args: argparse.Namespace) -> int:
-    answer = client_for(args).get("links")
-    links = answer["links"]
+def show_link_bandwidth(args: argparse.Namespace) -> int:
+    response = client_for(args).get("links")
+    links = response["links"]
     if args.json:
-        print(as_json(answer))
+        print(as_json(response))
     elif not links:
         print("no links yet: a link is measured during transfers and migrations")
     else:
         columns = ("to", "state", "rate", "next 30 s", "measured", "predictor", "reason")
         print(
             table(
-                columns, [_link_row(link) for link in links], optional=("measured",), wrap_last=True
+                columns,
+                [_link_table_row(link) for link in links],
+                optional=("measured",),
+                wrap_last=True,
             )
         )
-        if flows := [_flow_row(link, flow) for link in links for flow in link["flows"]]:
+        if flows := [_link_flow_table_row(link, flow) for link in links for flow in link["flows"]]:
             print()
             print(table(("to", "flow", "rate", "limit", "floor", "deadline"), flows))
     return 0
 
 
-def _format_rate(count: float) -> str | None:
+def _format_byte_rate(count: float) -> str | None:
     return f"{format_size(count)}/s" if count else None
 
 
-def _link_row(link: Mapping[str, Any]) -> list[Any]:
+def _link_table_row(link: Mapping[str, Any]) -> list[Any]:
     band, at = link["band"], link["measured_at"]
     return [
         link["name"],
         link["state"],
-        None if link["state"] == "idle" else _format_rate(link["rate_bps"]),
+        None if link["state"] == "idle" else _format_byte_rate(link["rate_bps"]),
         band and format_range(format_size(band["low_bps"]), format_size(band["high_bps"])) + "/s",
         at and format_last_seen(at),
         link["expert"],
@@ -67,11 +70,11 @@ def _link_row(link: Mapping[str, Any]) -> list[Any]:
     ]
 
 
-def _flow_row(link: Mapping[str, Any], flow: Mapping[str, Any]) -> list[Any]:
+def _link_flow_table_row(link: Mapping[str, Any], flow: Mapping[str, Any]) -> list[Any]:
     name = flow["name"]
     return [
         link["name"],
         f"migration of {name}" if flow["kind"] == "move" else f"transfer {name[:SHORT_ID_LENGTH]}",
-        *(_format_rate(flow[key]) for key in ("rate_bps", "held_bps", "floor_bps")),
+        *(_format_byte_rate(flow[key]) for key in ("rate_bps", "held_bps", "floor_bps")),
         format_time(flow["deadline_at"], precise=True),
     ]

@@ -19,7 +19,7 @@ def register(subparsers: Subparsers) -> None:
     parser = add_node_action(
         subparsers,
         "mode",
-        show,
+        show_network_mode,
         "Show the network mode and path measurements",
         "Show the node's network mode (datacenter, internet or hybrid), whether it was measured, and\nthe reason. Then list the path to each peer: round-trip time, jitter, loss, rate and the\nscore of each mode. Paths without measurements are marked unmeasured.",
         [
@@ -32,41 +32,45 @@ def register(subparsers: Subparsers) -> None:
     parser.set_defaults(history=True)
 
 
-def show(args: argparse.Namespace) -> int:
-    answer = client_for(args).get("mode")
-    args.essence = _watch_key(answer)
-    print(as_json(answer) if args.json else _format_mode(answer))
+def show_network_mode(args: argparse.Namespace) -> int:
+    response = client_for(args).get("mode")
+    args.essence = _watch_key(response)
+    print(as_json(response) if args.json else _format_network_mode(response))
     return 0
 
 
-def _watch_key(answer: Mapping[str, Any]) -> tuple[Any, ...]:
+def _watch_key(response: Mapping[str, Any]) -> tuple[Any, ...]:
     """Return the fields whose change makes ``--watch`` print the response again."""
-    paths = sorted((str(p.get("peer")), str(p.get("mode"))) for p in items_of(answer, "paths"))
-    return answer.get("mode"), answer.get("measured"), paths
+    paths = sorted((str(p.get("peer")), str(p.get("mode"))) for p in items_of(response, "paths"))
+    return response.get("mode"), response.get("measured"), paths
 
 
-def _format_mode(answer: Mapping[str, Any]) -> str:
-    how = "forced" if answer.get("forced") else ""
-    if not answer.get("measured"):
+def _format_network_mode(response: Mapping[str, Any]) -> str:
+    how = "forced" if response.get("forced") else ""
+    if not response.get("measured"):
         how = f"{how}, unmeasured" if how else "unmeasured"
-    since = answer.get("seconds")
+    since = response.get("seconds")
     lines = [
-        f"{cell(answer.get('mode'))}{f' ({how})' if how else ''}"
+        f"{cell(response.get('mode'))}{f' ({how})' if how else ''}"
         + (f" for {format_seconds(since)}" if isinstance(since, int | float) else ""),
-        f"  {cell(answer.get('why'))}",
+        f"  {cell(response.get('why'))}",
     ]
-    paths = items_of(answer, "paths")
+    paths = items_of(response, "paths")
     if not paths:
         lines.append("\nno paths to other nodes")
         return "\n".join(lines)
     columns = ("peer", "mode", "round_trip", "minimum", "jitter", "loss", "marked", "rate", "samples", "datacenter", "internet", "hybrid")  # fmt: skip
-    least = ("samples", "minimum", "marked", "hybrid", "internet", "datacenter", "jitter")
-    lines += ["", table(columns, [_path_row(path) for path in paths], optional=least), ""]
+    optional = ("samples", "minimum", "marked", "hybrid", "internet", "datacenter", "jitter")
+    lines += [
+        "",
+        table(columns, [_peer_path_table_row(path) for path in paths], optional=optional),
+        "",
+    ]
     lines += [f"{_short_peer_id(path)}: {cell(path.get('why'))}" for path in paths]
     return "\n".join(lines)
 
 
-def _path_row(path: Mapping[str, Any]) -> list[Any]:
+def _peer_path_table_row(path: Mapping[str, Any]) -> list[Any]:
     scores = path.get("scores") or {}
     mode = "same host" if path.get("same_host") else path.get("mode") or "unmeasured"
     return [
@@ -75,11 +79,11 @@ def _path_row(path: Mapping[str, Any]) -> list[Any]:
         _format_milliseconds(path.get("round_trip_seconds")),
         _format_milliseconds(path.get("round_trip_minimum_seconds")),
         _format_milliseconds(path.get("jitter_seconds")),
-        _percent(path.get("loss")),
-        _percent(path.get("ce_share")) if path.get("ecn") else "no ECN",
+        _format_percent(path.get("loss")),
+        _format_percent(path.get("ce_share")) if path.get("ecn") else "no ECN",
         f"{format_size(path['rate_bps'])}/s" if path.get("rate_bps") else None,
         path.get("samples"),
-        *(_format_score(scores.get(name)) for name in ("datacenter", "internet", "hybrid")),
+        *(_format_mode_score(scores.get(name)) for name in ("datacenter", "internet", "hybrid")),
     ]
 
 
@@ -91,9 +95,9 @@ def _format_milliseconds(value: Any) -> str | None:
     return f"{value * 1000:.3f} ms" if isinstance(value, int | float) else None
 
 
-def _percent(value: Any) -> str | None:
+def _format_percent(value: Any) -> str | None:
     return f"{100 * value:.3g} %" if isinstance(value, int | float) else None
 
 
-def _format_score(value: Any) -> str | None:
+def _format_mode_score(value: Any) -> str | None:
     return f"{value:.2f}" if isinstance(value, int | float) else None

@@ -13,7 +13,7 @@ from typing import Any
 from novacron import locales, rights
 from novacron.cli import EXIT_INTERRUPTED
 from novacron.cli.actions import add_client_options, add_node_action
-from novacron.cli.admin.staging import Staging, refuse_existing
+from novacron.cli.admin.staging import FileStaging, refuse_existing
 from novacron.cli.client_errors import (
     NodeNotRunningError,
     NodeUnreachableError,
@@ -31,10 +31,10 @@ from novacron.cli.follower import RetryingClient, follow_transfers
 from novacron.cli.output.progress import (
     Screen,
     View,
-    direction_verb,
     format_summary,
     is_complete,
     open_screen,
+    sent_or_received,
 )
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import Subparsers, parse_duration
@@ -116,7 +116,7 @@ def register(subparsers: Subparsers) -> None:
         metavar="RATE",
         help="minimum bandwidth to reserve against other traffic on the link: 20M, 200Mbit",
     )
-    send_parser.set_defaults(run=send)
+    send_parser.set_defaults(run=send_files)
 
     receive_parser = _add_transfer_command(
         subparsers,
@@ -134,7 +134,7 @@ def register(subparsers: Subparsers) -> None:
     receive_parser.add_argument(
         "path", metavar="PATH", help="local destination; end a directory with /"
     )
-    receive_parser.set_defaults(run=receive)
+    receive_parser.set_defaults(run=receive_files)
 
 
 def _add_transfer_command(
@@ -195,7 +195,7 @@ def _add_transfer_command(
     return parser
 
 
-def send(args: argparse.Namespace) -> int:
+def send_files(args: argparse.Namespace) -> int:
     node, path = split_target(require_utf8(args.target, "use a UTF-8 destination name"))
     if len(args.paths) > 1 or path.endswith(("/", "/.")):
         for one in args.paths:
@@ -203,10 +203,12 @@ def send(args: argparse.Namespace) -> int:
             require_utf8(
                 name, f"send the file separately as {node}:NAME with a UTF-8 name, or {_RENAME}"
             )
-    with Staging(args, detaching_option="--detach" if args.detach else "") as staging:
-        paths = [_resolve_source(staging, one, recursive=args.recursive) for one in args.paths]
+    with FileStaging(args, detaching_option="--detach" if args.detach else "") as staging:
+        paths = [
+            _resolve_path_to_send(staging, one, recursive=args.recursive) for one in args.paths
+        ]
         request = {"direction": "send", "node": node, "paths": paths, "path": path}
-        status = _run_transfer(args, request)
+        status = _run_file_transfer(args, request)
     if staging.skipped:
         raise TransferIncompleteError(
             f"transfer incomplete: {len(staging.skipped)} skipped",
@@ -216,7 +218,7 @@ def send(args: argparse.Namespace) -> int:
     return status
 
 
-def _resolve_source(staging: Staging, text: str, *, recursive: bool) -> str:
+def _resolve_path_to_send(staging: FileStaging, text: str, *, recursive: bool) -> str:
     with rights.as_reader(text):
         path = local_path(text)
     copy = staging.stage_source(text, recursive=recursive, is_utf8=locales.is_utf8(path))
@@ -225,7 +227,7 @@ def _resolve_source(staging: Staging, text: str, *, recursive: bool) -> str:
     return f"{copy}/." if path.endswith("/.") else str(copy)
 
 
-def receive(args: argparse.Namespace) -> int:
+def receive_files(args: argparse.Namespace) -> int:
     node, paths = split_sources(
         [require_utf8(one, f"on the source node, {_RENAME}") for one in args.sources]
     )
@@ -233,26 +235,28 @@ def receive(args: argparse.Namespace) -> int:
         path = local_path(args.path)
         is_directory = path.endswith(("/", "/.")) or os.path.isdir(path)
     request = {"direction": "receive", "node": node, "paths": paths, "path": path}
-    with Staging(args, detaching_option="--detach" if args.detach else "") as staging:
+    with FileStaging(args, detaching_option="--detach" if args.detach else "") as staging:
         inbox = staging.stage_destination(args.path, is_utf8=locales.is_utf8(path))
         if inbox is None:
             require_utf8(path, "receive to another path, then move the files")
-            return _run_transfer(args, request)
+            return _run_file_transfer(args, request)
         into = is_directory or len(paths) > 1 or paths[0].endswith("/.")
 
-        def target(name: str) -> Path:
+        def destination_path(name: str) -> Path:
             return Path(path, name) if into else Path(path)
 
-        def deliver() -> None:
+        def copy_from_staging() -> None:
             for received in sorted(inbox.iterdir()):
-                staging.deliver(received, target(received.name), overwrite=args.overwrite)
+                staging.deliver(received, destination_path(received.name), overwrite=args.overwrite)
 
         for source in () if args.overwrite else paths:
-            refuse_existing(target(os.path.basename(source.rstrip("/"))))
-        return _run_transfer(args, request | {"path": f"{inbox}/"}, when_done=deliver)
+            refuse_existing(destination_path(os.path.basename(source.rstrip("/"))))
+        return _run_file_transfer(
+            args, request | {"path": f"{inbox}/"}, when_done=copy_from_staging
+        )
 
 
-def _run_transfer(
+def _run_file_transfer(
     args: argparse.Namespace, request: dict[str, Any], when_done: Callable[[], None] | None = None
 ) -> int:
     request |= {
@@ -268,10 +272,10 @@ def _run_transfer(
     request |= {name: value for name, value in chosen.items() if value is not None}
     screen = open_screen(sys.stderr, silent=args.json or args.quiet or args.detach)
     with contextlib.closing(screen):
-        return _start_and_follow(screen, args, request, when_done)
+        return _start_and_follow_transfer(screen, args, request, when_done)
 
 
-def _start_and_follow(
+def _start_and_follow_transfer(
     screen: Screen,
     args: argparse.Namespace,
     request: dict[str, Any],
@@ -294,7 +298,7 @@ def _start_and_follow(
         [view] = follow_transfers(follower, [view["id"]], screen)
     except KeyboardInterrupt:
         screen.close()
-        return _cancel(follower, view["id"])
+        return _cancel_transfer(follower, view["id"])
     except (NodeUnreachableError, NodeNotRunningError) as error:
         raise OutcomeUnknownError(
             f"lost track of transfer {view['id']}, which may still be running",
@@ -304,10 +308,10 @@ def _start_and_follow(
     screen.close()
     if when_done is not None and view["state"] == "done":
         when_done()
-    return _report_result(view, args)
+    return _report_transfer_result(view, args)
 
 
-def _cancel(follower: RetryingClient, id: str) -> int:
+def _cancel_transfer(follower: RetryingClient, id: str) -> int:
     try:
         follower.client.post(f"transfers/{id}/cancel", None, "cancel the transfer")
     except NovaCronError as error:
@@ -323,7 +327,7 @@ def _cancel(follower: RetryingClient, id: str) -> int:
     return EXIT_INTERRUPTED
 
 
-def _report_result(view: View, args: argparse.Namespace) -> int:
+def _report_transfer_result(view: View, args: argparse.Namespace) -> int:
     if args.json:
         print(as_json(view))
     elif view["state"] != "done":
@@ -332,7 +336,7 @@ def _report_result(view: View, args: argparse.Namespace) -> int:
         print(format_summary(view))
     if view["files_skipped"] and not args.json:
         raise TransferIncompleteError(
-            f"not all files were {direction_verb(view)}: {view['files_skipped']} skipped",
+            f"not all files were {sent_or_received(view)}: {view['files_skipped']} skipped",
             why=format_skipped(view),
             remedy="all other files were transferred; make these readable by the node's user, and give the targets of symbolic links directly",
         )

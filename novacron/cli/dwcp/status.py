@@ -19,7 +19,7 @@ def register(subparsers: Subparsers) -> None:
     parser = add_node_action(
         subparsers,
         "dwcp",
-        show,
+        show_transport_status,
         "Show the data transport (DWCP) and its links",
         "Show the configured and actual protocol, encryption and RDMA of the data transport, and why\nthey differ. Then list each link to another node and, with --streams, its streams.",
         [
@@ -31,14 +31,14 @@ def register(subparsers: Subparsers) -> None:
     add_client_options(parser, forwardable=False)
 
 
-def show(args: argparse.Namespace) -> int:
-    answer = client_for(args).get("dwcp")
+def show_transport_status(args: argparse.Namespace) -> int:
+    response = client_for(args).get("dwcp")
     if args.json:
-        print(as_json(answer))
+        print(as_json(response))
         return 0
     choices = {
         name: value
-        for name, value in answer.items()
+        for name, value in response.items()
         if isinstance(value, Mapping) and "wanted" in value
     }
     rows = [
@@ -47,27 +47,29 @@ def show(args: argparse.Namespace) -> int:
     ]
     rest = {
         name: value
-        for name, value in answer.items()
+        for name, value in response.items()
         if name not in choices and name != "links" and value is not None
     }
     if rest:
         print(pairs(rest))
     print(table(("", "configured", "actual", "reason"), rows, wrap_last=True))
-    links = items_of(answer, "links")
+    links = items_of(response, "links")
     if not links:
         print("\nno links to other nodes")
     for link in links:
         print()
-        print(_format_link(link, answer.get("rdma") or {}))
+        print(_format_link_status(link, response.get("rdma") or {}))
         if args.streams:
             streams = items_of(link, "streams")
             columns = ("id", "state", "transport", "rtt", "rate", "sent", "received", "retransmits", "congestion")  # fmt: skip
-            least = ("congestion", "transport", "received", "state")
-            print(table(columns, [_stream_row(stream) for stream in streams], optional=least))
+            optional = ("congestion", "transport", "received", "state")
+            print(
+                table(columns, [_stream_table_row(stream) for stream in streams], optional=optional)
+            )
     return 0
 
 
-def _format_link(link: Mapping[str, Any], node_rdma: Mapping[str, Any]) -> str:
+def _format_link_status(link: Mapping[str, Any], node_rdma: Mapping[str, Any]) -> str:
     streams = items_of(link, "streams")
     counters = link.get("counters") or {}
     crypt = "encrypted" if link.get("encrypted") else "not encrypted"
@@ -113,7 +115,7 @@ def _path_lines(link: Mapping[str, Any]) -> list[str]:
     return lines
 
 
-def _stream_row(stream: Mapping[str, Any]) -> list[Any]:
+def _stream_table_row(stream: Mapping[str, Any]) -> list[Any]:
     rtt = stream.get("rtt_us")
     rate = stream.get("delivery_rate")
     return [

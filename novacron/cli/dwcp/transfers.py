@@ -45,7 +45,7 @@ def register(subparsers: Subparsers) -> None:
         {"DATA_DIR/dwcp/": "resume state of interrupted transfers"},
     )
 
-    listing = _add_subcommand(
+    listing = _add_transfers_subcommand(
         actions,
         "list",
         "List transfers",
@@ -55,7 +55,7 @@ def register(subparsers: Subparsers) -> None:
     listing.add_argument("--active", action="store_true", help="only active transfers")
     listing.set_defaults(run=list_transfers)
 
-    show = _add_subcommand(
+    show = _add_transfers_subcommand(
         actions,
         "show",
         "Show the details of a transfer",
@@ -65,7 +65,7 @@ def register(subparsers: Subparsers) -> None:
     show.add_argument("id", metavar="ID", help="transfer id")
     show.set_defaults(run=show_transfer)
 
-    watch = _add_subcommand(
+    watch = _add_transfers_subcommand(
         actions,
         "watch",
         "Watch transfers until they finish",
@@ -93,11 +93,11 @@ def register(subparsers: Subparsers) -> None:
         ),
     ):
         examples = [(f"novacron transfers {name} 5f0c", "")]
-        action = _add_subcommand(actions, name, summary, description, examples)
+        action = _add_transfers_subcommand(actions, name, summary, description, examples)
         action.add_argument("ids", nargs="+", metavar="ID", help="transfer ids")
-        action.set_defaults(run=change_transfers)
+        action.set_defaults(run=pause_resume_or_cancel_transfers)
 
-    limit = _add_subcommand(
+    limit = _add_transfers_subcommand(
         actions,
         "limit",
         "Set the rate limit of a transfer",
@@ -114,10 +114,10 @@ def register(subparsers: Subparsers) -> None:
         metavar="RATE",
         help="bytes per second: 500k, 10M, 1.5G (decimal), 64MiB (binary); bits: 800Mbit; or none",
     )
-    limit.set_defaults(run=limit_transfer)
+    limit.set_defaults(run=set_transfer_rate_limit)
 
 
-def _add_subcommand(
+def _add_transfers_subcommand(
     actions: Subparsers,
     name: str,
     help: str,
@@ -146,7 +146,7 @@ _COLUMNS = (
 )
 
 
-def _transfer_row(view: View) -> list[Any]:
+def _transfer_table_row(view: View) -> list[Any]:
     paths = view["paths"] or [None]  # unknown on the receiving side
     more = len(paths) - 1
     moving = view["state"] in ("moving", "finishing")
@@ -168,16 +168,16 @@ def _transfer_row(view: View) -> list[Any]:
 
 
 def list_transfers(args: argparse.Namespace) -> int:
-    answer = client_for(args).get(f"transfers?state={'active' if args.active else 'all'}")
+    response = client_for(args).get(f"transfers?state={'active' if args.active else 'all'}")
     if args.json:
-        print(as_json(answer))
+        print(as_json(response))
         return 0
-    views = items_of(answer, "transfers")
+    views = items_of(response, "transfers")
     if not views:
         print("no transfers")
         return 0
-    least = ("files", "peer", "size", "time", "destination")
-    print(table(_COLUMNS, [_transfer_row(view) for view in views], optional=least))
+    optional = ("files", "peer", "size", "time", "destination")
+    print(table(_COLUMNS, [_transfer_table_row(view) for view in views], optional=optional))
     for view in views:
         if view["state"] == "failed" and view["why"]:
             print(f"\n{view['id'][:SHORT_ID_LENGTH]} failed: {cell(view['why'])}")
@@ -220,7 +220,7 @@ def watch_transfers(args: argparse.Namespace) -> int:
     screen = open_screen(sys.stdout, silent=args.json)
     follower = RetryingClient(args, screen.notify)
 
-    def print_object(view: View) -> None:
+    def print_transfer_as_json(view: View) -> None:
         print(json.dumps(view, ensure_ascii=False), flush=True)
 
     try:
@@ -228,7 +228,7 @@ def watch_transfers(args: argparse.Namespace) -> int:
             follower,
             [_quote_id(id) for id in args.ids],
             screen,
-            print_object if args.json else lambda view: None,
+            print_transfer_as_json if args.json else lambda view: None,
         )
     finally:
         screen.close()
@@ -244,7 +244,7 @@ def watch_transfers(args: argparse.Namespace) -> int:
     return 0 if all(map(is_complete, views)) else EXIT_FAILED
 
 
-def change_transfers(args: argparse.Namespace) -> int:
+def pause_resume_or_cancel_transfers(args: argparse.Namespace) -> int:
     client = client_for(args)
     views = [
         client.post(
@@ -252,18 +252,18 @@ def change_transfers(args: argparse.Namespace) -> int:
         )
         for id in args.ids
     ]
-    _print_changed(args, views)
+    _print_transfer_states(args, views)
     return 0
 
 
-def limit_transfer(args: argparse.Namespace) -> int:
+def set_transfer_rate_limit(args: argparse.Namespace) -> int:
     body = {"limit_bps": args.rate}
     path = f"transfers/{_quote_id(args.id)}/limit"
-    _print_changed(args, [client_for(args).post(path, body, f"limit transfer {args.id}")])
+    _print_transfer_states(args, [client_for(args).post(path, body, f"limit transfer {args.id}")])
     return 0
 
 
-def _print_changed(args: argparse.Namespace, views: Sequence[View]) -> None:
+def _print_transfer_states(args: argparse.Namespace, views: Sequence[View]) -> None:
     if args.json:
         print(as_json({"transfers": views}))
         return

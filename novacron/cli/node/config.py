@@ -33,10 +33,12 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
         files=_FILES,
     )
 
-    def action(name: str, help: str, description: str, example: str) -> argparse.ArgumentParser:
+    def add_config_subcommand(
+        name: str, help: str, description: str, example: str
+    ) -> argparse.ArgumentParser:
         return add_node_action(actions, name, None, help, description, [(example, "")])
 
-    explained = action(
+    explained = add_config_subcommand(
         "explain",
         "Explain a configuration key",
         "Show a key's value, source (file and line, variable, flag, profile), default, meaning and accepted values, and whether SIGHUP applies a change.",
@@ -45,9 +47,9 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
     explained.add_argument("key", metavar="KEY", help="dotted key, e.g. boot.criticality.cache")
     explained.add_argument("--json", action="store_true", help="print one JSON object")
     add_configuration_options(explained)
-    explained.set_defaults(run=explain)
+    explained.set_defaults(run=explain_config_key)
 
-    shown = action(
+    shown = add_config_subcommand(
         "show",
         "Show all keys with their values and sources",
         "Show the effective configuration: every key with its value and source. References to secrets are shown, but never the secrets themselves.",
@@ -56,9 +58,9 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
     shown.add_argument("--changed", action="store_true", help="only non-default values")
     shown.add_argument("--json", action="store_true", help="print the values as one JSON object")
     add_configuration_options(shown)
-    shown.set_defaults(run=show)
+    shown.set_defaults(run=show_configuration)
 
-    checked = action(
+    checked = add_config_subcommand(
         "check",
         "Validate the configuration",
         "Validate the configuration files, variables and options, and report all errors.",
@@ -66,20 +68,20 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
     )
     checked.add_argument("files", nargs="*", metavar="FILE", help="the same as --config FILE")
     add_configuration_options(checked)
-    checked.set_defaults(run=check)
+    checked.set_defaults(run=validate_configuration)
 
-    action(
+    add_config_subcommand(
         "schema",
         "Print the JSON Schema of the configuration file",
         "Print the JSON Schema (draft 2020-12) of a configuration file, for an editor.",
         "novacron config schema > novacron.schema.json",
-    ).set_defaults(run=schema)
-    action(
+    ).set_defaults(run=print_config_schema)
+    add_config_subcommand(
         "default",
         "Print the default configuration",
         "Print a YAML file with every key at its default, commented.",
         "novacron config default > node.yaml",
-    ).set_defaults(run=default)
+    ).set_defaults(run=print_default_config)
 
 
 def _load(args: argparse.Namespace) -> LoadedConfiguration:
@@ -98,31 +100,33 @@ def _running_overrides(loaded: LoadedConfiguration) -> dict[str, Any]:
     return {} if running is None else differing_values(loaded.value, running)
 
 
-def explain(args: argparse.Namespace) -> int:
+def explain_config_key(args: argparse.Namespace) -> int:
     from novacron.config.explain import find_key
     from novacron.config.named_files import ON_CHANGE
 
     loaded = _load(args)
-    found = loaded.explain(args.key)
+    explanation = loaded.explain(args.key)
     path, key = find_key(args.key)
     other = {}
-    if key.name in (in_force := _running_overrides(loaded)):
-        value = in_force[key.name] if path == key.path else in_force[key.name].get(path[-1])
-        other = {} if value == found.value else {"in_force": value}
+    if key.name in (running := _running_overrides(loaded)):
+        value = running[key.name] if path == key.path else running[key.name].get(path[-1])
+        other = {} if value == explanation.value else {"in_force": value}
     if args.json:
-        print(as_json(found._asdict() | other))
+        print(as_json(explanation._asdict() | other))
         return 0
-    print(found.key)
+    print(explanation.key)
     rows = {
-        "meaning": found.meaning,
-        "value": _json(found.value),
-        "source": found.source,
-        "running": f"{_json(other['in_force'])}, in the running node" if other else "",
-        "default": _json(found.default),
-        "accepts": found.accepted,
-        "reload": "SIGHUP applies a change" if found.reloadable else "a change needs a restart",
+        "meaning": explanation.meaning,
+        "value": _format_as_json(explanation.value),
+        "source": explanation.source,
+        "running": f"{_format_as_json(other['in_force'])}, in the running node" if other else "",
+        "default": _format_as_json(explanation.default),
+        "accepts": explanation.accepted,
+        "reload": "SIGHUP applies a change"
+        if explanation.reloadable
+        else "a change needs a restart",
         "file": ON_CHANGE.get(key.name, ""),
-        "variable": found.environment,
+        "variable": explanation.environment,
     }
     for label, text in rows.items():
         if text:
@@ -130,15 +134,15 @@ def explain(args: argparse.Namespace) -> int:
     return 0
 
 
-def _json(value: Any) -> str:
+def _format_as_json(value: Any) -> str:
     return json.dumps(value, ensure_ascii=False)
 
 
-def show(args: argparse.Namespace) -> int:
+def show_configuration(args: argparse.Namespace) -> int:
     loaded = _load(args)
     for key, value in _running_overrides(loaded).items():
         print(
-            f"novacron: warning: the running node has {key} = {_json(value)}, not the value shown",
+            f"novacron: warning: the running node has {key} = {_format_as_json(value)}, not the value shown",
             file=sys.stderr,
         )
     changed = [
@@ -153,12 +157,12 @@ def show(args: argparse.Namespace) -> int:
             )
         )
         return 0
-    rows = [[key, _json(found.value), found.source] for key, found in changed]
+    rows = [[key, _format_as_json(found.value), found.source] for key, found in changed]
     print(table(("key", "value", "source"), rows))
     return 0
 
 
-def check(args: argparse.Namespace) -> int:
+def validate_configuration(args: argparse.Namespace) -> int:
     from novacron.node.composition import check_component_names
 
     args.config = [*args.config, *args.files]
@@ -170,14 +174,14 @@ def check(args: argparse.Namespace) -> int:
     return 0
 
 
-def schema(args: argparse.Namespace) -> int:
+def print_config_schema(args: argparse.Namespace) -> int:
     from novacron.config.reference import json_schema
 
     print(as_json(json_schema()))
     return 0
 
 
-def default(args: argparse.Namespace) -> int:
+def print_default_config(args: argparse.Namespace) -> int:
     from novacron.config.reference import default_yaml
 
     print(default_yaml(), end="")

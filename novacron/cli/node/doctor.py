@@ -28,7 +28,7 @@ def register(subparsers: Subparsers) -> None:
     parser = add_node_action(
         subparsers,
         "doctor",
-        doctor,
+        run_host_diagnostics,
         "Check the host and suggest fixes",
         "Check the host from inside the running services: KVM, a throw-away VM, etcd and the quorum,\npools, bridges, huge pages, clock, versions, limits and shutdown. Each finding has a remedy.\nIf the node does not respond, diagnose why.",
         [
@@ -45,7 +45,7 @@ def register(subparsers: Subparsers) -> None:
     parser.add_argument("--strict", action="store_true", help="exit with 3 if there are warnings")
     parser.add_argument(
         "--timeout",
-        type=_parse_timeout,
+        type=_parse_timeout_option,
         default=DEFAULT_TIMEOUT_SECONDS,
         metavar="DURATION",
         help="timeout for the checks, such as 90 or 2m (default: 30s)",
@@ -53,14 +53,14 @@ def register(subparsers: Subparsers) -> None:
     add_client_options(parser)
 
 
-def _parse_timeout(given: str) -> float:
-    seconds = parse_duration(given)
+def _parse_timeout_option(text: str) -> float:
+    seconds = parse_duration(text)
     if seconds > MAX_TIMEOUT_SECONDS:
         raise argparse.ArgumentTypeError("the maximum timeout is 10m")
     return seconds
 
 
-def doctor(args: argparse.Namespace) -> int:
+def run_host_diagnostics(args: argparse.Namespace) -> int:
     try:
         client = client_for(args)
         # A frozen node still accepts connections; a short call detects that sooner.
@@ -69,38 +69,38 @@ def doctor(args: argparse.Namespace) -> int:
         client.node = forward_to
         request = {"timeout_seconds": args.timeout}
         deadline = args.timeout + WRITE_TIMEOUT_SECONDS
-        answer = client.post("node/doctor", request, "run its checks", timeout_seconds=deadline)
+        response = client.post("node/doctor", request, "run its checks", timeout_seconds=deadline)
     except NovaCronError as error:
         from novacron.cli.node.doctor_offline import diagnose, is_local
 
         name = args.at_node or args.address or args.context
-        answer = report(socket.gethostname() if is_local(args) else name, diagnose(args, error))
-    print(as_json(answer) if args.json else format_findings(answer, terminal_width()))
-    if answer["status"] == "failed":
+        response = report(socket.gethostname() if is_local(args) else name, diagnose(args, error))
+    print(as_json(response) if args.json else format_findings(response, terminal_width()))
+    if response["status"] == "failed":
         return exits.FAILED
-    return exits.DEGRADED if args.strict and answer["status"] == "warning" else exits.OK
+    return exits.DEGRADED if args.strict and response["status"] == "warning" else exits.OK
 
 
-def format_findings(answer: Mapping[str, Any], width: int | None) -> str:
+def format_findings(response: Mapping[str, Any], width: int | None) -> str:
     """Format doctor's findings, worst last. Commands are not wrapped, so they can be pasted."""
-    findings = sorted(answer["findings"], key=lambda one: BY_SEVERITY.index(one["status"]))
+    findings = sorted(response["findings"], key=lambda one: BY_SEVERITY.index(one["status"]))
     name_width = max(len(one["check"]) for one in findings)
     lines = []
     for one in findings:
         start = f"{_LABELS[one['status']]:<6}{cell(one['check']):<{name_width}}  "
-        lines += _wrap_lines(start, cell(one["summary"]), width)
+        lines += _wrap_with_hanging_indent(start, cell(one["summary"]), width)
         if one["remedy"]:
-            lines += _wrap_lines(f"{_INDENT}do: ", cell(one["remedy"]), width)
+            lines += _wrap_with_hanging_indent(f"{_INDENT}do: ", cell(one["remedy"]), width)
         lines += [f"{_INDENT}    {cell(command)}" for command in one["commands"]]
     counts = Counter(one["status"] for one in findings)
     warnings = f"{counts['warning']} warning{'' if counts['warning'] == 1 else 's'}"
-    total = f"{cell(answer['node'])}: {counts['failed']} failed, {warnings}, {counts['ok']} ok."
+    total = f"{cell(response['node'])}: {counts['failed']} failed, {warnings}, {counts['ok']} ok."
     if any(one["commands"] for one in findings):
         total += " Run the commands as root on that host."
     return "\n".join([*lines, "", total])
 
 
-def _wrap_lines(start: str, sentence: str, width: int | None) -> list[str]:
+def _wrap_with_hanging_indent(start: str, sentence: str, width: int | None) -> list[str]:
     if width is None:
         return [start + sentence]
     return textwrap.wrap(

@@ -47,7 +47,7 @@ def is_local(args: argparse.Namespace) -> bool:
 
 def diagnose(args: argparse.Namespace, error: NovaCronError) -> list[tuple[str, Finding]]:
     """Diagnose why calling the node failed with *error*; return (check, finding) pairs."""
-    node = _node_finding(args, error)
+    node = _diagnose_failed_node_call(args, error)
     if not is_local(args):
         return [("node", node)]
     data = DataDirectory(find_data_directory(args, os.environ))
@@ -56,9 +56,9 @@ def diagnose(args: argparse.Namespace, error: NovaCronError) -> list[tuple[str, 
     is_service = data.root == SERVICE_DATA or not os.path.lexists(data.root)
     service = _unit_properties(NODE_UNIT) if is_service else None
     if service is not None:
-        findings["service"] = check_unit(NODE_UNIT, service)
+        findings["service"] = check_systemd_unit(NODE_UNIT, service)
         if (launcher := _unit_properties(LAUNCHER_UNIT)) is not None:
-            findings["launcher"] = check_unit(LAUNCHER_UNIT, launcher)
+            findings["launcher"] = check_systemd_unit(LAUNCHER_UNIT, launcher)
         if node.code == "node.not_running":
             # The usual remedy, `novacron boot`, would start a second node beside the service.
             remedy = "see the finding about the service"
@@ -72,7 +72,7 @@ def diagnose(args: argparse.Namespace, error: NovaCronError) -> list[tuple[str, 
     return [(check, finding) for check, finding in findings.items() if finding is not None]
 
 
-def _node_finding(args: argparse.Namespace, error: NovaCronError) -> Finding:
+def _diagnose_failed_node_call(args: argparse.Namespace, error: NovaCronError) -> Finding:
     if isinstance(error, ConfigError):
         return failed(
             "node.configuration",
@@ -114,7 +114,7 @@ def _unit_properties(name: str) -> dict[str, str] | None:
     return None if found.get("LoadState", "not-found") == "not-found" else found
 
 
-def check_unit(name: str, unit: Mapping[str, str]) -> Finding:
+def check_systemd_unit(name: str, unit: Mapping[str, str]) -> Finding:
     state, status = unit["ActiveState"], unit.get("ExecMainStatus", "0")
     journal = f"journalctl -u {name} -n 30"
     if state in ("active", "reloading"):

@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 
 from novacron import exits
 from novacron.cli.actions import add_client_options, add_node_action
-from novacron.cli.cluster_wide import add_cluster_option, read_cluster, warn, warn_missing_nodes
+from novacron.cli.cluster_wide import add_all_nodes_option, read_cluster, warn, warn_missing_nodes
 from novacron.cli.follower import POLL_INTERVAL_SECONDS, RetryingClient
 from novacron.cli.output.tables import cell
 from novacron.cli.stored import Subparsers
@@ -28,7 +28,7 @@ def register(subparsers: Subparsers) -> None:
     parser = add_node_action(
         subparsers,
         "events",
-        show_events,
+        show_event_log,
         "Show VM, image, task and node events",
         "Show a node's events, oldest first. A node keeps the last 2,048 events since it started. With\n--json, each event is one object per line, in the format of the REST API and WebSocket.",
         [
@@ -54,7 +54,7 @@ def register(subparsers: Subparsers) -> None:
     scope.add_argument(
         "--after", type=int, default=0, metavar="N", help="only after event number N"
     )
-    add_cluster_option(scope, "events")
+    add_all_nodes_option(scope, "events")
     parser.add_argument(
         "--since",
         type=parse_time,
@@ -74,7 +74,7 @@ def register(subparsers: Subparsers) -> None:
     add_client_options(parser)
 
 
-def show_events(args: argparse.Namespace) -> int:
+def show_event_log(args: argparse.Namespace) -> int:
     kinds = set(" ".join(args.kind).lower().replace(",", " ").split())
     filters = {"kind": ",".join(sorted(kinds)), "name": args.name}
     if args.all_nodes:
@@ -82,60 +82,63 @@ def show_events(args: argparse.Namespace) -> int:
     query = {"after": args.after} | {name: value for name, value in filters.items() if value}
     follower = RetryingClient(args, warn)
 
-    def read() -> Any:
+    def fetch_node_events() -> Any:
         return follower.client.get(f"events?{urlencode(query)}", "list the events")
 
-    answer = follower.first_call(read) if args.follow else read()
+    response = follower.first_call(fetch_node_events) if args.follow else fetch_node_events()
     if not args.json:
         print(_LINE.format(*_HEADINGS))
     while True:
-        if lost := answer["lost"] and query["after"]:
+        if lost := response["lost"] and query["after"]:
             warn(
                 f"events after {query['after']} may be missing: the node restarted or dropped them"
             )
-        for event in answer["events"]:
+        for event in response["events"]:
             if event["time"] >= args.since:
-                print(json.dumps(event) if args.json else _format_event(event))
+                print(json.dumps(event) if args.json else _format_event_line(event))
         if not args.follow:
             return exits.FAILED if lost else exits.OK
         sys.stdout.flush()
         time.sleep(POLL_INTERVAL_SECONDS)
-        query |= {"after": answer["next"], "wait": LONG_POLL_SECONDS}
-        answer = follower.retry(read)
+        query |= {"after": response["next"], "wait": LONG_POLL_SECONDS}
+        response = follower.retry(fetch_node_events)
 
 
 def _show_cluster_events(args: argparse.Namespace, query: dict[str, Any]) -> int:
     follower = RetryingClient(args, warn)
 
-    def read() -> Any:
+    def fetch_cluster_events() -> Any:
         return read_cluster(follower.client, "events", query)
 
-    answer = follower.first_call(read) if args.follow else read()
+    response = follower.first_call(fetch_cluster_events) if args.follow else fetch_cluster_events()
     if not args.json:
         print(f"{'NODE':<16}  {_LINE.format(*_HEADINGS)}")
     missing: dict[str, str] = {}
     while True:
-        before, missing = missing, {one["node_id"]: one["name"] for one in answer["missing_nodes"]}
-        gone = [one for one in answer["missing_nodes"] if one["node_id"] not in before]
-        warn_missing_nodes({"missing_nodes": gone}, "events")
+        before, missing = (
+            missing,
+            {one["node_id"]: one["name"] for one in response["missing_nodes"]},
+        )
+        newly_missing = [one for one in response["missing_nodes"] if one["node_id"] not in before]
+        warn_missing_nodes({"missing_nodes": newly_missing}, "events")
         for node_id in before.keys() - missing.keys():
             warn(f"{before[node_id]} is reachable again")
-        for name in answer["lost"]:
+        for name in response["lost"]:
             warn(f"events of {name} may be missing: the node restarted or dropped them")
-        for event in answer["events"]:
+        for event in response["events"]:
             if event["time"] >= args.since:
-                line = f"{cell(event['node']):<16}  {_format_event(event)}"
+                line = f"{cell(event['node']):<16}  {_format_event_line(event)}"
                 print(json.dumps(event) if args.json else line)
-        if not answer["more"]:
+        if not response["more"]:
             if not args.follow:
                 return 0
             sys.stdout.flush()
             time.sleep(POLL_INTERVAL_SECONDS)
-        query.update(cursor=answer["cursor"], wait=LONG_POLL_SECONDS if args.follow else 0)
-        answer = follower.retry(read)
+        query.update(cursor=response["cursor"], wait=LONG_POLL_SECONDS if args.follow else 0)
+        response = follower.retry(fetch_cluster_events)
 
 
-def _format_event(event: Mapping[str, Any]) -> str:
+def _format_event_line(event: Mapping[str, Any]) -> str:
     data = {name: value for name, value in event["data"].items() if value != ""}
     at = format_time(event["time"], precise=True)
     return _LINE.format(*map(cell, (event["number"], at, event["kind"], event["name"], data)))

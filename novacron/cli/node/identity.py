@@ -30,23 +30,23 @@ def register(subparsers: Subparsers) -> None:
         [("novacron identity new --data-dir /srv/copy", "for the clone in that directory")],
         {"0": "the node has a new id", "1": "the id was not changed; see the error message"},
     )
-    new.set_defaults(run=assign_new_id)
+    new.set_defaults(run=assign_new_node_id)
 
 
-def assign_new_id(args: argparse.Namespace) -> int:
+def assign_new_node_id(args: argparse.Namespace) -> int:
     from novacron.cluster.trust.separation import detach_clone
 
     node = StoredNode(args, change=True)
-    done = detach_clone(node.directory, node.settings)
+    result = detach_clone(node.directory, node.settings)
     if args.json:
-        print(as_json(done._asdict()))
+        print(as_json(result._asdict()))
         return 0
-    print(f"This node's id is now {done.node_id}; the original keeps {done.before}.")
-    for path in done.set_aside:
+    print(f"This node's id is now {result.node_id}; the original keeps {result.before}.")
+    for path in result.set_aside:
         print(f"Quarantined the original node's {path}")
-    if done.outside:
+    if result.outside:
         print("The certificate is from an external CA: get one for the new id before booting.")
-    elif done.had_joined:
+    elif result.had_joined:
         print(
             "This node is not in a cluster. To join the original's cluster, create a token on the CA's node (novacron token create --role node), then run: novacron join HOST --token-file FILE"
         )

@@ -49,7 +49,7 @@ def register(subparsers: Subparsers) -> None:
     parser = add_node_action(
         subparsers,
         "logs",
-        show_logs,
+        show_node_log,
         "Show the local node's log",
         "Show the latest lines of the node's log, in local time. Reads the log files directly,\nincluding rotated ones, so it works while the node is down.",
         [
@@ -93,9 +93,9 @@ def _parse_line_count(text: str) -> int:
     return int(text)
 
 
-def show_logs(args: argparse.Namespace) -> int:
+def show_node_log(args: argparse.Namespace) -> int:
     path = DataDirectory(find_data_directory(args, os.environ)).log / "novacron.log"
-    matches = _build_filter(args)
+    matches = _build_log_filter(args)
     lines = args.lines
     if lines is None:
         lines = sys.maxsize if args.since is not None else DEFAULT_LINES
@@ -126,11 +126,11 @@ def _raw_line(line: bytes) -> str:
     return line.decode("utf-8", "replace").translate(_CONTROLS)
 
 
-def _build_filter(args: argparse.Namespace) -> Callable[[dict[str, Any]], bool]:
+def _build_log_filter(args: argparse.Namespace) -> Callable[[dict[str, Any]], bool]:
     levels = frozenset(LEVELS[LEVELS.index(args.level) :])
     name = args.component and args.component.removeprefix("novacron.")
 
-    def matches(record: dict[str, Any]) -> bool:
+    def matches_log_filter(record: dict[str, Any]) -> bool:
         if args.level != LEVELS[0] and record.get("level") not in levels:
             return False
         if name:
@@ -142,7 +142,7 @@ def _build_filter(args: argparse.Namespace) -> Callable[[dict[str, Any]], bool]:
         at = parse_timestamp(record.get("time"))
         return at is not None and at >= args.since
 
-    return matches
+    return matches_log_filter
 
 
 def format_record(record: dict[str, Any]) -> str:
@@ -150,7 +150,7 @@ def format_record(record: dict[str, Any]) -> str:
     at = parse_timestamp(record.get("time"))
     level = str(record.get("level", ""))
     fields = "".join(
-        f" {name}={_format_value(value)}"
+        f" {name}={_format_log_field_value(value)}"
         for name, value in record.items()
         if name not in _STANDARD_FIELDS
     )
@@ -166,7 +166,7 @@ def format_record(record: dict[str, Any]) -> str:
     return text
 
 
-def _format_value(value: Any) -> str:
+def _format_log_field_value(value: Any) -> str:
     return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
 
 
@@ -264,17 +264,17 @@ class LogFiles:
             if os.fstat(file.fileno()).st_size < file.tell():
                 file.seek(0)  # Truncated in place.
                 self._partial = b""
-            yield from self._read_remaining(file)
+            yield from self._read_lines_to_eof(file)
             if len(self._files) == 1:
-                self._find_newer(file)
+                self._open_newer_if_rotated(file)
                 if len(self._files) == 1:
                     return  # Keep the newest file open for new lines.
                 # Lines written between the read above and the rotation.
-                yield from self._read_remaining(file)
+                yield from self._read_lines_to_eof(file)
             self._files.pop(0).close()
             self._partial = b""
 
-    def _read_remaining(self, file: BinaryIO) -> Iterator[bytes]:
+    def _read_lines_to_eof(self, file: BinaryIO) -> Iterator[bytes]:
         for line in file:
             if not line.endswith(b"\n"):
                 self._partial += line  # The rest is being written.
@@ -282,7 +282,7 @@ class LogFiles:
             yield (self._partial + line)[:-1]
             self._partial = b""
 
-    def _find_newer(self, file: BinaryIO) -> None:
+    def _open_newer_if_rotated(self, file: BinaryIO) -> None:
         here = os.fstat(file.fileno())
         try:
             if not os.path.samestat(os.stat(self._path), here):

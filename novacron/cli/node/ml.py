@@ -15,7 +15,7 @@ from novacron.cli.actions import (
     add_task_options,
     quote_segment,
 )
-from novacron.cli.admin.staging import Staging
+from novacron.cli.admin.staging import FileStaging
 from novacron.cli.client import client_for
 from novacron.cli.dwcp.transfer_arguments import require_utf8
 from novacron.cli.output.tables import as_json, pairs, table
@@ -38,7 +38,7 @@ def register(subparsers: Subparsers) -> None:
     add_node_action(
         actions,
         "list",
-        list_models,
+        list_ml_models,
         "List the models and their versions",
         "List the versions of each model and mark the one in use.",
         [("novacron ml list --node node-b", "on another node")],
@@ -46,7 +46,7 @@ def register(subparsers: Subparsers) -> None:
     showing = add_node_action(
         actions,
         "show",
-        show,
+        show_ml_model,
         "Show a model's card and accuracy",
         "Show a version's training data and metrics, and the model's accuracy on this node.",
         [("novacron ml show lifetimes", "the version in use")],
@@ -54,7 +54,7 @@ def register(subparsers: Subparsers) -> None:
     training = add_node_action(
         actions,
         "train",
-        train,
+        train_ml_model,
         "Train a new model version",
         "Train on the first 80 % of the node's recorded data and evaluate on the rest. The same data and\nseed give the same version. The new version is not used until it is promoted.",
         [("novacron ml train bandwidth --traces /srv/traces", "from files on the node")],
@@ -62,7 +62,7 @@ def register(subparsers: Subparsers) -> None:
     promoting = add_node_action(
         actions,
         "promote",
-        promote,
+        promote_model_version,
         "Activate a model version",
         "Activate a version immediately, if its digest matches and it passes a test prediction.",
         [("novacron ml promote bandwidth shipped", "the version shipped with the release")],
@@ -70,7 +70,7 @@ def register(subparsers: Subparsers) -> None:
     back = add_node_action(
         actions,
         "rollback",
-        rollback,
+        roll_back_model_version,
         "Roll back the last promotion",
         "Activate the version from before the last promotion. Repeat to go further back.",
         [("novacron ml rollback bandwidth", "return to the previous version")],
@@ -105,36 +105,36 @@ def register(subparsers: Subparsers) -> None:
     add_shared_options(actions)
 
 
-def list_models(args: argparse.Namespace) -> int:
-    answer = client_for(args).get("models")
+def list_ml_models(args: argparse.Namespace) -> int:
+    response = client_for(args).get("models")
     if args.json:
-        print(as_json(answer))
+        print(as_json(response))
         return 0
     rows = [
         [
             model["name"],
             one["version"],
-            _version_state(model, one),
+            _model_version_state(model, one),
             one["card"].get("date"),
             str(one["card"].get("sha256", ""))[:12],
         ]
-        for model in answer["models"]
+        for model in response["models"]
         for one in model["versions"]
     ]
     print(table(("model", "version", "state", "trained", "digest"), rows))
-    for model in answer["models"]:
+    for model in response["models"]:
         if model["why"]:
             print(f"\n{model['why']}")
     return 0
 
 
-def _version_state(model: Mapping[str, Any], one: Mapping[str, Any]) -> str:
+def _model_version_state(model: Mapping[str, Any], one: Mapping[str, Any]) -> str:
     if one["problem"]:
         return "corrupt"
     return str(model["state"]) if one["version"] == model["version"] else "inactive"
 
 
-def show(args: argparse.Namespace) -> int:
+def show_ml_model(args: argparse.Namespace) -> int:
     query = f"?version={quote_segment(args.which)}" if args.which else ""
     model = client_for(args).get(f"models/{quote_segment(args.model)}{query}")
     if args.json:
@@ -142,7 +142,11 @@ def show(args: argparse.Namespace) -> int:
         return 0
     used = [one for one in model["versions"] if one["version"] == model["version"]]
     one = (used or model["versions"])[0]
-    shown = {"model": model["name"], "version": one["version"], "state": _version_state(model, one)}
+    shown = {
+        "model": model["name"],
+        "version": one["version"],
+        "state": _model_version_state(model, one),
+    }
     if why := one["problem"] or model["why"]:
         shown["why"] = why
     shown |= one["card"]
@@ -152,16 +156,19 @@ def show(args: argparse.Namespace) -> int:
     return 0
 
 
-def train(args: argparse.Namespace) -> int:
+def train_ml_model(args: argparse.Namespace) -> int:
     path = f"models/{quote_segment(args.model)}/train"
     detaching_option = "--no-wait" if args.no_wait else ""
-    with Staging(args, detaching_option=detaching_option) as staging, TaskRunner(args) as work:
+    with (
+        FileStaging(args, detaching_option=detaching_option) as staging,
+        TaskRunner(args) as runner,
+    ):
         copy = args.traces and staging.stage_source(
             args.traces, recursive=True, is_utf8=locales.is_utf8(args.traces)
         )
         traces = str(copy) if copy else args.traces and require_utf8(args.traces, "rename the file")
         body = {"seed": args.seed, "traces": traces, "promote": args.promote}
-        return work.run([lambda client: client.post(path, body)], _format_training_result)
+        return runner.run([lambda client: client.post(path, body)], _format_training_result)
 
 
 def _format_training_result(task: Task) -> str:
@@ -179,15 +186,15 @@ def _format_training_result(task: Task) -> str:
     )
 
 
-def promote(args: argparse.Namespace) -> int:
-    return _switch_version(args, "promote", {"version": args.which})
+def promote_model_version(args: argparse.Namespace) -> int:
+    return _switch_model_version(args, "promote", {"version": args.which})
 
 
-def rollback(args: argparse.Namespace) -> int:
-    return _switch_version(args, "rollback", {})
+def roll_back_model_version(args: argparse.Namespace) -> int:
+    return _switch_model_version(args, "rollback", {})
 
 
-def _switch_version(args: argparse.Namespace, action: str, body: dict[str, Any]) -> int:
+def _switch_model_version(args: argparse.Namespace, action: str, body: dict[str, Any]) -> int:
     model = client_for(args).post(f"models/{quote_segment(args.model)}/{action}", body)
     print(
         as_json(model) if args.json else f"version {model['version']} of {model['name']} is in use"

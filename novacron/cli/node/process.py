@@ -66,7 +66,7 @@ def register(subparsers: Subparsers) -> None:
     add = partial(add_node_action, subparsers)
     stopping = add(
         "stop",
-        stop,
+        stop_local_node,
         "Stop the local node",
         "Stop the node gracefully and wait until it exits; its VMs keep running. The node first finishes work in progress (see boot.stop). A node managed by systemd stays stopped until `systemctl start`.",
         [
@@ -84,7 +84,7 @@ def register(subparsers: Subparsers) -> None:
     stopping.add_argument("--force", action="store_true", help="abort work in progress")
     reloading = add(
         "reload",
-        reload,
+        reload_node_config,
         "Reload the local node's configuration",
         "Make the node reread its configuration files, and report the result. Reloadable keys are\napplied; others need a restart. Files that keys refer to, such as alert rules and\ncertificates, are reread too.",
         [
@@ -118,7 +118,7 @@ class NodeProcess:
         except ProcessLookupError:
             return  # The process has just exited.
         except PermissionError as exc:
-            raise _foreign_node_error(self._data, f"process {self.pid}") from exc
+            raise _node_of_other_user_error(self._data, f"process {self.pid}") from exc
 
     def wait_exit(self, timeout_seconds: float) -> bool:
         """Wait up to *timeout_seconds* for the process to exit, and return whether it has."""
@@ -137,7 +137,7 @@ def running_process(data: DataDirectory) -> NodeProcess | None:
     except (FileNotFoundError, NotADirectoryError):
         return None
     except PermissionError as exc:
-        raise _foreign_node_error(data, f"the data directory {data.root}") from exc
+        raise _node_of_other_user_error(data, f"the data directory {data.root}") from exc
     with file:
         inode = os.fstat(file.fileno()).st_ino
         try:
@@ -166,20 +166,20 @@ def _holds_lock(pid: int, inode: int) -> bool:
     return False
 
 
-def _foreign_node_error(data: DataDirectory, what: str) -> ForeignNodeError:
+def _node_of_other_user_error(data: DataDirectory, what: str) -> ForeignNodeError:
     try:
         owner = os.stat(data.root).st_uid
     except OSError:
         owner = 0
     return ForeignNodeError(
         f"cannot reach the node on {data.root}",
-        why=f"{what} belongs to {_user_name(owner)}, but this command runs as {rights.caller_name()}",
+        why=f"{what} belongs to {_user_name_for_uid(owner)}, but this command runs as {rights.caller_name()}",
         remedy="run this with sudo",
         key="system.data_dir",
     )
 
 
-def _user_name(user: int) -> str:
+def _user_name_for_uid(user: int) -> str:
     import pwd
 
     try:
@@ -188,7 +188,7 @@ def _user_name(user: int) -> str:
         return f"'#{user}'"
 
 
-def stop(args: argparse.Namespace) -> int:
+def stop_local_node(args: argparse.Namespace) -> int:
     data = DataDirectory(find_data_directory(args, os.environ))
     node = running_process(data)
     if node is None:
@@ -224,7 +224,7 @@ def stop(args: argparse.Namespace) -> int:
     )
 
 
-def reload(args: argparse.Namespace) -> int:
+def reload_node_config(args: argparse.Namespace) -> int:
     data = DataDirectory(find_data_directory(args, os.environ))
     node = running_process(data)
     if node is None:
@@ -256,11 +256,11 @@ def reload(args: argparse.Namespace) -> int:
             remedy="correct the configuration (see `novacron config check`) and reload again",
         )
     else:
-        _print_reload_result(outcome)
+        _print_config_reload_result(outcome)
     return FAILED if outcome["problem"] or outcome["refused"] or outcome["failed"] else 0
 
 
-def _print_reload_result(outcome: JsonObject) -> None:
+def _print_config_reload_result(outcome: JsonObject) -> None:
     applied, refused, failed = outcome["applied"], outcome["refused"], outcome["failed"]
     if applied:
         print(f"Applied: {', '.join(applied)}.")

@@ -19,10 +19,10 @@ EXIT_UNHEALTHY = 1
 
 def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
     """Add the commands that query a node (``status``, ``health`` and others) to the parser."""
-    _add_command(
+    _add_node_query_command(
         subparsers,
         "status",
-        status,
+        show_node_status,
         "Show the node's status",
         "Show the node's state, start time, degraded components and listening addresses.",
         [
@@ -30,18 +30,18 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
             ("novacron status --json | jq .state", "for scripts"),
         ],
     )
-    _add_command(
+    _add_node_query_command(
         subparsers,
         "components",
-        components,
+        list_node_components,
         "List the node's components",
         "Show each component's phase, class, state, health, start-up time and restorations (automatic restarts).",
         [("novacron components", "")],
     )
-    health_parser = _add_command(
+    health_parser = _add_node_query_command(
         subparsers,
         "health",
-        health,
+        show_component_health,
         "Check the health of the node's components",
         "Run the health check of every component. Exits with 1 if one is unhealthy.",
         [
@@ -56,50 +56,50 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
         default="shallow",
         help="check depth: up to 0.1, 1 or 5 seconds (default: %(default)s)",
     )
-    _add_command(
+    _add_node_query_command(
         subparsers,
         "environment",
-        environment,
+        show_host_facts,
         "Show the detected host and network facts",
         "Show the facts that the node detected about its host and network.",
         [("novacron environment", "all facts; unknown where a probe timed out")],
     )
-    _add_command(
+    _add_node_query_command(
         subparsers,
         "peers",
-        peers,
+        list_connected_peers,
         "List the connected peers",
         "List the peers connected to this node: address, round-trip time, jitter and loss.",
         [("novacron peers", "")],
     )
-    _add_command(
+    _add_node_query_command(
         subparsers,
         "version",
-        version,
+        show_client_and_node_versions,
         "Show the client and node versions",
         "Show the versions of this command, of Python, and of the node if it is running.",
         [("novacron version", "")],
     )
 
 
-def _add_command(*declaration: Any) -> argparse.ArgumentParser:
+def _add_node_query_command(*declaration: Any) -> argparse.ArgumentParser:
     parser = add_node_action(*declaration)
     add_client_options(parser, forwardable=False)
     return parser
 
 
-def status(args: argparse.Namespace) -> int:
-    answer = client_for(args).get("status")
+def show_node_status(args: argparse.Namespace) -> int:
+    response = client_for(args).get("status")
     if args.watch:
-        args.essence = {**answer, "uptime_seconds": None}
-    print(as_json(answer) if args.json else pairs(_status_fields(answer)))
+        args.essence = {**response, "uptime_seconds": None}
+    print(as_json(response) if args.json else pairs(_status_fields(response)))
     return 0
 
 
-def _status_fields(answer: Mapping[str, Any]) -> dict[str, Any]:
+def _status_fields(response: Mapping[str, Any]) -> dict[str, Any]:
     """Prepare the status for display: state first, readable times, no duplicates."""
-    shown = {"state": answer.get("state")}
-    for name, value in answer.items():
+    shown = {"state": response.get("state")}
+    for name, value in response.items():
         if name == "started" and isinstance(value, int | float):
             shown[name] = f"{format_time(value)}, {format_relative(value)}"
         elif name == "ready_seconds" and isinstance(value, int | float):
@@ -112,12 +112,12 @@ def _status_fields(answer: Mapping[str, Any]) -> dict[str, Any]:
 _COMPONENT_COLUMNS = ("name", "phase", "criticality", "state", "health", "start_seconds", "attempts", "restorations")  # fmt: skip
 
 
-def components(args: argparse.Namespace) -> int:
-    answer = client_for(args).get("components")
+def list_node_components(args: argparse.Namespace) -> int:
+    response = client_for(args).get("components")
     if args.json:
-        print(as_json(answer))
+        print(as_json(response))
         return 0
-    rows = items_of(answer, "components")
+    rows = items_of(response, "components")
     print(
         table(
             _COMPONENT_COLUMNS,
@@ -137,13 +137,13 @@ def components(args: argparse.Namespace) -> int:
     return 0
 
 
-def health(args: argparse.Namespace) -> int:
-    answer = client_for(args).get(f"health?depth={args.depth}")
-    rows = items_of(answer, "components")
+def show_component_health(args: argparse.Namespace) -> int:
+    response = client_for(args).get(f"health?depth={args.depth}")
+    rows = items_of(response, "components")
     args.essence = [(row.get("name"), row.get("state"), row.get("message")) for row in rows]
     unhealthy = any(row.get("state") == "unhealthy" for row in rows)
     if args.json:
-        print(as_json(answer))
+        print(as_json(response))
     else:
         columns = ("name", "state", "message")
         shown = [[row.get(column) for column in columns] for row in rows]
@@ -151,18 +151,21 @@ def health(args: argparse.Namespace) -> int:
     return EXIT_UNHEALTHY if unhealthy else 0
 
 
-def environment(args: argparse.Namespace) -> int:
-    answer = client_for(args).get("environment")
-    print(as_json(answer) if args.json else pairs(answer.get("facts", answer)))
+def show_host_facts(args: argparse.Namespace) -> int:
+    response = client_for(args).get("environment")
+    print(as_json(response) if args.json else pairs(response.get("facts", response)))
     return 0
 
 
-def peers(args: argparse.Namespace) -> int:
-    answer = client_for(args).get("peers")
+def list_connected_peers(args: argparse.Namespace) -> int:
+    response = client_for(args).get("peers")
     if args.json:
-        print(as_json(answer))
+        print(as_json(response))
         return 0
-    for title, rows in (("peers", items_of(answer, "peers")), ("seeds", items_of(answer, "seeds"))):
+    for title, rows in (
+        ("peers", items_of(response, "peers")),
+        ("seeds", items_of(response, "seeds")),
+    ):
         if rows:
             columns = list(rows[0])
             print(table(columns, [[row.get(column) for column in columns] for row in rows]))
@@ -171,27 +174,29 @@ def peers(args: argparse.Namespace) -> int:
     return 0
 
 
-def version(args: argparse.Namespace) -> int:
-    found: dict[str, Any] = {"command": __version__, "python": platform.python_version()}
+def show_client_and_node_versions(args: argparse.Namespace) -> int:
+    versions: dict[str, Any] = {"command": __version__, "python": platform.python_version()}
     try:
-        answer = client_for(args).get("version")
+        response = client_for(args).get("version")
     except NodeNotRunningError:
-        found["node"] = None
+        versions["node"] = None
     else:
-        found["node"] = answer.get("version") if isinstance(answer, Mapping) else None
-    print(as_json(found) if args.json else pairs(found))
+        versions["node"] = response.get("version") if isinstance(response, Mapping) else None
+    print(as_json(versions) if args.json else pairs(versions))
     return 0
 
 
-def items_of(answer: Any, name: str) -> list[Mapping[str, Any]]:
+def items_of(response: Any, name: str) -> list[Mapping[str, Any]]:
     """Extract the rows from a response: a list, a list under *name*, or a mapping by name."""
-    if isinstance(answer, Mapping):
-        answer = answer.get(name, answer)
-    if isinstance(answer, Mapping):
-        answer = [
-            {"name": key, **value} for key, value in answer.items() if isinstance(value, Mapping)
+    if isinstance(response, Mapping):
+        response = response.get(name, response)
+    if isinstance(response, Mapping):
+        response = [
+            {"name": key, **value} for key, value in response.items() if isinstance(value, Mapping)
         ]
-    return [row for row in answer if isinstance(row, Mapping)] if isinstance(answer, list) else []
+    return (
+        [row for row in response if isinstance(row, Mapping)] if isinstance(response, list) else []
+    )
 
 
 def _summarize_health(value: Any) -> Any:

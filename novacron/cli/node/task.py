@@ -90,24 +90,25 @@ _COLUMNS = ("id", "task", "state", "created", "duration", "progress")
 
 
 def list_tasks(args: argparse.Namespace) -> int:
-    answer = _fetch_tasks(client_for(args), "all" if args.all else "active")
+    response = _fetch_tasks(client_for(args), "all" if args.all else "active")
     if args.json:
-        print(as_json(answer))
+        print(as_json(response))
         return 0
-    tasks, elsewhere = answer["tasks"], answer.get("elsewhere", [])
+    tasks, elsewhere = response["tasks"], response.get("elsewhere", [])
     if elsewhere:
         every = sorted([*tasks, *elsewhere], key=lambda task: -float(task["created_at"]))
         rows = [
-            [*_task_row(task)[:-1], task.get("node", "here"), _task_row(task)[-1]] for task in every
+            [*_task_table_row(task)[:-1], task.get("node", "here"), _task_table_row(task)[-1]]
+            for task in every
         ]
         columns = (*_COLUMNS[:-1], "node", _COLUMNS[-1])
         print(table(columns, rows, optional=("duration", "created"), wrap_last=True))
     elif not tasks:
         print("no tasks" if args.all else "no active tasks; --all includes finished ones")
     else:
-        rows = [_task_row(task) for task in tasks]
+        rows = [_task_table_row(task) for task in tasks]
         print(table(_COLUMNS, rows, optional=("duration", "created"), wrap_last=True))
-    for note in missing_notes(answer, "tasks"):
+    for note in missing_notes(response, "tasks"):
         print(note)
     return 0
 
@@ -120,7 +121,7 @@ def _fetch_tasks(client: NodeClient, state: str) -> Any:
     return client.get(f"tasks?state={state}")
 
 
-def _task_row(task: Mapping[str, Any]) -> list[Any]:
+def _task_table_row(task: Mapping[str, Any]) -> list[Any]:
     started, finished = task["started_at"], task["finished_at"]
     error = task["error"] or {}
     why = ": ".join(text for text in (error.get("what"), error.get("why")) if text)
@@ -141,21 +142,23 @@ def _task_row(task: Mapping[str, Any]) -> list[Any]:
 
 def watch_tasks(args: argparse.Namespace) -> int:
     args.no_wait = False
-    with TaskRunner(args) as work:
-        answer: Any = {}
+    with TaskRunner(args) as runner:
+        response: Any = {}
         if args.ids:
-            tasks: list[Task] = work.follower.first_call(
-                lambda: [work.client.get(f"tasks/{_quote_id(id)}", "") for id in args.ids]
+            tasks: list[Task] = runner.follower.first_call(
+                lambda: [
+                    runner.client.get(f"tasks/{_url_quote_task_id(id)}", "") for id in args.ids
+                ]
             )
         else:
-            answer = work.follower.first_call(lambda: _fetch_tasks(work.client, "active"))
-            warn_missing_nodes(answer, "tasks")
-            tasks = [*answer["tasks"], *answer.get("elsewhere", [])]
+            response = runner.follower.first_call(lambda: _fetch_tasks(runner.client, "active"))
+            warn_missing_nodes(response, "tasks")
+            tasks = [*response["tasks"], *response.get("elsewhere", [])]
             if not tasks and not (args.json or args.quiet):
                 print("no active tasks")
-        tasks = [work.wait_for(task) for task in tasks]
-    status = _print_ended(args, tasks)
-    return EXIT_FAILED if answer.get("missing_nodes") else status
+        tasks = [runner.wait_for(task) for task in tasks]
+    status = _print_finished_tasks(args, tasks)
+    return EXIT_FAILED if response.get("missing_nodes") else status
 
 
 def cancel_tasks(args: argparse.Namespace) -> int:
@@ -163,7 +166,7 @@ def cancel_tasks(args: argparse.Namespace) -> int:
     tasks: list[Task] = []
     for id in args.ids:
         try:
-            tasks.append(client.post(f"tasks/{_quote_id(id)}/cancel", None))
+            tasks.append(client.post(f"tasks/{_url_quote_task_id(id)}/cancel", None))
         except ApiError as error:
             print_error(error)
     if args.json:
@@ -174,7 +177,7 @@ def cancel_tasks(args: argparse.Namespace) -> int:
     return 0 if len(tasks) == len(args.ids) else EXIT_FAILED
 
 
-def _print_ended(args: argparse.Namespace, tasks: list[Task]) -> int:
+def _print_finished_tasks(args: argparse.Namespace, tasks: list[Task]) -> int:
     if args.json:
         print(as_json({"tasks": tasks}))
     for task in tasks if not args.json else ():
@@ -185,5 +188,5 @@ def _print_ended(args: argparse.Namespace, tasks: list[Task]) -> int:
     return 0 if all(map(succeeded, tasks)) else EXIT_FAILED
 
 
-def _quote_id(text: str) -> str:
+def _url_quote_task_id(text: str) -> str:
     return quote_segment(text.lower())

@@ -126,7 +126,7 @@ def is_complete(view: View) -> bool:
     return view["state"] == "done" and not view["files_skipped"]
 
 
-def direction_verb(view: View) -> str:
+def sent_or_received(view: View) -> str:
     return "sent" if view["role"] == "sender" else "received"
 
 
@@ -136,11 +136,11 @@ def format_summary(view: View) -> str:
     start = view["started_at"] or view["created_at"]
     took = max(0.0, (view["finished_at"] or start) - start)
     speed = f" ({format_size(view['bytes_done'] / took)}/s)" if took > 0 else ""
-    kept = view["bytes_done"] - view["bytes_moved"] - view["bytes_zero"]
+    present = view["bytes_done"] - view["bytes_moved"] - view["bytes_zero"]
     notes = []
-    if kept > 0:
+    if present > 0:
         notes += [
-            f"{format_size(kept)} already present",
+            f"{format_size(present)} already present",
             f"{format_size(view['bytes_moved'])} moved",
         ]
     notes.append(_format_wire_bytes(view))
@@ -150,7 +150,7 @@ def format_summary(view: View) -> str:
         notes.append(f"{format_size(view['bytes_resent'])} resent")
     if view["files_skipped"]:
         notes.append(f"{view['files_skipped']} skipped")
-    return f"{direction_verb(view)} {files}, {format_size(view['bytes_done'])} in {format_seconds(took)}{speed}; {', '.join(notes)}"
+    return f"{sent_or_received(view)} {files}, {format_size(view['bytes_done'])} in {format_seconds(took)}{speed}; {', '.join(notes)}"
 
 
 class ProgressBars:
@@ -180,7 +180,7 @@ class ProgressBars:
         rows = max(1, self._console.height // 2 - 1)
         lines: list[RenderableType] = []
         for view in views[:rows]:
-            lines += self._rows(view)
+            lines += self._render_transfer_bar(view)
         self._live.update(Group(*lines), refresh=True)
 
     def notify(self, text: str) -> None:
@@ -191,7 +191,7 @@ class ProgressBars:
         """Remove the bars and restore the cursor. Idempotent."""
         self._live.stop()
 
-    def _rows(self, view: View) -> list[RenderableType]:
+    def _render_transfer_bar(self, view: View) -> list[RenderableType]:
         from rich.progress_bar import ProgressBar
         from rich.table import Table
         from rich.text import Text
@@ -236,7 +236,7 @@ class ProgressLines:
         """Do nothing: plain progress lines need no cleanup."""
 
 
-class NoProgress:
+class SilentProgressDisplay:
     """A progress display that shows nothing."""
 
     def show(self, views: Sequence[View]) -> None:
@@ -249,7 +249,7 @@ class NoProgress:
         """Do nothing: no progress was displayed."""
 
 
-Screen = ProgressBars | ProgressLines | NoProgress
+Screen = ProgressBars | ProgressLines | SilentProgressDisplay
 
 LINE_INTERVAL_SECONDS = 5.0
 
@@ -257,7 +257,7 @@ LINE_INTERVAL_SECONDS = 5.0
 def open_screen(stream: TextIO, *, silent: bool = False) -> Screen:
     """Return a progress display: bars on a terminal, plain lines otherwise."""
     if silent:
-        return NoProgress()
+        return SilentProgressDisplay()
     if stream.isatty() and os.environ.get("TERM", "") not in ("", "dumb"):
         return ProgressBars(stream)
     return ProgressLines(stream, LINE_INTERVAL_SECONDS)

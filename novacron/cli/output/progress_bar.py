@@ -35,7 +35,7 @@ class ProgressDisplay:
         now = time.monotonic()
         if self._draws:
             if self._bar is None:
-                self._bar = _open_bar()
+                self._bar = _start_progress_bar()
             elif now - self._last < REDRAW_INTERVAL_SECONDS and done < total:
                 return
             self._last = now
@@ -68,7 +68,7 @@ class ProgressDisplay:
         self.close()
 
 
-def _open_bar() -> Progress:
+def _start_progress_bar() -> Progress:
     from rich.console import Console
     from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 

@@ -54,14 +54,16 @@ def table(
         widths = _fit_widths(columns, widths, room, optional)
     lines = []
     for row in shown:
-        kept = [(text, width) for text, width in zip(row, widths, strict=True) if width]
+        visible = [(text, width) for text, width in zip(row, widths, strict=True) if width]
         below: list[str] = []
-        if wrap_last and len(kept[-1][0]) > kept[-1][1]:
-            text, width = kept[-1]
+        if wrap_last and len(visible[-1][0]) > visible[-1][1]:
+            text, width = visible[-1]
             first, *below = textwrap.wrap(text, width)
-            kept[-1] = first, width
-        lines.append("  ".join(_truncate(text, width).ljust(width) for text, width in kept))
-        start = sum(width + 2 for _, width in kept[:-1])
+            visible[-1] = first, width
+        lines.append(
+            "  ".join(_truncate_with_ellipsis(text, width).ljust(width) for text, width in visible)
+        )
+        start = sum(width + 2 for _, width in visible[:-1])
         lines += [" " * start + text for text in below]
     return "\n".join(line.rstrip() for line in lines)
 
@@ -84,9 +86,9 @@ def _fit_widths(
     drop_order = [columns.index(name) for name in optional]
     drop_order += [index for index in range(len(columns) - 1, 0, -1) if index not in drop_order]
 
-    def excess() -> int:
-        kept = [width for width in found if width]
-        return sum(kept) + 2 * (len(kept) - 1) - room
+    def excess_table_width() -> int:
+        visible = [width for width in found if width]
+        return sum(visible) + 2 * (len(visible) - 1) - room
 
     # The first column identifies the row, so it is truncated last.
     for enough, leaving in (
@@ -97,15 +99,15 @@ def _fit_widths(
             if index is not None:
                 found[index] = 0
             spare = sum(max(0, width - enough) for width in found[1:])
-            if spare >= excess():
-                while excess() > 0:
+            if spare >= excess_table_width():
+                while excess_table_width() > 0:
                     found[found.index(max(found[1:]), 1)] -= 1
                 return found
     found[0] = min(found[0], room)
     return found
 
 
-def _truncate(text: str, width: int) -> str:
+def _truncate_with_ellipsis(text: str, width: int) -> str:
     if len(text) <= width:
         return text
     # The end of a path is more informative than its start.
@@ -173,10 +175,10 @@ def as_json(value: Any) -> str:
     return text.encode(errors="backslashreplace").decode()
 
 
-def print_result(args: argparse.Namespace, answer: Any, text: str) -> int:
+def print_result(args: argparse.Namespace, response: Any, text: str) -> int:
     """Print *response* with ``--json``, nothing with ``--quiet``, else *text*; return 0."""
     if args.json:
-        print(as_json(answer))
+        print(as_json(response))
     elif not getattr(args, "quiet", False):
         print(text)
     return 0

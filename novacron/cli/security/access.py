@@ -38,7 +38,7 @@ def register(subparsers: Subparsers) -> None:
         "List every action with its minimum role, whether a node certificate may perform it, whether it\nis a change (and so is audited beforehand), and the resource kinds that it is checked against.\nActions that start with amst or trust are requested by peers.",
         [("novacron access list --json", "")],
     )
-    listing.set_defaults(run=list_actions)
+    listing.set_defaults(run=list_access_rules)
 
     check = add_action(
         actions,
@@ -65,10 +65,10 @@ def register(subparsers: Subparsers) -> None:
         metavar="KIND:NAME",
         help="target resource, tenant:NAME or directory:/PATH (repeatable)",
     )
-    check.set_defaults(run=check_action)
+    check.set_defaults(run=check_action_allowed)
 
 
-def list_actions(args: argparse.Namespace) -> int:
+def list_access_rules(args: argparse.Namespace) -> int:
     found = [
         {"action": action, **rule._asdict(), "resources": list(rule.resources)}
         for action, rule in sorted(RULES.items())
@@ -77,7 +77,7 @@ def list_actions(args: argparse.Namespace) -> int:
     return report(args, {"roles": ROLES, "actions": found}, text)
 
 
-def check_action(args: argparse.Namespace) -> int:
+def check_action_allowed(args: argparse.Namespace) -> int:
     if args.name not in RULES:
         raise ArgumentError(
             f"unknown action {args.name[:64]!r}",
@@ -85,9 +85,11 @@ def check_action(args: argparse.Namespace) -> int:
             remedy="list the actions with `novacron access list`",
         )
     principal = (
-        Principal("role", args.role, Role(args.role)) if args.role else _token_principal(args)
+        Principal("role", args.role, Role(args.role)) if args.role else _principal_for_token(args)
     )
-    concerned = None if args.resource is None else [_parse_resource(text) for text in args.resource]
+    concerned = (
+        None if args.resource is None else [_parse_resource_option(text) for text in args.resource]
+    )
     decision = decide(principal, args.name, concerned)
     if args.json:
         print(as_json({**decision._asdict(), "resources": list(principal.resources)}))
@@ -98,8 +100,8 @@ def check_action(args: argparse.Namespace) -> int:
     return 0 if decision.allowed else 1
 
 
-def _token_principal(args: argparse.Namespace) -> Principal:
-    found = StoredNode(args, change=False).tokens().find(args.token)
+def _principal_for_token(args: argparse.Namespace) -> Principal:
+    found = StoredNode(args, change=False).tokens().find_by_id(args.token)
     if found is None:
         raise ArgumentError(
             f"token {args.token[:32]!r} not found",
@@ -115,7 +117,7 @@ def _token_principal(args: argparse.Namespace) -> Principal:
     return Principal("token", args.token, found.role, found.resources)
 
 
-def _parse_resource(text: str) -> str:
+def _parse_resource_option(text: str) -> str:
     kind, colon, name = text.partition(":")
     if not colon or kind not in resources.KINDS or not name:
         raise ArgumentError(

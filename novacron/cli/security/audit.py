@@ -73,7 +73,7 @@ def register(subparsers: Subparsers) -> None:
         ],
         {"0": "all records are intact", "1": "problems were found and listed"},
     )
-    _add_after_option(verify)
+    _add_after_sequence_option(verify)
     verify.add_argument(
         "--path",
         metavar="PATH",
@@ -85,9 +85,9 @@ def register(subparsers: Subparsers) -> None:
         action="store_true",
         help="with --path: allow gaps, because the export was filtered",
     )
-    audit_anchors.add_verify_options(verify)
-    verify.set_defaults(run=verify_log)
-    audit_anchors.register(actions)
+    audit_anchors.add_anchor_verify_options(verify)
+    verify.set_defaults(run=verify_audit_log)
+    audit_anchors.add_audit_anchors_command(actions)
 
     show = add_action(
         actions,
@@ -104,7 +104,7 @@ def register(subparsers: Subparsers) -> None:
     show.add_argument(
         "--last", type=int, default=20, metavar="N", help="number of records (default: %(default)s)"
     )
-    _add_filter_options(show)
+    _add_audit_filter_options(show)
     show.add_argument(
         "--search", default="", metavar="WORDS", help="only records that contain all these words"
     )
@@ -117,7 +117,7 @@ def register(subparsers: Subparsers) -> None:
         "--node", dest="at_node", metavar="NODE", help="with --cluster: only this node"
     )
     add_address_options(show)
-    show.set_defaults(run=show_log)
+    show.set_defaults(run=show_audit_log)
 
     export = add_action(
         actions,
@@ -135,16 +135,16 @@ def register(subparsers: Subparsers) -> None:
         ],
         {"0": "all records were exported", "1": "corrupt lines were skipped and counted"},
     )
-    _add_after_option(export)
-    _add_filter_options(export)
+    _add_after_sequence_option(export)
+    _add_audit_filter_options(export)
     export.add_argument(
         "--format", choices=FORMATS, default="jsonl", help="output format (default: %(default)s)"
     )
     export.add_argument("--output", metavar="FILE", help="new file to write")
-    export.set_defaults(run=export_log)
+    export.set_defaults(run=export_audit_log)
 
 
-def _add_filter_options(parser: argparse.ArgumentParser) -> None:
+def _add_audit_filter_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--action", dest="only", metavar="PREFIX", help="filter by action prefix")
     parser.add_argument("--actor", metavar="PREFIX", help="filter by actor prefix")
     parser.add_argument(
@@ -159,7 +159,7 @@ def _add_filter_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--until", type=parse_time, metavar="TIME", help="end time (exclusive)")
 
 
-def _add_after_option(parser: argparse.ArgumentParser) -> None:
+def _add_after_sequence_option(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--after",
         type=int,
@@ -169,7 +169,7 @@ def _add_after_option(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def verify_log(args: argparse.Namespace) -> int:
+def verify_audit_log(args: argparse.Namespace) -> int:
     from novacron.security.audit.head import AuditHead
     from novacron.security.audit.verification import verify
 
@@ -191,38 +191,38 @@ def verify_log(args: argparse.Namespace) -> int:
     # Read the anchors first, so that every anchored record is already in the log.
     anchors = audit_anchors.load_anchors(args, node)
     with rights.as_reader(directory):
-        found = verify(directory, head, after=args.after, filtered=args.filtered, anchors=anchors)
+        result = verify(directory, head, after=args.after, filtered=args.filtered, anchors=anchors)
     if args.json:
-        print(as_json(found.document()))
+        print(as_json(result.document()))
     else:
-        for problem in found.problems:
+        for problem in result.problems:
             print(problem)
-        verdict = "No tampering found." if found.ok else audit_anchors.failure_summary(found)
-        span = f" {found.first_seq} to {found.last_seq}" if found.records else ""
-        print(f"{found.records} records{span} in {found.files} files. {verdict}")
-        if found.pruned_through:
+        verdict = "No tampering found." if result.ok else audit_anchors.failure_summary(result)
+        span = f" {result.first_seq} to {result.last_seq}" if result.records else ""
+        print(f"{result.records} records{span} in {result.files} files. {verdict}")
+        if result.pruned_through:
             print(
-                f"Records 1 to {found.pruned_through} were pruned by age, as recorded in the log; verified from record {found.first_seq}."
+                f"Records 1 to {result.pruned_through} were pruned by age, as recorded in the log; verified from record {result.first_seq}."
             )
-        if anchored := audit_anchors.anchor_summary(found):
+        if anchored := audit_anchors.anchor_summary(result):
             print(anchored)
-        if found.last_hash:
-            print(f"Hash of record {found.last_seq}: {found.last_hash}")
-    return 0 if found.ok else 1
+        if result.last_hash:
+            print(f"Hash of record {result.last_seq}: {result.last_hash}")
+    return 0 if result.ok else 1
 
 
-def show_log(args: argparse.Namespace) -> int:
+def show_audit_log(args: argparse.Namespace) -> int:
     columns: tuple[str, ...] = ("seq", "time", "action", "actor", "target", "outcome", "source")
     if args.cluster:
-        answer, columns = _latest_cluster_records(args), ("node", *columns)
+        response, columns = _fetch_cluster_audit_records(args), ("node", *columns)
     else:
-        answer = {"records": _latest_local_records(args)}
-    shown = [{**record, "actor": _actor_and_user(record)} for record in answer["records"]]
+        response = {"records": _read_latest_audit_records(args)}
+    shown = [{**record, "actor": _actor_and_user(record)} for record in response["records"]]
     rows = [[record.get(column) for column in columns] for record in shown]
-    return report(args, answer, table(columns, rows, optional=("source",)))
+    return report(args, response, table(columns, rows, optional=("source",)))
 
 
-def _latest_local_records(args: argparse.Namespace) -> list[dict[str, Any]]:
+def _read_latest_audit_records(args: argparse.Namespace) -> list[dict[str, Any]]:
     if args.at_node or args.address:
         raise ArgumentError(
             "cannot show the audit log of another node",
@@ -230,28 +230,28 @@ def _latest_local_records(args: argparse.Namespace) -> list[dict[str, Any]]:
             remedy="add --cluster",
         )
     node = StoredNode(args, change=False)
-    selection, words = _build_selection(args), encode_search_terms(args.search.split())
+    selection, words = _build_audit_filter(args), encode_search_terms(args.search.split())
     newest: deque[dict[str, Any]] = deque(maxlen=max(1, args.last))
-    for line in _read_lines(node.directory.audit):
+    for line in _read_audit_log_lines(node.directory.audit):
         record = _parse_record(line) if all(word in line.lower() for word in words) else None
         if record is not None and selection.matches(record):
             newest.append(record)
     return list(newest)
 
 
-def _latest_cluster_records(args: argparse.Namespace) -> dict[str, Any]:
+def _fetch_cluster_audit_records(args: argparse.Namespace) -> dict[str, Any]:
     follower, count = RetryingClient(args, warn), max(1, args.last)
-    query = {**_build_selection(args)._asdict(), "search": args.search}
+    query = {**_build_audit_filter(args)._asdict(), "search": args.search}
     del query["after"]
     records: list[dict[str, Any]] = []
     missing: dict[str, Any] = {}
     damaged: set[str] = set()
 
-    def next_page() -> Any:
+    def fetch_next_audit_page() -> Any:
         limit = min(MAX_PAGE_RECORDS, count - len(records))
         return read_cluster(follower.client, "audit", {**query, "limit": limit})
 
-    page = next_page()
+    page = fetch_next_audit_page()
     while True:
         records += page["records"]
         missing |= {node["node_id"]: node for node in page["missing_nodes"]}
@@ -259,12 +259,12 @@ def _latest_cluster_records(args: argparse.Namespace) -> dict[str, Any]:
         if not page["more"] or len(records) >= count:
             break
         query["cursor"] = page["cursor"]
-        page = follower.retry(next_page)
-    answer = {"records": records[::-1], "missing_nodes": list(missing.values())}
-    warn_missing_nodes(answer, "audit records")
+        page = follower.retry(fetch_next_audit_page)
+    response = {"records": records[::-1], "missing_nodes": list(missing.values())}
+    warn_missing_nodes(response, "audit records")
     for name in sorted(damaged):
         warn(f"skipped corrupt records of {name}; run `novacron audit verify` on that node")
-    return answer
+    return response
 
 
 def _actor_and_user(record: dict[str, Any]) -> str:
@@ -274,7 +274,7 @@ def _actor_and_user(record: dict[str, Any]) -> str:
     return f"{record['actor']} for {user}" if user else str(record["actor"])
 
 
-def export_log(args: argparse.Namespace) -> int:
+def export_audit_log(args: argparse.Namespace) -> int:
     node = StoredNode(args, change=False)
     if args.output:
         with new_file(args.output) as file:
@@ -293,12 +293,12 @@ def _write_records(
     directory: Path, args: argparse.Namespace, write: Callable[[bytes], object]
 ) -> tuple[int, int]:
     """Write the selected records; return the counts of written and skipped corrupt lines."""
-    selection, version = _build_selection(args), __version__
+    selection, version = _build_audit_filter(args), __version__
     # A full export keeps corrupt lines, so that verifying it finds them.
     faithful = args.format == "jsonl" and selection.is_unfiltered
     count = damaged = 0
     write(header(args.format).encode())
-    for line in _read_lines(directory):
+    for line in _read_audit_log_lines(directory):
         record = _parse_record(line)
         if record is None:
             if faithful:
@@ -323,7 +323,7 @@ def _parse_record(line: bytes) -> dict[str, Any] | None:
     return record if isinstance(record["seq"], int) else None
 
 
-def _build_selection(args: argparse.Namespace) -> Selection:
+def _build_audit_filter(args: argparse.Namespace) -> Selection:
     return Selection(
         after=getattr(args, "after", 0),
         since=args.since,
@@ -347,7 +347,7 @@ def parse_time(text: str) -> float:
     return (found if found.tzinfo else found.replace(tzinfo=UTC)).timestamp()
 
 
-def _read_lines(directory: Path) -> Iterator[bytes]:
+def _read_audit_log_lines(directory: Path) -> Iterator[bytes]:
     for path in audit_files(directory):
         with disk_errors("read", path), path.open("rb") as file:
             yield from (line[:-1] for line in file if line.endswith(b"\n"))

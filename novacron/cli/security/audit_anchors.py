@@ -15,7 +15,7 @@ from novacron.errors import NotFoundError, SecurityError
 
 if TYPE_CHECKING:
     from novacron.security.audit.checkpoints import AuditCheckpoint
-    from novacron.security.audit.verification import Verification
+    from novacron.security.audit.verification import AuditVerification
 
 
 class NotAnchoredError(SecurityError, NotFoundError):
@@ -27,7 +27,7 @@ class NotAnchoredError(SecurityError, NotFoundError):
 MAX_TABLE_ROWS = 50
 
 
-def register(actions: Subparsers) -> None:
+def add_audit_anchors_command(actions: Subparsers) -> None:
     parser = add_action(
         actions,
         "anchors",
@@ -47,10 +47,10 @@ def register(actions: Subparsers) -> None:
     )
     parser.add_argument("--node", metavar="ID", default="", help="list the anchors of this node id")
     add_address_options(parser)
-    parser.set_defaults(run=list_anchors)
+    parser.set_defaults(run=list_audit_anchors)
 
 
-def add_verify_options(verify: argparse.ArgumentParser) -> None:
+def add_anchor_verify_options(verify: argparse.ArgumentParser) -> None:
     verify.add_argument(
         "--anchors",
         metavar="FILE",
@@ -67,34 +67,34 @@ def add_verify_options(verify: argparse.ArgumentParser) -> None:
     add_address_options(verify)
 
 
-def list_anchors(args: argparse.Namespace) -> int:
-    answer = _fetch_anchors(args, args.node)
+def list_audit_anchors(args: argparse.Namespace) -> int:
+    response = _fetch_audit_anchors(args, args.node)
     if args.json:
-        print(as_json(answer))
+        print(as_json(response))
         return 0
-    entries = answer["anchors"]
+    entries = response["anchors"]
     columns = ("node_id", "seq", "recorded", "hash")
     rows = [[entry[column] for column in columns] for entry in entries[:MAX_TABLE_ROWS]]
     print(table(columns, rows))
     if len(entries) > MAX_TABLE_ROWS:
         print(f"{len(entries) - MAX_TABLE_ROWS} older anchors not shown; use --json to list all.")
-    if not answer["append_only"]:
+    if not response["append_only"]:
         print(
             "The database allows nodes to modify and delete anchors; see docs/guide/audit.md for the privileges that prevent this."
         )
     return 0
 
 
-def _fetch_anchors(args: argparse.Namespace, node_id: str) -> Any:
-    answer = client_for(args).get(f"audit/anchors?node_id={quote(node_id, safe='')}")
-    if not answer["shared"]:
+def _fetch_audit_anchors(args: argparse.Namespace, node_id: str) -> Any:
+    response = client_for(args).get(f"audit/anchors?node_id={quote(node_id, safe='')}")
+    if not response["shared"]:
         raise NotAnchoredError(
             "no anchors are available",
             why="the node does not use a shared database",
             remedy="use --address to query a node that does, or store the hash that `novacron audit verify` prints on another host",
             key="database.engine",
         )
-    return answer
+    return response
 
 
 def load_anchors(args: argparse.Namespace, node: StoredNode | None) -> list[AuditCheckpoint] | None:
@@ -114,12 +114,12 @@ def load_anchors(args: argparse.Namespace, node: StoredNode | None) -> list[Audi
     node_id = args.node or ("" if node is None else node.node_id())
     if args.anchors:
         with rights.as_reader(args.anchors):
-            found = read_anchors_file(Path(args.anchors))
-        nodes = {anchor.node_id for anchor in found}
+            result = read_anchors_file(Path(args.anchors))
+        nodes = {anchor.node_id for anchor in result}
         if not node_id and len(nodes) == 1:
             node_id = next(iter(nodes))
     elif node_id:
-        found = read_anchors(_fetch_anchors(args, node_id), "the node's response")
+        result = read_anchors(_fetch_audit_anchors(args, node_id), "the node's response")
     if not node_id:
         raise ArgumentError(
             "cannot compare the log with anchors",
@@ -127,27 +127,31 @@ def load_anchors(args: argparse.Namespace, node: StoredNode | None) -> list[Audi
             + (", and the anchors file covers several nodes" if args.anchors else ""),
             remedy="add --node ID; `novacron version` on the node prints its id",
         )
-    return [anchor for anchor in found if anchor.node_id == node_id]
+    return [anchor for anchor in result if anchor.node_id == node_id]
 
 
-def failure_summary(found: Verification) -> str:
+def failure_summary(result: AuditVerification) -> str:
     """Return the closing sentence for an audit log that failed verification."""
-    if found.anchors is not None and not found.anchors["comparable"] and len(found.problems) == 1:
+    if (
+        result.anchors is not None
+        and not result.anchors["comparable"]
+        and len(result.problems) == 1
+    ):
         return "The hash chain is intact, but no anchor proves that it is the original."
     return "The log was modified; see docs/runbook/audit-broken.md."
 
 
-def anchor_summary(found: Verification) -> str:
+def anchor_summary(result: AuditVerification) -> str:
     """Describe how much of a verified log its anchors cover; empty if none were compared."""
-    if found.anchors is None or not found.ok:
+    if result.anchors is None or not result.ok:
         return ""
-    newest = found.anchors["newest_fitting"]
-    fitting = found.anchors["fitting"]
-    older = found.anchors["before_the_first_record"]
+    newest = result.anchors["newest_fitting"]
+    fitting = result.anchors["fitting"]
+    older = result.anchors["before_the_first_record"]
     lines = [
         f"{fitting} anchor{' matches' if fitting == 1 else 's match'}; the latest is record {newest['seq']}, saved at {newest['recorded']}. The log is unmodified up to that record."
     ]
-    if found.last_seq is not None and found.last_seq > newest["seq"]:
+    if result.last_seq is not None and result.last_seq > newest["seq"]:
         lines.append(
             f"Records from {newest['seq'] + 1} on are not anchored yet; only the hash chain protects them."
         )

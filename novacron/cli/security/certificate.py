@@ -25,7 +25,7 @@ from novacron.errors import SecurityError
 if TYPE_CHECKING:
     from cryptography import x509
 
-    from novacron.security.pki.issuer import Grant
+    from novacron.security.pki.issuer import CertificateGrant
     from novacron.security.pki.own_material import OwnMaterial
 
 _DAY_SECONDS = 86400.0
@@ -64,7 +64,7 @@ def register(subparsers: Subparsers) -> None:
         {"0": "the certificate is valid", "1": "problems were found and listed"},
     )
     show.add_argument("--pem", action="store_true", help="print the certificate as PEM")
-    show.set_defaults(run=show_certificate)
+    show.set_defaults(run=show_node_certificate)
 
     renew = add_action(
         actions,
@@ -82,7 +82,7 @@ def register(subparsers: Subparsers) -> None:
         "List the certificates that this node's CA has issued to joined nodes, with their state: valid,\nexpired, revoked or replaced. Replaced means issued by a CA that `pki rotate finish` retired;\nthat node must join again.",
         [("novacron certificate list --json", "")],
     )
-    listing.set_defaults(run=list_certificates)
+    listing.set_defaults(run=list_issued_certificates)
 
     revoke = add_action(
         actions,
@@ -118,14 +118,14 @@ def register(subparsers: Subparsers) -> None:
     revoke.set_defaults(run=revoke_certificates)
 
 
-def show_certificate(args: argparse.Namespace) -> int:
+def show_node_certificate(args: argparse.Namespace) -> int:
     from novacron.security.pki import inspection
     from novacron.security.pki.joined_material import read_joined
 
     node = StoredNode(args, change=False)
     settings = node.settings.security
-    outside = settings.certificate is not None
-    joined = None if outside else read_joined(node.directory)
+    external = settings.certificate is not None
+    joined = None if external else read_joined(node.directory)
     path = Path(settings.certificate or node.directory.pki / "node.pem")
     ca_path = Path(settings.ca_certificate or node.directory.pki / "ca.pem")
     chain = inspection.load_certificates(
@@ -146,7 +146,7 @@ def show_certificate(args: argparse.Namespace) -> int:
         lambda: inspection.check_name(chain[0], node.node_id(), where, "security.certificate"),
         lambda: inspection.check_chain(chain, roots, where, "security.ca_certificate", now),
     ]
-    if not outside:
+    if not external:
         key = inspection.load_private_key(read_certificate_file(path), where, "")
         checks.append(lambda: inspection.check_key(chain[0], key, where, ""))
     problems = []
@@ -159,12 +159,12 @@ def show_certificate(args: argparse.Namespace) -> int:
     found: dict[str, Any] = {
         "certificate": where,
         "authority": str(ca_path),
-        "own_authority": not outside and joined is None,
+        "own_authority": not external and joined is None,
         "node_id": inspection.node_name(chain[0]),
         "names": inspection.host_names(chain[0]),
         "serial": f"{chain[0].serial_number:x}",
-        "fingerprint_sha256": _fingerprint(chain[0]),
-        "authority_fingerprint_sha256": _fingerprint(roots[0]),
+        "fingerprint_sha256": _certificate_fingerprint(chain[0]),
+        "authority_fingerprint_sha256": _certificate_fingerprint(roots[0]),
         "not_before": documents.format_time(chain[0].not_valid_before_utc.timestamp()),
         "not_after": documents.format_time(not_after),
         "days_left": round((not_after - now) / _DAY_SECONDS, 1),
@@ -185,7 +185,7 @@ def renew_certificate(args: argparse.Namespace) -> int:
             key="security.certificate",
         )
     if (node.directory.pki / "joined.json").exists():
-        found = _renew_joined(args, node)
+        found = _renew_joined_node_certificate(args, node)
     else:
         source = own_material(node)
         node.audit("certificate.renew", "certificate")
@@ -195,7 +195,7 @@ def renew_certificate(args: argparse.Namespace) -> int:
     return report(args, found, text)
 
 
-def _configured_names(node: StoredNode) -> tuple[str, ...]:
+def _certificate_host_names(node: StoredNode) -> tuple[str, ...]:
     from novacron.security.pki.names import certificate_names
 
     network = node.settings.network
@@ -208,23 +208,23 @@ def own_material(node: StoredNode) -> OwnMaterial:
     """Return the certificate source of a node that has its own CA."""
     from novacron.security.pki.own_material import OwnMaterial
 
-    security, names = node.settings.security, _configured_names(node)
+    security, names = node.settings.security, _certificate_host_names(node)
     return OwnMaterial(node.directory, security, node.node_id(), node.keyring(), names, time.time)
 
 
-def renew_with_copy(node: StoredNode) -> Grant:
+def renew_with_copy(node: StoredNode) -> CertificateGrant:
     """Renew a voter's certificate with its copy of the CA key."""
     from novacron.security.pki.joined_material import JoinedMaterial, read_joined
 
     joined, security = read_joined(node.directory), node.settings.security
     assert joined is not None
     source = JoinedMaterial(
-        node.directory, security, node.node_id(), _configured_names(node), joined
+        node.directory, security, node.node_id(), _certificate_host_names(node), joined
     )
     return source.renew_with(node.issuer())
 
 
-def _renew_joined(args: argparse.Namespace, node: StoredNode) -> Any:
+def _renew_joined_node_certificate(args: argparse.Namespace, node: StoredNode) -> Any:
     from novacron.cli.client import NodeNotRunningError, client_for
     from novacron.cli.context_file import LOCAL
     from novacron.security.pki import key_files
@@ -234,7 +234,7 @@ def _renew_joined(args: argparse.Namespace, node: StoredNode) -> Any:
     try:
         client = client_for(args)
     except NodeNotRunningError as exc:
-        if key_files.list_copies(node.directory):
+        if key_files.list_ca_key_copies(node.directory):
             node.audit("certificate.renew", "certificate")
             grant = renew_with_copy(node)
             return {"serial": grant.serial, "not_after": documents.format_time(grant.not_after)}
@@ -246,14 +246,16 @@ def _renew_joined(args: argparse.Namespace, node: StoredNode) -> Any:
     return client.post("certificate/renew", None, "renew the certificate")
 
 
-def list_certificates(args: argparse.Namespace) -> int:
+def list_issued_certificates(args: argparse.Namespace) -> int:
     from novacron.security.pki import key_files, trust_bundle
     from novacron.security.pki.ledger import Ledger
 
     node = StoredNode(args, change=False)
     now = time.time()
     entries = Ledger(node.directory).read()
-    if (node.directory.pki / "joined.json").exists() and not key_files.list_copies(node.directory):
+    if (node.directory.pki / "joined.json").exists() and not key_files.list_ca_key_copies(
+        node.directory
+    ):
         print(
             "novacron: this node has no CA key; run this on a voter for the list", file=sys.stderr
         )
@@ -278,7 +280,7 @@ def revoke_certificates(args: argparse.Namespace) -> int:
     return report(args, {"revoked": serials}, text)
 
 
-def _fingerprint(certificate: x509.Certificate) -> str:
+def _certificate_fingerprint(certificate: x509.Certificate) -> str:
     from cryptography.hazmat.primitives import hashes
 
     return certificate.fingerprint(hashes.SHA256()).hex(":")

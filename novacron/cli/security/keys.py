@@ -7,7 +7,7 @@ import argparse
 from novacron.cli.manual import manual
 from novacron.cli.output.tables import as_json, pairs, table
 from novacron.cli.stored import ArgumentError, StoredNode, Subparsers, add_action, report
-from novacron.security.keys.master import ModuleOptions
+from novacron.security.keys.master import Pkcs11Options
 from novacron.security.keys.master_source import KeyReference
 
 
@@ -43,7 +43,7 @@ def register(subparsers: Subparsers) -> None:
         [("novacron keys status --json", "")],
         {"0": "the master key unlocks the keyring", "1": "wrong master key, or corrupt keyring"},
     )
-    status.set_defaults(run=show_status)
+    status.set_defaults(run=show_keyring_status)
 
     init = add_action(
         actions,
@@ -88,14 +88,14 @@ def register(subparsers: Subparsers) -> None:
         help="with --master: the new master key, as file:PATH, env:NAME, credential:NAME or "
         "pkcs11:… (default: a new one in secrets/master.key)",
     )
-    rotate.set_defaults(run=rotate_keys)
+    rotate.set_defaults(run=rotate_data_or_master_key)
 
 
-def show_status(args: argparse.Namespace) -> int:
+def show_keyring_status(args: argparse.Namespace) -> int:
     node = StoredNode(args, change=False)
     found = node.keyring().status()
     reference = node.settings.security.master_key
-    options = ModuleOptions.from_settings(node.settings.security, node.directory, retry_pin=True)
+    options = Pkcs11Options.from_settings(node.settings.security, node.directory, retry_pin=True)
     if module := KeyReference(reference, options).module:
         found["module"] = {"reference": reference, **module.describe()}
     if args.json:
@@ -118,7 +118,7 @@ def create_master_key(args: argparse.Namespace) -> int:
     settings = load_for_command(args).settings
     directory = data_directory_for(settings)
     reference = KeyReference(
-        args.to, ModuleOptions.from_settings(settings.security, directory, retry_pin=True)
+        args.to, Pkcs11Options.from_settings(settings.security, directory, retry_pin=True)
     )
     # Audit this if the node has run; before the first boot there is no audit log.
     if directory.secrets.is_dir():
@@ -130,7 +130,7 @@ def create_master_key(args: argparse.Namespace) -> int:
     return report(args, reference.create(), text)
 
 
-def rotate_keys(args: argparse.Namespace) -> int:
+def rotate_data_or_master_key(args: argparse.Namespace) -> int:
     if args.to and not args.master:
         raise ArgumentError(
             "cannot use --to", why="--to requires --master", remedy="add --master, or omit --to"

@@ -47,7 +47,7 @@ def register(subparsers: Subparsers) -> None:
         [("novacron pki init --name berlin", "put a readable name in the CA certificate")],
     )
     init.add_argument("--name", metavar="NAME", help="the cluster's name, 1 to 40 characters")
-    init.set_defaults(run=init_authority)
+    init.set_defaults(run=create_ca_if_missing)
     show = add_action(
         actions,
         "show",
@@ -55,11 +55,11 @@ def register(subparsers: Subparsers) -> None:
         "Show the CA that this node trusts, whether its own or another node's.",
         [("novacron pki show --json", "")],
     )
-    show.set_defaults(run=show_authority)
+    show.set_defaults(run=show_trusted_ca)
     register_rotation(actions)
 
 
-def init_authority(args: argparse.Namespace) -> int:
+def create_ca_if_missing(args: argparse.Namespace) -> int:
     from novacron.cluster.trust.first_node import init_first_node
     from novacron.config import data_directory_for
     from novacron.config.options import load_for_command
@@ -73,13 +73,13 @@ def init_authority(args: argparse.Namespace) -> int:
             why="the name must have 1 to 40 printable characters",
             remedy="choose another name",
         )
-    made = init_first_node(directory, settings, name or "")
+    created = init_first_node(directory, settings, name or "")
     description = _describe_ca(directory, settings)
-    text = "Created the CA." if made else "The CA already exists."
-    return report(args, {"made": made, **description}, f"{text}\n{pairs(description)}")
+    text = "Created the CA." if created else "The CA already exists."
+    return report(args, {"made": created, **description}, f"{text}\n{pairs(description)}")
 
 
-def show_authority(args: argparse.Namespace) -> int:
+def show_trusted_ca(args: argparse.Namespace) -> int:
     node = StoredNode(args, change=False)
     description = _describe_ca(node.directory, node.settings)
     return report(args, description, pairs(description))
@@ -91,20 +91,20 @@ def _describe_ca(directory: DataDirectory, settings: Settings) -> dict[str, Any]
     from novacron.security.pki.joined_material import read_joined
     from novacron.security.pki.ledger import Ledger
 
-    outside = settings.security.ca_certificate
-    joined = None if outside else read_joined(directory)
-    path = Path(outside) if outside else directory.pki / "ca.pem"
+    external = settings.security.ca_certificate
+    joined = None if external else read_joined(directory)
+    path = Path(external) if external else directory.pki / "ca.pem"
     data = read_certificate_file(path)
     roots = inspection.load_certificates(data, str(path), "security.ca_certificate")
-    bundle = None if outside else trust_bundle.read(data, str(path))
-    held_here = joined is None or bool(key_files.list_copies(directory))
+    bundle = None if external else trust_bundle.read(data, str(path))
+    held_here = joined is None or bool(key_files.list_ca_key_copies(directory))
     found: dict[str, Any] = {
         "authority": inspection.key_hash(roots[0].public_key()),
         "name": inspection.authority_name(roots[0]),
-        "held": "outside" if outside else "by this node" if held_here else "by another node",
+        "held": "outside" if external else "by this node" if held_here else "by another node",
         "certificate": str(path),
         "not_after": documents.format_time(roots[0].not_valid_after_utc.timestamp()),
-        "revocation_list": _crl_number(directory, roots),
+        "revocation_list": _read_crl_version_number(directory, roots),
     }
     if bundle is not None:
         found["roots"] = bundle.number
@@ -114,14 +114,14 @@ def _describe_ca(directory: DataDirectory, settings: Settings) -> dict[str, Any]
     if joined:
         found["joined"] = documents.format_time(joined.since)
         found["joined_by_way_of"] = joined.source
-    elif not outside:
+    elif not external:
         now = time.time()
         live = [entry for entry in Ledger(directory).read() if entry.is_valid(now)]
         found["nodes"] = len({entry.node_id for entry in live})
     return found
 
 
-def _crl_number(directory: DataDirectory, roots: Any) -> int:
+def _read_crl_version_number(directory: DataDirectory, roots: Any) -> int:
     from novacron.errors import SecurityError
     from novacron.security.pki.revocations import verify_crl
 

@@ -13,7 +13,7 @@ from novacron.cli.security.certificate import own_material, renew_with_copy
 from novacron.cli.stored import StoredNode, Subparsers, add_action, parse_duration, report
 
 if TYPE_CHECKING:
-    from novacron.security.pki.rotation import Progress, Rotation
+    from novacron.security.pki.rotation import CaRotation, RotationProgress
 
 POLL_INTERVAL_SECONDS = 0.5  # For `status --wait`; nodes report within about two seconds.
 
@@ -49,7 +49,7 @@ def register(actions: Subparsers) -> None:
         "Create the new CA's key and certificate, and a trust bundle that lists and is signed by both\nCAs. The bundle reaches all nodes within seconds. Nothing else changes yet, and\n`novacron pki rotate abort` rolls this step back.",
         [("novacron pki rotate begin --json", "")],
     )
-    begin.set_defaults(run=begin_rotation)
+    begin.set_defaults(run=begin_ca_rotation)
 
     status = add_action(
         steps,
@@ -71,7 +71,7 @@ def register(actions: Subparsers) -> None:
         type=parse_duration,
         help="wait up to TIME for all nodes to be ready, e.g. 90s or 10m",
     )
-    status.set_defaults(run=show_rotation)
+    status.set_defaults(run=show_ca_rotation_status)
 
     issue = add_action(
         steps,
@@ -80,7 +80,7 @@ def register(actions: Subparsers) -> None:
         "Use the new CA for all certificates, join tokens and CRLs. Nodes renew their certificates\nimmediately and reconnect. A node that does not know the new CA yet still works, because\ncertificates come with a cross-signature from the old CA. Earlier join tokens stay valid until\nthe rotation finishes. This step can be undone only by another rotation.",
         [("novacron pki rotate issue --json", "")],
     )
-    issue.set_defaults(run=issue_from_new_ca)
+    issue.set_defaults(run=switch_issuing_to_new_ca)
 
     finish = add_action(
         steps,
@@ -100,7 +100,7 @@ def register(actions: Subparsers) -> None:
         action="store_true",
         help="finish even if some nodes are not ready; they must join again",
     )
-    finish.set_defaults(run=finish_rotation)
+    finish.set_defaults(run=finish_ca_rotation)
 
     abort = add_action(
         steps,
@@ -109,35 +109,37 @@ def register(actions: Subparsers) -> None:
         "Trust only the old CA again, and delete the new key. Possible only before `issue`.",
         [("novacron pki rotate abort", "undo `begin`")],
     )
-    abort.set_defaults(run=abort_rotation)
+    abort.set_defaults(run=abort_ca_rotation)
 
 
-def _open_rotation(args: argparse.Namespace, *, change: bool) -> tuple[StoredNode, Rotation]:
-    from novacron.security.pki.rotation import Rotation
+def _load_ca_rotation(args: argparse.Namespace, *, change: bool) -> tuple[StoredNode, CaRotation]:
+    from novacron.security.pki.rotation import CaRotation
 
     node = StoredNode(args, change=change)
-    return node, Rotation(node.issuer())
+    return node, CaRotation(node.issuer())
 
 
-def _audit_step(node: StoredNode, step: str, rotation: Rotation, **details: object) -> None:
+def _audit_ca_rotation_step(
+    node: StoredNode, step: str, rotation: CaRotation, **details: object
+) -> None:
     before = rotation.progress()
     target = f"authority:{(before.new or before.old)[:16]}"
     node.audit(f"authority.{step}", target, stage=before.stage, **details)
 
 
-def begin_rotation(args: argparse.Namespace) -> int:
-    node, rotation = _open_rotation(args, change=True)
-    _audit_step(node, "begin", rotation)
+def begin_ca_rotation(args: argparse.Namespace) -> int:
+    node, rotation = _load_ca_rotation(args, change=True)
+    _audit_ca_rotation_step(node, "begin", rotation)
     progress = rotation.begin()
-    return _report_step(
+    return _print_ca_rotation_step(
         args,
         progress,
         f"Created the CA {progress.new}. Trust bundle {progress.number} lists both CAs and reaches the nodes within seconds.",
     )
 
 
-def show_rotation(args: argparse.Namespace) -> int:
-    _, rotation = _open_rotation(args, change=False)
+def show_ca_rotation_status(args: argparse.Namespace) -> int:
+    _, rotation = _load_ca_rotation(args, change=False)
     progress = rotation.progress()
     deadline = time.monotonic() + (args.wait or 0.0)
     last_reported = -1
@@ -153,16 +155,16 @@ def show_rotation(args: argparse.Namespace) -> int:
             last_reported = left
         time.sleep(POLL_INTERVAL_SECONDS)
         progress = rotation.progress()
-    _print_progress(args, progress)
+    _print_ca_rotation_progress(args, progress)
     return 1 if progress.lagging_nodes else 0
 
 
-def issue_from_new_ca(args: argparse.Namespace) -> int:
-    node, rotation = _open_rotation(args, change=True)
-    _audit_step(node, "issue", rotation)
+def switch_issuing_to_new_ca(args: argparse.Namespace) -> int:
+    node, rotation = _load_ca_rotation(args, change=True)
+    _audit_ca_rotation_step(node, "issue", rotation)
     progress = rotation.issue()
     behind = len(progress.lagging_nodes)
-    return _report_step(
+    return _print_ca_rotation_step(
         args,
         progress,
         f"The CA {progress.new} now issues certificates. {behind} of {len(progress.nodes)} nodes need a new certificate and will renew immediately.",
@@ -178,10 +180,10 @@ def _renew_own_certificate(node: StoredNode) -> None:
         renew_with_copy(node)
 
 
-def finish_rotation(args: argparse.Namespace) -> int:
-    node, rotation = _open_rotation(args, change=True)
+def finish_ca_rotation(args: argparse.Namespace) -> int:
+    node, rotation = _load_ca_rotation(args, change=True)
     behind = [each.node_id for each in rotation.progress().lagging_nodes]
-    _audit_step(node, "finish", rotation, forced=args.force, behind=behind)
+    _audit_ca_rotation_step(node, "finish", rotation, forced=args.force, behind=behind)
     progress, voided = rotation.finish(lambda: _renew_own_certificate(node), force=args.force)
     if args.json:
         left = behind if args.force else []
@@ -198,22 +200,24 @@ def finish_rotation(args: argparse.Namespace) -> int:
     return 0
 
 
-def abort_rotation(args: argparse.Namespace) -> int:
-    node, rotation = _open_rotation(args, change=True)
-    _audit_step(node, "abort", rotation)
+def abort_ca_rotation(args: argparse.Namespace) -> int:
+    node, rotation = _load_ca_rotation(args, change=True)
+    _audit_ca_rotation_step(node, "abort", rotation)
     progress = rotation.abort()
-    return _report_step(
+    return _print_ca_rotation_step(
         args, progress, f"Only the CA {progress.old} is trusted; the new key was deleted."
     )
 
 
-def _report_step(args: argparse.Namespace, progress: Progress, sentence: str) -> int:
+def _print_ca_rotation_step(
+    args: argparse.Namespace, progress: RotationProgress, sentence: str
+) -> int:
     if progress.stage != "none":
         sentence += f"\nNext: novacron pki rotate status --wait 5m, then {progress.next}"
     return report(args, progress.describe(), sentence)
 
 
-def _print_progress(args: argparse.Namespace, progress: Progress) -> None:
+def _print_ca_rotation_progress(args: argparse.Namespace, progress: RotationProgress) -> None:
     described = progress.describe()
     if args.json:
         print(as_json(described))

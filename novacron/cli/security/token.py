@@ -104,7 +104,7 @@ def register(subparsers: Subparsers) -> None:
         metavar="KIND:NAME",
         help="restrict the token to tenant:NAME or directory:/PATH; a trailing * matches a prefix (repeatable; default: no restriction)",
     )
-    create.set_defaults(run=create_token)
+    create.set_defaults(run=create_api_or_join_token)
 
     listing = add_action(
         actions,
@@ -113,7 +113,7 @@ def register(subparsers: Subparsers) -> None:
         "List all tokens, including those that expired or were revoked in the last 30 days.",
         [("novacron token list --json", "")],
     )
-    listing.set_defaults(run=list_tokens)
+    listing.set_defaults(run=list_api_tokens)
 
     rotate = add_action(
         actions,
@@ -131,7 +131,7 @@ def register(subparsers: Subparsers) -> None:
     rotate.add_argument("id", metavar="ID", help="token id, not its secret")
     rotate.add_argument(
         "--grace",
-        type=_parse_grace,
+        type=_parse_grace_period,
         default=3600.0,
         metavar="TIME",
         help="how long the old secret is still accepted: 0, 90s, 30m, 12h, up to 30d (default: 1h)",
@@ -142,7 +142,7 @@ def register(subparsers: Subparsers) -> None:
         metavar="TIME",
         help="new lifetime, counted from now (default: unchanged)",
     )
-    rotate.set_defaults(run=rotate_token)
+    rotate.set_defaults(run=rotate_token_secret)
 
     revoke = add_action(
         actions,
@@ -169,33 +169,33 @@ def register(subparsers: Subparsers) -> None:
         add_address_options(action)
 
 
-def create_token(args: argparse.Namespace) -> int:
+def create_api_or_join_token(args: argparse.Namespace) -> int:
     from novacron.security.access.resources import UNRESTRICTED, check_patterns
 
-    _check_arguments(args)
+    _check_token_create_options(args)
     resources = list(check_patterns(args.resource or UNRESTRICTED))
-    about = {"name": args.name, "role": args.role, "resources": resources}
+    details = {"name": args.name, "role": args.role, "resources": resources}
     # Revoke the token if it cannot be audited or written to the output file.
     with contextlib.ExitStack() as undo, contextlib.ExitStack() as output:
         write = output.enter_context(_secret_writer(args.output))
         if args.cluster:
-            client, request = client_for(args), {**about, "ttl": args.ttl, "scope": "cluster"}
+            client, request = client_for(args), {**details, "ttl": args.ttl, "scope": "cluster"}
             created = client.post("tokens", request, "create the token")
             id, secret = created["id"], created["secret"]
             undo.callback(
-                client.delete, _token_path(id), "revoke the token that could not be written"
+                client.delete, _token_api_path(id), "revoke the token that could not be written"
             )
         elif args.role == "node":
             node = StoredNode(args, change=True)
             issuer = node.issuer()
             authority = issuer.authority.hashes()[0]
-            about = {"role": "node", "authority": authority, "warnings": _join_warnings(node)}
+            details = {"role": "node", "authority": authority, "warnings": _join_warnings(node)}
             id, secret = issuer.tokens.create_blocking(args.name or "", args.ttl, args.node_id)
             undo.callback(issuer.tokens.revoke_blocking, id)
             secret += f"_{authority}"
             node.audit("token.create", f"token:{id}", name=args.name or "", role="node")
             if not _wait_for_voters(node, id):
-                about["warnings"].append(
+                details["warnings"].append(
                     "the other voters do not have this token yet; join through this node"
                 )
         else:
@@ -203,26 +203,26 @@ def create_token(args: argparse.Namespace) -> int:
             tokens = node.tokens()
             id, secret = tokens.create_blocking(args.name, args.role, args.ttl, resources)
             undo.callback(tokens.revoke_blocking, id)
-            node.audit("token.create", f"token:{id}", **about)
+            node.audit("token.create", f"token:{id}", **details)
         write(secret)
         output.close()
         undo.pop_all()
-    for warning in () if args.json else about.get("warnings", ()):
+    for warning in () if args.json else details.get("warnings", ()):
         print(f"novacron: {warning}", file=sys.stderr)
-    return _report_secret(args, {"id": id, **about}, secret, f"Token {id}")
+    return _print_new_token(args, {"id": id, **details}, secret, f"Token {id}")
 
 
-def list_tokens(args: argparse.Namespace) -> int:
+def list_api_tokens(args: argparse.Namespace) -> int:
     columns = ["id", "name", "role", "resources", "state", "created", "expires"]
     if args.cluster:
-        answer = client_for(args).get("tokens")
-        if "cluster_unavailable" in answer:
+        response = client_for(args).get("tokens")
+        if "cluster_unavailable" in response:
             raise NodeUnreachableError(
                 "cannot list the cluster's tokens",
-                why=str(answer["cluster_unavailable"]),
+                why=str(response["cluster_unavailable"]),
                 remedy="try again later, or omit --cluster to list this node's tokens",
             )
-        found = [entry for entry in answer["tokens"] if entry["scope"] == "cluster"]
+        found = [entry for entry in response["tokens"] if entry["scope"] == "cluster"]
         columns.append("created_by")
     else:
         node = StoredNode(args, change=False)
@@ -231,10 +231,10 @@ def list_tokens(args: argparse.Namespace) -> int:
     return report(args, {"tokens": found}, table(columns, rows, optional=("created", "resources")))
 
 
-def rotate_token(args: argparse.Namespace) -> int:
+def rotate_token_secret(args: argparse.Namespace) -> int:
     with _secret_writer(args.output) as write:
         if args.cluster:
-            route = _token_path(args.id) + "/rotate"
+            route = _token_api_path(args.id) + "/rotate"
             request = {"grace": args.grace, "ttl": args.ttl}
             secret = client_for(args).post(route, request, "rotate the token")["secret"]
         else:
@@ -242,18 +242,18 @@ def rotate_token(args: argparse.Namespace) -> int:
             node.audit("token.rotate", f"token:{args.id[:32]}", grace=args.grace)
             secret = node.tokens().rotate_blocking(args.id, args.grace, args.ttl).secret
         write(secret)
-    about = {"id": args.id, "grace": args.grace}
-    return _report_secret(args, about, secret, f"The new secret of token {args.id}")
+    details = {"id": args.id, "grace": args.grace}
+    return _print_new_token(args, details, secret, f"The new secret of token {args.id}")
 
 
 def revoke_token(args: argparse.Namespace) -> int:
     if args.cluster:
-        client_for(args).delete(_token_path(args.id), "revoke the token")
+        client_for(args).delete(_token_api_path(args.id), "revoke the token")
     else:
         node = StoredNode(args, change=True)
         node.audit("token.revoke", f"token:{args.id[:32]}")
         joins = node.join_tokens()
-        join_token = joins.find(args.id)
+        join_token = joins.find_by_id(args.id)
         (joins if join_token else node.tokens()).revoke_blocking(args.id)
         if join_token and join_token.published and not _wait_for_voters(node, args.id):
             print(
@@ -263,7 +263,7 @@ def revoke_token(args: argparse.Namespace) -> int:
     return report(args, {"revoked": args.id}, f"Revoked token {args.id}.")
 
 
-def _check_arguments(args: argparse.Namespace) -> None:
+def _check_token_create_options(args: argparse.Namespace) -> None:
     if args.node_id is not None and args.role != "node":
         raise ArgumentError(
             "cannot use --node-id", why="--node-id requires --role node", remedy="omit --node-id"
@@ -313,18 +313,18 @@ def _wait_for_voters(node: StoredNode, id: str) -> bool:
     except ApiError:
         return False
     tokens, deadline = node.join_tokens(), time.monotonic() + _PUBLISH_TIMEOUT_SECONDS
-    while (token := tokens.find(id)) is not None and token.published != token.progress:
+    while (token := tokens.find_by_id(id)) is not None and token.published != token.progress:
         if time.monotonic() > deadline:
             return False
         time.sleep(0.05)
     return True
 
 
-def _parse_grace(text: str) -> float:
+def _parse_grace_period(text: str) -> float:
     return 0.0 if text in ("0", "0s") else parse_duration(text)
 
 
-def _token_path(id: str) -> str:
+def _token_api_path(id: str) -> str:
     return f"tokens/{quote(id, safe='')}"
 
 
@@ -347,7 +347,9 @@ def _secret_writer(path: str | None) -> Iterator[Callable[[str], object]]:
         yield lambda secret: file.truncate(file.write(f"{secret}\n".encode()))
 
 
-def _report_secret(args: argparse.Namespace, about: dict[str, Any], secret: str, name: str) -> int:
+def _print_new_token(
+    args: argparse.Namespace, details: dict[str, Any], secret: str, name: str
+) -> int:
     if args.output:
-        return report(args, about, f"{name} was written to {args.output}.")
-    return report(args, {**about, "token": secret}, secret)
+        return report(args, details, f"{name} was written to {args.output}.")
+    return report(args, {**details, "token": secret}, secret)

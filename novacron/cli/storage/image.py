@@ -46,7 +46,7 @@ def register(subparsers: Subparsers) -> None:
             ("novacron image", ""),
         ],
     )
-    bring = add_node_action(
+    importing = add_node_action(
         actions,
         "import",
         import_image,
@@ -60,22 +60,22 @@ def register(subparsers: Subparsers) -> None:
             ),
         ],
     )
-    bring.add_argument("source", metavar="FILE|URL", help="local file, or http(s) URL")
-    bring.add_argument(
+    importing.add_argument("source", metavar="FILE|URL", help="local file, or http(s) URL")
+    importing.add_argument(
         "--name", type=parse_name, metavar="NAME", help="image name (default: from FILE)"
     )
-    bring.add_argument(
+    importing.add_argument(
         "--sha256",
         metavar="HASH|FILE",
         help="expected SHA-256, or a SHA256SUMS file that lists it",
     )
-    bring.add_argument("--pool", metavar="POOL", help="storage pool (see `novacron pool`)")
-    bring.add_argument(
+    importing.add_argument("--pool", metavar="POOL", help="storage pool (see `novacron pool`)")
+    importing.add_argument(
         "--kind",
         choices=("disk", "iso", "boot"),
         help="image type, if it cannot be detected (boot: a kernel or initrd)",
     )
-    add_task_options(bring)
+    add_task_options(importing)
 
     add_node_action(
         actions,
@@ -112,7 +112,7 @@ def import_image(args: argparse.Namespace) -> int:
     from novacron.vm.storage.images.store import name_from_source, read_sha256
 
     options = {"name": args.name, "pool": args.pool, "kind": args.kind}
-    given = {option: value for option, value in options.items() if value}
+    fields = {option: value for option, value in options.items() if value}
     if args.sha256 is not None:
         sums = Path(args.sha256).expanduser()
         text = (
@@ -120,29 +120,29 @@ def import_image(args: argparse.Namespace) -> int:
             if sums.is_file()
             else args.sha256
         )
-        given["sha256"] = read_sha256(text, PurePath(urlsplit(args.source).path).name)
-    with TaskRunner(args) as work:
-        summarize = partial(_format_imported, work)
+        fields["sha256"] = read_sha256(text, PurePath(urlsplit(args.source).path).name)
+    with TaskRunner(args) as runner:
+        summarize = partial(_format_imported_image, runner)
         if scheme := re.match(r"https?://", args.source, re.IGNORECASE):
             # The API takes the scheme in lower case, and no bytes that are not UTF-8.
             rest = re.sub(
                 "[\udc80-\udcff]", lambda byte: urls.escape(byte[0]), args.source[scheme.end() :]
             )
-            body = {"url": scheme[0].lower() + rest, **given}
-            return work.run([lambda client: client.post("images", body)], summarize)
+            body = {"url": scheme[0].lower() + rest, **fields}
+            return runner.run([lambda client: client.post("images", body)], summarize)
         if "://" in args.source:
             raise ArgumentError(
                 f"cannot import {args.source}",
                 why="only http:// and https:// URLs are supported",
                 remedy="download the file, then import it",
             )
-        given.setdefault("name", name_from_source(args.source))
-        task = upload_image(work, given, args.source)
-        return work.run([lambda client: {"task": task}], summarize)
+        fields.setdefault("name", name_from_source(args.source))
+        task = upload_image(runner, fields, args.source)
+        return runner.run([lambda client: {"task": task}], summarize)
 
 
-def _format_imported(work: TaskRunner, task: Task) -> str:
-    image = work.follower.get(f"images/{quote_segment(task['subject'])}", "")
+def _format_imported_image(runner: TaskRunner, task: Task) -> str:
+    image = runner.follower.get(f"images/{quote_segment(task['subject'])}", "")
     shown = cell(image["name"])
     use = {"disk": f"--image {shown}", "iso": f"--iso {shown}", "boot": f"--kernel {shown}"}
     return f"imported {shown} ({format_size(image['size_bytes'])}); use it with `novacron vm create NAME {use[image['kind']]}`"
@@ -164,11 +164,11 @@ def _call_cluster_wide(client: NodeClient, call: Callable[[str], Any], path: str
 
 def list_images(args: argparse.Namespace) -> int:
     client = client_for(args)
-    answer = _call_cluster_wide(client, client.get, "images")
+    response = _call_cluster_wide(client, client.get, "images")
     if args.json:
-        print(as_json(answer))
-    elif images := answer["images"]:
-        rows = [_image_row(image) for image in images]
+        print(as_json(response))
+    elif images := response["images"]:
+        rows = [_image_table_row(image) for image in images]
         columns = [one for one in _COLUMNS if "nodes" in images[0] or one != "nodes"]
         print(
             table(
@@ -180,7 +180,7 @@ def list_images(args: argparse.Namespace) -> int:
     return 0
 
 
-def _image_row(image: Mapping[str, Any]) -> dict[str, Any]:
+def _image_table_row(image: Mapping[str, Any]) -> dict[str, Any]:
     pools = sorted({copy["pool"] for copy in image.get("copies", [image])})
     cells = (
         image.get("reference", image["name"]),

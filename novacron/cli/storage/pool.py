@@ -24,7 +24,7 @@ def register(subparsers: Subparsers) -> None:
     add_node_action(
         actions,
         "list",
-        list_pools,
+        list_storage_pools,
         "List storage pools",
         "List the pools, with their space and the nodes that share them.",
         [("novacron pool list --json", "")],
@@ -32,7 +32,7 @@ def register(subparsers: Subparsers) -> None:
     check = add_node_action(
         actions,
         "check",
-        check_pools,
+        check_pool_consistency,
         "Check pools for orphaned or missing files",
         "Compare records, backing chains and files, and report what is orphaned, missing or broken.\nExits with 1 if any problem remains.",
         [
@@ -47,7 +47,7 @@ def register(subparsers: Subparsers) -> None:
     accept = add_node_action(
         actions,
         "accept",
-        accept_pool,
+        accept_new_pool_directory,
         "Accept a new or replaced directory for a pool",
         "Accept the pool's current directory, although it is not the one that the node recorded. Do not\nuse this for a pool that is merely unmounted: new disks would be written to the mount point.",
         [("novacron pool accept fast", "after its disk was replaced")],
@@ -56,8 +56,8 @@ def register(subparsers: Subparsers) -> None:
     add_shared_options(actions)
 
 
-def list_pools(args: argparse.Namespace) -> int:
-    answer = client_for(args).get("pools")
+def list_storage_pools(args: argparse.Namespace) -> int:
+    response = client_for(args).get("pools")
     rows = [
         [
             pool["name"],
@@ -68,14 +68,14 @@ def list_pools(args: argparse.Namespace) -> int:
             ", ".join(pool.get("nodes", ())) or None,
             pool["path"],
         ]
-        for pool in answer["pools"]
+        for pool in response["pools"]
     ]
     lines = [table(("name", "size", "free", "shared", "state", "nodes", "path"), rows)]
-    lines += [cell(pool["why"]) for pool in answer["pools"] if pool.get("why")]
-    return print_result(args, answer, "\n".join(lines))
+    lines += [cell(pool["why"]) for pool in response["pools"] if pool.get("why")]
+    return print_result(args, response, "\n".join(lines))
 
 
-def check_pools(args: argparse.Namespace) -> int:
+def check_pool_consistency(args: argparse.Namespace) -> int:
     report = client_for(args).post("pools/check", {"pool": args.pool, "repair": args.repair})
     lines = []
     for finding in report["findings"]:
@@ -89,7 +89,7 @@ def check_pools(args: argparse.Namespace) -> int:
     return 0 if report["clean"] else EXIT_FAILED
 
 
-def accept_pool(args: argparse.Namespace) -> int:
+def accept_new_pool_directory(args: argparse.Namespace) -> int:
     pool = client_for(args).post(f"pools/{quote_segment(args.pool)}/accept", None)
     text = f"accepted {pool['path']} for pool {pool['name']}; `novacron pool check` lists missing files"
     return print_result(args, pool, cell(text))

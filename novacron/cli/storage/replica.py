@@ -33,7 +33,7 @@ def register(subparsers: Subparsers) -> None:
     add_node_action(
         actions,
         "list",
-        list_replicas,
+        list_vm_replicas,
         "List a node's replicas",
         "List the replicas that a node holds, and how old they are.",
         [("novacron replica list --json", "")],
@@ -41,7 +41,7 @@ def register(subparsers: Subparsers) -> None:
     clone = add_node_action(
         actions,
         "clone",
-        clone_replica,
+        create_vm_from_replica,
         "Create a VM from a replica",
         "Create a new, stopped VM from a replica, with new MAC addresses and no published ports. Use this\nto recover from the loss of a node, or to test the replica.",
         [("novacron replica clone db db-2 --node node-b", "on the node that holds it")],
@@ -49,7 +49,7 @@ def register(subparsers: Subparsers) -> None:
     delete = add_node_action(
         actions,
         "delete",
-        delete_replica,
+        delete_vm_replica,
         "Delete a replica",
         "Delete the replica of a VM whose node is permanently lost. For any other VM, use\n`novacron vm edit VM --replicate off`, or the next replication would recreate the replica.",
         [("novacron replica delete db --node node-b", "frees its space")],
@@ -62,8 +62,8 @@ def register(subparsers: Subparsers) -> None:
     add_shared_options(actions)
 
 
-def list_replicas(args: argparse.Namespace) -> int:
-    answer = client_for(args).get("replicas")
+def list_vm_replicas(args: argparse.Namespace) -> int:
+    response = client_for(args).get("replicas")
     rows = [
         [
             one["name"],
@@ -72,23 +72,25 @@ def list_replicas(args: argparse.Namespace) -> int:
             format_relative(one["copied_at"]),
             format_size(one["used_bytes"]),
         ]
-        for one in answer["replicas"]
+        for one in response["replicas"]
     ]
     text = table(("vm", "id", "source", "synced", "used"), rows) if rows else "no replicas"
-    return print_result(args, answer, text)
+    return print_result(args, response, text)
 
 
-def clone_replica(args: argparse.Namespace) -> int:
-    def summarize(task: Task) -> str:
+def create_vm_from_replica(args: argparse.Namespace) -> int:
+    def describe_cloned_vm(task: Task) -> str:
         new, at = cell(args.new), format_time(task["result"]["copied_at"], precise=True)
         return f"created {new} from {cell(args.replica)} as of {at}; start it with `novacron vm start {new}`"
 
     path = f"replicas/{quote_segment(args.replica)}/clone"
-    with TaskRunner(args) as work:
-        return work.run([lambda client: client.post(path, {"name": args.new})], summarize)
+    with TaskRunner(args) as runner:
+        return runner.run(
+            [lambda client: client.post(path, {"name": args.new})], describe_cloned_vm
+        )
 
 
-def delete_replica(args: argparse.Namespace) -> int:
-    answer = client_for(args).delete(f"replicas/{quote_segment(args.replica)}")
+def delete_vm_replica(args: argparse.Namespace) -> int:
+    response = client_for(args).delete(f"replicas/{quote_segment(args.replica)}")
     text = f"deleted the replica of {cell(args.replica)}"
-    return print_result(args, answer, text)
+    return print_result(args, response, text)

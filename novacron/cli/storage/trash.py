@@ -42,7 +42,7 @@ def register(subparsers: Subparsers) -> None:
     listing = add_node_action(
         actions,
         "list",
-        list_entries,
+        list_trash_entries,
         "List trash entries",
         "List the entries of all nodes, or of the one given with --node.",
         [("novacron trash list --vm web", "the entries of one VM")],
@@ -50,7 +50,7 @@ def register(subparsers: Subparsers) -> None:
     restore = add_node_action(
         actions,
         "restore",
-        restore_entry,
+        restore_trash_entry,
         "Restore a trash entry",
         "Restore a trash entry. A saved state replaces the VM's disks, which move to the trash; a running\nVM is restarted. A single disk is reattached. An entry of a deleted VM becomes a new, stopped VM.",
         [("novacron trash restore 3f2a9c1e", "undo a restore of the wrong snapshot")],
@@ -62,7 +62,7 @@ def register(subparsers: Subparsers) -> None:
     purge = add_node_action(
         actions,
         "purge",
-        purge_entries,
+        purge_trash_entries,
         "Delete trash entries permanently",
         "Delete trash entries permanently and free their space.",
         [("novacron trash purge --vm web", "all entries of one VM")],
@@ -76,8 +76,8 @@ def register(subparsers: Subparsers) -> None:
     add_shared_options(actions)
 
 
-def list_entries(args: argparse.Namespace) -> int:
-    answer = _fetch_entries(client_for(args), args)
+def list_trash_entries(args: argparse.Namespace) -> int:
+    response = _fetch_trash_entries(client_for(args), args)
     rows = [
         [
             one["id"][:SHORT_ID_LENGTH],
@@ -90,27 +90,30 @@ def list_entries(args: argparse.Namespace) -> int:
             format_time(one["created_at"]),
             format_time(one["expires_at"]),
         ]
-        for one in answer["entries"]
+        for one in response["entries"]
     ]
     heads = ("id", "vm", "node", "kind", "reason", "contents", "used", "displaced", "expires")
-    lines = [table(heads, rows) if rows else "no entries", *missing_notes(answer, "trash entries")]
-    return print_result(args, answer, "\n".join(lines))
+    lines = [
+        table(heads, rows) if rows else "no entries",
+        *missing_notes(response, "trash entries"),
+    ]
+    return print_result(args, response, "\n".join(lines))
 
 
-def _fetch_entries(client: NodeClient, args: argparse.Namespace) -> Mapping[str, Any]:
-    answer: dict[str, Any] = client.get("trash" if args.at_node else "cluster/trash")
+def _fetch_trash_entries(client: NodeClient, args: argparse.Namespace) -> Mapping[str, Any]:
+    response: dict[str, Any] = client.get("trash" if args.at_node else "cluster/trash")
     if args.vm is not None:
         vm = args.vm.strip().lower()
-        answer["entries"] = [
+        response["entries"] = [
             one
-            for one in answer["entries"]
+            for one in response["entries"]
             if one["vm"] and vm in (one["vm"].lower(), one["vm_id"])
         ]
-    return answer
+    return response
 
 
-def restore_entry(args: argparse.Namespace) -> int:
-    def summarize(task: Task) -> str:
+def restore_trash_entry(args: argparse.Namespace) -> int:
+    def describe_restored_disks(task: Task) -> str:
         result = task["result"]
         if "files" in result:
             return f"restored to pool {cell(result['pool'])}: {cell(', '.join(result['files']))}"
@@ -123,30 +126,30 @@ def restore_entry(args: argparse.Namespace) -> int:
 
     path = f"trash/{quote_segment(args.entry)}/restore"
     body = {"name": args.name} if args.name else {}
-    with TaskRunner(args) as work:
-        return work.run([lambda client: client.post(path, body)], summarize)
+    with TaskRunner(args) as runner:
+        return runner.run([lambda client: client.post(path, body)], describe_restored_disks)
 
 
-def purge_entries(args: argparse.Namespace) -> int:
+def purge_trash_entries(args: argparse.Namespace) -> int:
     if sum((bool(args.entries), args.vm is not None, args.all)) != 1:
         raise ArgumentError(
             "no clear selection of entries to purge", remedy="give one of: entry ids, --vm, --all"
         )
 
-    def purge(entry: str) -> StartTask:
+    def trash_purge_request(entry: str) -> StartTask:
         return lambda client: client.delete(f"trash/{quote_segment(entry)}")
 
-    with TaskRunner(args) as work:
+    with TaskRunner(args) as runner:
         ids, missing = args.entries, False
         if not ids:
-            answer = _fetch_entries(work.client, args)
-            warn_missing_nodes(answer, "trash entries")
-            ids = [one["id"] for one in answer["entries"]]
-            missing = bool(answer.get("missing_nodes"))
+            response = _fetch_trash_entries(runner.client, args)
+            warn_missing_nodes(response, "trash entries")
+            ids = [one["id"] for one in response["entries"]]
+            missing = bool(response.get("missing_nodes"))
         if not ids and not args.json and not args.quiet:
             print("no entries")
-        status = work.run(
-            [purge(entry) for entry in ids],
+        status = runner.run(
+            [trash_purge_request(entry) for entry in ids],
             lambda task: with_notes(f"purged an entry of {cell(task['subject'])}", task),
             several=True,
         )

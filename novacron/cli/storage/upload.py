@@ -55,7 +55,7 @@ def open_file(text: str, action: str) -> tuple[BufferedReader, int]:
     raise ArgumentError(f"cannot {action} {text}", why=why, remedy=remedy)
 
 
-def upload(work: TaskRunner, path: str, query: Mapping[str, object], text: str) -> Task:
+def upload(runner: TaskRunner, path: str, query: Mapping[str, object], text: str) -> Task:
     """Upload the file *text* to the API path *path*, and return the task that processes it.
 
     Empty *query* parameters are omitted. Raises ArgumentError if the file is unreadable, ApiError
@@ -63,24 +63,24 @@ def upload(work: TaskRunner, path: str, query: Mapping[str, object], text: str) 
     """
     file, length = open_file(text, "send")
     with file:
-        given = {name: value for name, value in query.items() if value}
-        target = f"{path}?{urlencode({**given, 'size': length})}"
-        blocks = _read_blocks(file, length, Path(text).name, work.progress)
-        task: Task = work.client.put(target, blocks, length)["task"]
+        parameters = {name: value for name, value in query.items() if value}
+        target = f"{path}?{urlencode({**parameters, 'size': length})}"
+        blocks = _read_blocks(file, length, Path(text).name, runner.progress)
+        task: Task = runner.client.put(target, blocks, length)["task"]
         return task
 
 
-def upload_image(work: TaskRunner, query: Mapping[str, object], text: str) -> Task:
+def upload_image(runner: TaskRunner, query: Mapping[str, object], text: str) -> Task:
     """Upload an image file, passing its name along for the node's error messages."""
     return upload(
-        work,
+        runner,
         "images/upload",
         {**query, "file": locales.escape_file_name(Path(text).name)[:255]},
         text,
     )
 
 
-def resolve_image(work: TaskRunner, text: str, kind: str) -> str:
+def resolve_image(runner: TaskRunner, text: str, kind: str) -> str:
     """Resolve an image name or local file to an image, uploading the file if it is new.
 
     Raises ArgumentError if *text* is neither, ApiError if the node rejects the upload.
@@ -92,21 +92,21 @@ def resolve_image(work: TaskRunner, text: str, kind: str) -> str:
         return text
     file, _ = open_file(text, "use")
     with file:
-        work.progress.show(f"reading {path.name}")
+        runner.progress.show(f"reading {path.name}")
         digest = hashlib.file_digest(file, "sha256").hexdigest()
-    for image in work.client.get(f"images?sha256={digest}")["images"]:
+    for image in runner.client.get(f"images?sha256={digest}")["images"]:
         if image["kind"] == kind:
             return str(image["id"])
     # Add the digest, since file names such as vmlinuz are not unique.
     name = f"{name_from_source(text)[: _MAX_NAME_LENGTH - 9].rstrip('-.')}-{digest[:8]}"
     query = {"name": name, "kind": kind, "sha256": digest}
-    task = work.wait_for(upload_image(work, query, text))
+    task = runner.wait_for(upload_image(runner, query, text))
     if task["state"] != "done":
         raise task_error(task)
     return name
 
 
-def _read_block(file: BufferedReader, count: int, name: str) -> bytes:
+def _read_file_block(file: BufferedReader, count: int, name: str) -> bytes:
     try:
         return file.read(count)
     except OSError as exc:
@@ -114,13 +114,13 @@ def _read_block(file: BufferedReader, count: int, name: str) -> bytes:
 
 
 def _read_blocks(
-    file: BufferedReader, length: int, name: str, advance: ProgressDisplay
+    file: BufferedReader, length: int, name: str, progress: ProgressDisplay
 ) -> Iterator[bytes]:
     """Yield the blocks of *file* while updating the progress bar."""
     began, sent = time.monotonic(), 0
-    while block := _read_block(file, min(BLOCK_BYTES, length - sent), name):
+    while block := _read_file_block(file, min(BLOCK_BYTES, length - sent), name):
         # Check before sending the last block, without which the node discards the upload.
-        if sent + len(block) == length and _read_block(file, 1, name):
+        if sent + len(block) == length and _read_file_block(file, 1, name):
             raise ArgumentError(
                 f"cannot send {name}",
                 why="the file grew during the upload",
@@ -129,7 +129,7 @@ def _read_blocks(
         yield block
         sent += len(block)
         speed = sent / max(0.001, time.monotonic() - began)
-        advance.show(
+        progress.show(
             f"uploading {name}: {format_size(sent)} of {format_size(length)}, {format_size(speed)}/s",
             sent,
             length,
@@ -140,4 +140,4 @@ def _read_blocks(
             why="the file shrank during the upload",
             remedy="retry when nothing is writing to the file",
         )
-    advance.show(f"verifying {name}", sent, length)
+    progress.show(f"verifying {name}", sent, length)

@@ -27,7 +27,7 @@ def register(subparsers: Subparsers) -> None:
     parser = add_node_action(
         actions,
         "bundle",
-        create_bundle,
+        create_support_bundle,
         "Write a support bundle",
         "Write boot reports, logs, the configuration, versions and the node's status to one archive, even\nif the node is down. Keys, tokens, passwords and guest output are excluded; names and addresses\nare not. With --address or a context, the bundle has only API responses and no files.",
         examples,
@@ -47,7 +47,7 @@ def register(subparsers: Subparsers) -> None:
     add_shared_options(actions, forwardable=False)
 
 
-def create_bundle(args: argparse.Namespace) -> int:
+def create_support_bundle(args: argparse.Namespace) -> int:
     from novacron.cli.support.bundle import gather
 
     name = time.strftime("novacron-support-%Y%m%dT%H%M%SZ", time.gmtime())

@@ -31,7 +31,9 @@ _SECRET_PATTERNS = tuple(
 def scrub(value: Any) -> Any:
     """Redact secrets from a JSON value, by pattern and by field name."""
     if isinstance(value, dict):
-        return {name: MASK if _is_secret(name, one) else scrub(one) for name, one in value.items()}
+        return {
+            name: MASK if _is_secret_field(name, one) else scrub(one) for name, one in value.items()
+        }
     if isinstance(value, list | tuple):
         return [scrub(one) for one in value]
     if not isinstance(value, str):
@@ -47,19 +49,19 @@ def scrub_file(text: str) -> str:
     try:
         return json.dumps(scrub(json.loads(text)), indent=2) + "\n"
     except (ValueError, RecursionError):
-        return scrub_lines(text)
+        return redact_log_lines(text)
 
 
-def scrub_lines(text: str) -> str:
-    return "\n".join(map(_scrub_line, _KEY.sub(MASK, text).split("\n")))
+def redact_log_lines(text: str) -> str:
+    return "\n".join(map(_redact_log_line, _KEY.sub(MASK, text).split("\n")))
 
 
-def _scrub_line(line: str) -> str:
+def _redact_log_line(line: str) -> str:
     try:
         return json.dumps(scrub(json.loads(line)))
     except (ValueError, RecursionError):
         return str(scrub(line))
 
 
-def _is_secret(name: str, value: Any) -> bool:
+def _is_secret_field(name: str, value: Any) -> bool:
     return bool(value and _MEMBER.search(name)) and not str(value).startswith(_REFERENCES)

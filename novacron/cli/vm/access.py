@@ -39,7 +39,7 @@ def register(actions: Subparsers) -> None:
     console = add_node_action(
         actions,
         "console",
-        open_console,
+        attach_serial_console,
         "Attach to a VM's serial console",
         "Attach this terminal to a VM's serial console. Ctrl-] detaches; the VM keeps running. Several\nusers can share the console. Press Enter for a prompt. The console reconnects after a node restart.",
         [
@@ -53,7 +53,7 @@ def register(actions: Subparsers) -> None:
     screen = add_node_action(
         actions,
         "screen",
-        open_screen,
+        forward_screen_to_vnc_port,
         "Forward a VM's screen to a local VNC port",
         "Serve a VM's screen to VNC viewers on a local port until Ctrl-C. Any user of this host can\nconnect to that port.",
         [("novacron vm screen box", "then: vncviewer 127.0.0.1:5900")],
@@ -61,7 +61,7 @@ def register(actions: Subparsers) -> None:
     screen.add_argument("name", metavar="NAME", help="VM name")
     screen.add_argument(
         "--port",
-        type=_parse_port,
+        type=_parse_port_number,
         metavar="PORT",
         help="local port (default: the first free port from 5900)",
     )
@@ -69,7 +69,7 @@ def register(actions: Subparsers) -> None:
     ssh = add_node_action(
         actions,
         "ssh",
-        run_ssh,
+        ssh_into_vm,
         "Log in to a VM with SSH",
         f"Run the local ssh through the node, so the guest needs no published port or reachable address.\nArguments after NAME are passed to ssh. Host keys are stored by VM id in\n{_KNOWN_HOSTS}, so a new VM can reuse an old name.",
         [
@@ -91,7 +91,7 @@ def register(actions: Subparsers) -> None:
     port = add_node_action(
         actions,
         "port",
-        connect_port,
+        connect_stdio_to_guest_port,
         "Connect stdin and stdout to a guest's TCP port",
         "Connect standard input and output to a guest's TCP port, for use as a proxy command. Succeeds\nonly if the guest closes the connection with no input left unsent.",
         [
@@ -103,12 +103,12 @@ def register(actions: Subparsers) -> None:
         ],
     )
     port.add_argument("name", metavar="NAME", help="VM name")
-    port.add_argument("port", type=_parse_port, metavar="PORT", help="the guest's port")
+    port.add_argument("port", type=_parse_port_number, metavar="PORT", help="the guest's port")
 
     execute = add_node_action(
         actions,
         "exec",
-        run_command,
+        run_command_in_guest,
         "Run a command in a VM",
         "Run a command in a VM as root through the guest agent; no network is needed. Standard input is\nforwarded unless it is a terminal. For a shell, use `novacron vm ssh`.",
         [
@@ -147,52 +147,54 @@ def register(actions: Subparsers) -> None:
     execute.set_defaults(parser=execute)
 
 
-def _parse_port(text: str) -> int:
+def _parse_port_number(text: str) -> int:
     if not text.isdecimal() or not 1 <= int(text) <= 65535:
         raise argparse.ArgumentTypeError(f"invalid port {text!r}: expected 1 to 65535")
     return int(text)
 
 
-def _notify(text: str) -> None:
+def _print_notice_to_stderr(text: str) -> None:
     print(f"novacron: {cell(text)}", file=sys.stderr)
 
 
-def open_console(args: argparse.Namespace) -> int:
-    follower = RetryingClient(args, _notify)
+def attach_serial_console(args: argparse.Namespace) -> int:
+    follower = RetryingClient(args, _print_notice_to_stderr)
     if args.log:
-        answer = follower.client.get(f"vms/{quote_segment(args.name)}/log?bytes={_LOG_BYTES}", "")
+        response = follower.client.get(f"vms/{quote_segment(args.name)}/log?bytes={_LOG_BYTES}", "")
         if args.json:
-            print(as_json(answer))
+            print(as_json(response))
         else:
-            _print_log(answer["text"])
+            _print_log(response["text"])
         return 0
     vm = follower.first_call(lambda: follower.client.get(f"vms/{quote_segment(args.name)}", ""))
-    from novacron.cli.vm.console import Transcript, show_console
+    from novacron.cli.vm.console import ConsoleTranscript, show_console
 
     name, path, interactive = cell(vm["name"]), f"vms/{quote_segment(vm['id'])}", sys.stdin.isatty()
-    seen = Transcript()
+    seen = ConsoleTranscript()
 
-    def session() -> int | None:
+    def run_console_session() -> int | None:
         return run(show_console, follower.client, f"{path}/console", name, seen)
 
-    def state() -> Any:
+    def fetch_vm_state() -> Any:
         try:
             return follower.get(path)
         except ResourceMissingError:
             return {"state": "deleted"}
 
     # A script cannot know what input or output a disconnect lost, so it does not reconnect.
-    while (status := follower.retry_stream(session, math.inf if interactive else 0)) is None:
+    while (
+        status := follower.retry_stream(run_console_session, math.inf if interactive else 0)
+    ) is None:
         # QEMU has exited; give the node a moment to learn why.
         time.sleep(_SETTLE_SECONDS)
-        now = state()
-        runs = now["state"] in ("running", "paused", "unresponsive")
-        migrated = runs and now.get("node") != vm.get("node")
+        current = fetch_vm_state()
+        runs = current["state"] in ("running", "paused", "unresponsive")
+        migrated = runs and current.get("node") != vm.get("node")
         if runs and interactive:
             # Unless the VM migrated, it has rebooted, and all its output is new.
-            vm, seen = now, seen if migrated else Transcript()
+            vm, seen = current, seen if migrated else ConsoleTranscript()
             continue
-        if migrated or now["state"] == "unknown":
+        if migrated or current["state"] == "unknown":
             raise StreamBrokenError(
                 f"lost the console of {name}",
                 why="the VM has migrated" if runs else "the VM's node is not responding",
@@ -217,7 +219,7 @@ def _print_log(text: str) -> None:
     print(text, end="" if text.endswith("\n") else "\n")
 
 
-def open_screen(args: argparse.Namespace) -> int:
+def forward_screen_to_vnc_port(args: argparse.Namespace) -> int:
     client = client_for(args)
     vm = client.get(f"vms/{quote_segment(args.name)}", "")
     name = cell(vm["name"])
@@ -228,7 +230,7 @@ def open_screen(args: argparse.Namespace) -> int:
             remedy=f"add one with `novacron vm edit {name} --display vnc` and restart the VM, or use `novacron vm console {name}`",
         )
 
-    async def serve() -> None:
+    async def serve_vnc_viewers() -> None:
         from novacron.cli.vm.relays import open_listeners, serve_screen
 
         try:
@@ -252,35 +254,35 @@ def open_screen(args: argparse.Namespace) -> int:
             client, f"vms/{quote_segment(vm['id'])}/screen", f"the screen of {name}", listeners
         )
 
-    run(serve)
+    run(serve_vnc_viewers)
     return 0
 
 
-def connect_port(args: argparse.Namespace) -> int:
+def connect_stdio_to_guest_port(args: argparse.Namespace) -> int:
     from novacron.cli.vm.relays import relay_stdio
 
     check_output_is_open()
     path = f"vms/{quote_segment(args.name)}/port/{args.port}"
     what = f"port {args.port} of {cell(args.name)}"
-    follower = RetryingClient(args, _notify)
+    follower = RetryingClient(args, _print_notice_to_stderr)
     # A TCP connection cannot be resumed, so only opening it is retried.
     follower.retry_stream(lambda: run(relay_stdio, follower.client, path, what), 0)
     return 0
 
 
-def _resolve_ssh_target(client: NodeClient, given: str) -> tuple[str, Any]:
+def _resolve_ssh_target(client: NodeClient, text: str) -> tuple[str, Any]:
     """Resolve [USER@]NAME[@NODE] to a user and a VM; A@B is NAME@NODE if B is only a node."""
-    first, at, rest = given.partition("@")
+    first, at, rest = text.partition("@")
     user, name = (first, rest) if at else ("", first)
     try:
         return user, client.get(f"vms/{quote_segment(name)}", "")
     except ApiError:
         if not user or not any(node["name"] == name for node in client.get("nodes")["nodes"]):
             raise
-    return "", client.get(f"vms/{quote_segment(given)}", "")
+    return "", client.get(f"vms/{quote_segment(text)}", "")
 
 
-def run_ssh(args: argparse.Namespace) -> int:
+def ssh_into_vm(args: argparse.Namespace) -> int:
     arguments = _parse_trailing_options(args, short=False)
     if shutil.which("ssh") is None:
         raise ArgumentError(
@@ -379,7 +381,7 @@ def node_arguments(args: argparse.Namespace) -> list[str]:
     return found
 
 
-def run_command(args: argparse.Namespace) -> int:
+def run_command_in_guest(args: argparse.Namespace) -> int:
     command: Sequence[str] = _parse_trailing_options(args, short=True)
     body: dict[str, Any] = {"timeout": args.timeout}
     if not args.json:
@@ -403,37 +405,37 @@ def run_command(args: argparse.Namespace) -> int:
             body["input"] = (
                 _read_stdin_text() if args.json else b64encode(sys.stdin.buffer.read()).decode()
             )
-        answer = client_for(args).post(
+        response = client_for(args).post(
             f"vms/{quote_segment(args.name)}/exec",
             body,
             timeout_seconds=args.timeout + WRITE_TIMEOUT_SECONDS,
         )
     except (ApiError, ArgumentError) as error:
         too_large = error.key == "api.max_request_bytes" and body.get("input")
-        print_error(_input_too_large(args.name, error) if too_large else error)
+        print_error(_stdin_too_large_error(args.name, error) if too_large else error)
         return _EXIT_NOT_RUN
     # A reader that exits early (`| head`) must not hide the command's errors and status.
     try:
         if args.json:
-            print(as_json(answer))
+            print(as_json(response))
         else:
-            write_fully(sys.stdout.buffer, b64decode(answer["stdout"]))
+            write_fully(sys.stdout.buffer, b64decode(response["stdout"]))
         sys.stdout.flush()
     except BrokenPipeError:
         discard_stdout()
     if not args.json:
         with suppress(BrokenPipeError):
-            write_fully(sys.stderr.buffer, b64decode(answer["stderr"]))
+            write_fully(sys.stderr.buffer, b64decode(response["stderr"]))
             sys.stderr.flush()
-    if answer["truncated"]:
+    if response["truncated"]:
         # Only a node of an earlier release returns part of an output.
         print("novacron: the output is incomplete: the node truncated it", file=sys.stderr)
         return _EXIT_NOT_RUN
-    status: int = answer["exit_code"]
+    status: int = response["exit_code"]
     return status
 
 
-def _input_too_large(name: str, refusal: NovaCronError) -> ArgumentError:
+def _stdin_too_large_error(name: str, refusal: NovaCronError) -> ArgumentError:
     return ArgumentError(
         "standard input is too large",
         why=f"the input is sent in one request, base64 adds a third to its size, and {refusal.why}",

@@ -41,7 +41,7 @@ def register(actions: Subparsers) -> None:
     export.add_argument("--overwrite", action="store_true", help="replace an existing file")
     add_quiet_option(export)
 
-    bring = add_node_action(
+    importing = add_node_action(
         actions,
         "import",
         import_vm,
@@ -49,26 +49,28 @@ def register(actions: Subparsers) -> None:
         "Create a stopped VM from a file written by `novacron vm export`.",
         [("novacron vm import web.tar --name web-2", "under another name")],
     )
-    bring.add_argument("file", metavar="FILE", help="local file")
-    bring.add_argument(
+    importing.add_argument("file", metavar="FILE", help="local file")
+    importing.add_argument(
         "--name", type=parse_name, metavar="NAME", help="VM name (default: the original name)"
     )
-    bring.add_argument("--pool", metavar="POOL", help="storage pool for its disks (default: local)")
-    add_task_options(bring)
+    importing.add_argument(
+        "--pool", metavar="POOL", help="storage pool for its disks (default: local)"
+    )
+    add_task_options(importing)
 
 
 def export_vm(args: argparse.Namespace) -> int:
     args.no_wait = False
-    with TaskRunner(args) as work:
-        vm = work.follower.first_call(
-            lambda: work.client.get(f"vms/{quote_segment(args.name)}", "")
+    with TaskRunner(args) as runner:
+        vm = runner.follower.first_call(
+            lambda: runner.client.get(f"vms/{quote_segment(args.name)}", "")
         )
         if args.file == "-":
-            _export_to_output(work, vm)
+            _export_vm_to_stdout(runner, vm)
             return 0
-        path = _export_path(args, vm)
+        path = _choose_export_file_path(args, vm)
         try:
-            length, digest = _export_to_file(work, vm, path)
+            length, digest = _export_vm_to_file(runner, vm, path)
         except OSError as exc:
             raise ArgumentError(
                 f"cannot write {path}",
@@ -82,11 +84,11 @@ def export_vm(args: argparse.Namespace) -> int:
     return 0
 
 
-def _export_to_output(work: TaskRunner, vm: Mapping[str, Any]) -> None:
+def _export_vm_to_stdout(runner: TaskRunner, vm: Mapping[str, Any]) -> None:
     check_output_is_open()
     try:
         # Output cannot be rewound, so a disconnect is fatal.
-        work.follower.retry_stream(lambda: run(_export, work, vm, sys.stdout.buffer), 0)
+        runner.follower.retry_stream(lambda: run(_export, runner, vm, sys.stdout.buffer), 0)
         sys.stdout.flush()
     except BrokenPipeError as exc:
         # Unlike a truncated table, a truncated archive is useless.
@@ -98,7 +100,7 @@ def _export_to_output(work: TaskRunner, vm: Mapping[str, Any]) -> None:
         ) from exc
 
 
-def _export_to_file(work: TaskRunner, vm: Mapping[str, Any], path: Path) -> tuple[int, str]:
+def _export_vm_to_file(runner: TaskRunner, vm: Mapping[str, Any], path: Path) -> tuple[int, str]:
     # Write beside the target for an atomic rename; remove the file on failure.
     with (
         rights.as_writer(path),
@@ -107,15 +109,15 @@ def _export_to_file(work: TaskRunner, vm: Mapping[str, Any], path: Path) -> tupl
         ) as file,
     ):
 
-        def restart_export() -> tuple[int, str]:
+        def export_from_beginning() -> tuple[int, str]:
             # The disks keep changing, so an export cannot be resumed.
             file.seek(0)
             file.truncate()
-            return run(_export, work, vm, file)
+            return run(_export, runner, vm, file)
 
         part_path = Path(file.name)
         try:
-            written = work.follower.retry_stream(restart_export, _MAX_RESTARTS)
+            written = runner.follower.retry_stream(export_from_beginning, _MAX_RESTARTS)
             file.flush()
             os.fsync(file.fileno())
             part_path.chmod(0o600)
@@ -126,7 +128,7 @@ def _export_to_file(work: TaskRunner, vm: Mapping[str, Any], path: Path) -> tupl
     return written
 
 
-def _export_path(args: argparse.Namespace, vm: Mapping[str, Any]) -> Path:
+def _choose_export_file_path(args: argparse.Namespace, vm: Mapping[str, Any]) -> Path:
     path = Path(args.file).expanduser()
     if path.is_dir():
         path /= f"{vm['name']}.tar"
@@ -135,32 +137,32 @@ def _export_path(args: argparse.Namespace, vm: Mapping[str, Any]) -> Path:
             f"cannot write {path}", why="the file already exists", remedy="add --overwrite"
         )
     if not os.access(path.parent, os.W_OK | os.X_OK):
-        there = path.parent.is_dir()
+        exists = path.parent.is_dir()
         raise ArgumentError(
             f"cannot write {path}",
-            why=f"{path.parent} is not writable" if there else f"{path.parent} does not exist",
+            why=f"{path.parent} is not writable" if exists else f"{path.parent} does not exist",
             remedy="choose a file in a writable directory",
         )
     return path
 
 
-async def _export(work: TaskRunner, vm: Mapping[str, Any], file: BinaryIO) -> tuple[int, str]:
+async def _export(runner: TaskRunner, vm: Mapping[str, Any], file: BinaryIO) -> tuple[int, str]:
     """Stream a VM's export into *file*; return its length and SHA-256."""
     import trio
 
     path, name = f"vms/{quote_segment(vm['id'])}/export", vm["name"]
-    found, length = hashlib.sha256(), 0
-    async with open_stream(work.client, path, f"the export of {name}") as stream:
+    checksum, length = hashlib.sha256(), 0
+    async with open_stream(runner.client, path, f"the export of {name}") as stream:
         while True:
             message = await stream.receive()
             if isinstance(message, bytes):
-                found.update(message)
+                checksum.update(message)
                 await trio.to_thread.run_sync(write_fully, file, message)
                 length += len(message)
-                work.progress.show(f"exporting {name}: {format_size(length)}")
+                runner.progress.show(f"exporting {name}: {format_size(length)}")
             elif message is None or "end" in message:
                 break
-    digest = found.hexdigest()
+    digest = checksum.hexdigest()
     if message is None or message.get("sha256") != digest:
         raise StreamBrokenError(
             f"the export of {name} is incomplete or corrupt",
@@ -171,9 +173,9 @@ async def _export(work: TaskRunner, vm: Mapping[str, Any], file: BinaryIO) -> tu
 
 
 def import_vm(args: argparse.Namespace) -> int:
-    with TaskRunner(args) as work:
-        task = upload(work, "vms/import", {"name": args.name, "pool": args.pool}, args.file)
-        return work.run(
+    with TaskRunner(args) as runner:
+        task = upload(runner, "vms/import", {"name": args.name, "pool": args.pool}, args.file)
+        return runner.run(
             [lambda client: {"task": task}],
             lambda task: (
                 f"imported {cell(task['subject'])}; start it with `novacron vm start {cell(task['subject'])}`"

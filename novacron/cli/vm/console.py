@@ -18,13 +18,13 @@ _TAIL_BYTES = 4096
 _REPLAY_BYTES = 256 * 1024
 
 
-class Transcript:
+class ConsoleTranscript:
     """The tail of the console output shown so far, used to resume after a reconnect."""
 
     def __init__(self) -> None:
         self.tail = b""
 
-    def add(self, shown: bytes) -> None:
+    def append_output(self, shown: bytes) -> None:
         self.tail = (self.tail + shown)[-_TAIL_BYTES:]
 
     def unseen(self, replay: bytes) -> bytes:
@@ -40,7 +40,9 @@ class Transcript:
         return replay[start + len(tail) :]
 
 
-async def show_console(client: NodeClient, path: str, name: str, seen: Transcript) -> int | None:
+async def show_console(
+    client: NodeClient, path: str, name: str, seen: ConsoleTranscript
+) -> int | None:
     """Relay the terminal to a VM's console until the user detaches or a signal arrives.
 
     Return the exit status, or None if the node closed the console. The terminal is restored.
@@ -58,7 +60,7 @@ async def show_console(client: NodeClient, path: str, name: str, seen: Transcrip
             try:
                 async with trio.open_nursery() as nursery:
 
-                    async def forward_input() -> None:
+                    async def send_keystrokes_to_guest() -> None:
                         nonlocal detached
                         while typed := await read_input(INPUT):
                             keys, detached = (
@@ -70,7 +72,7 @@ async def show_console(client: NodeClient, path: str, name: str, seen: Transcrip
                                 nursery.cancel_scope.cancel()
                                 return
 
-                    async def handle_signals() -> None:
+                    async def handle_terminal_signals() -> None:
                         nonlocal exit_status
                         numbers = (signal.SIGTERM, signal.SIGHUP, signal.SIGCONT)
                         with trio.open_signal_receiver(*numbers) as signals:
@@ -81,13 +83,13 @@ async def show_console(client: NodeClient, path: str, name: str, seen: Transcrip
                                 exit_status = 128 + number
                                 nursery.cancel_scope.cancel()
 
-                    nursery.start_soon(forward_input)
-                    nursery.start_soon(handle_signals)
+                    nursery.start_soon(send_keystrokes_to_guest)
+                    nursery.start_soon(handle_terminal_signals)
                     while (shown := await stream.receive()) is not None:
                         if isinstance(shown, bytes):
                             if resumes:
                                 shown, resumes = seen.unseen(shown), False
-                            seen.add(shown)
+                            seen.append_output(shown)
                             modes.track(shown)
                             await write_output(OUTPUT, shown)
                     nursery.cancel_scope.cancel()

@@ -73,10 +73,10 @@ def register(actions: Subparsers) -> None:
     start.add_argument("--uefi", action="store_true", help="boot with UEFI instead of BIOS")
 
     hardware = create.add_argument_group("hardware")
-    _add_hardware_options(hardware)
+    _add_vm_hardware_options(hardware)
     hardware.add_argument(
         "--disk",
-        type=_parse_disk_or_none,
+        type=_parse_disk_size_or_none,
         metavar="SIZE",
         help=f"root disk size, for example 20G, or none (default: the image's size; {_DEFAULT_ISO_DISK_SIZE} with --iso)",
     )
@@ -130,7 +130,7 @@ def register(actions: Subparsers) -> None:
     edit = add_node_action(
         actions,
         "edit",
-        edit_vm,
+        edit_vm_settings,
         "Change a VM's settings",
         "Change a VM's settings. Changes that cannot be applied to a running VM take effect at its next\nrestart; the command reports this.",
         [
@@ -142,7 +142,7 @@ def register(actions: Subparsers) -> None:
         ],
     )
     edit.add_argument("name", metavar="NAME", help="VM name")
-    _add_hardware_options(edit)
+    _add_vm_hardware_options(edit)
     edit.add_argument("--eject", action="store_true", help="eject the ISO")
     add_options(edit.add_argument_group("placement, from the next migration"), "placement")
     add_options(edit.add_argument_group("policy"), "policy")
@@ -163,7 +163,7 @@ def register(actions: Subparsers) -> None:
     release = add_node_action(
         actions,
         "release-name",
-        release_name,
+        release_lost_vm_name,
         "Release the name of a VM whose node is lost",
         "Release the name of a VM on an unreachable node, so that another VM can use it. Nothing is\ndeleted. If the old VM returns, both have the name: use NAME@NODE, and rename one.",
         [("novacron vm release-name web", "before web is imported from a backup")],
@@ -172,7 +172,7 @@ def register(actions: Subparsers) -> None:
     add_quiet_option(release)
 
 
-def _add_hardware_options(parser: argparse._ActionsContainer) -> None:
+def _add_vm_hardware_options(parser: argparse._ActionsContainer) -> None:
     add_options(parser, "hardware")
     parser.add_argument(
         "--publish",
@@ -183,7 +183,7 @@ def _add_hardware_options(parser: argparse._ActionsContainer) -> None:
     )
 
 
-def _parse_disk_or_none(text: str) -> int:
+def _parse_disk_size_or_none(text: str) -> int:
     return 0 if text.strip().lower() in ("none", "0") else sizes.parse_disk_size(text)
 
 
@@ -214,14 +214,14 @@ def create_vm(args: argparse.Namespace) -> int:
         "user_data": read_user_data(args.user_data) if args.user_data else None,
         "start": not args.no_start,
     }
-    with TaskRunner(args) as work:
+    with TaskRunner(args) as runner:
         for option, kind in (("kernel", "boot"), ("initrd", "boot"), ("iso", "iso")):
             if given := getattr(args, option, None):
-                body[option] = resolve_image(work, given, kind)
+                body[option] = resolve_image(runner, given, kind)
         if args.dry_run:
-            return show_placement(args, work.client.post("vms/plan", _drop_unset(body)))
-        return work.run(
-            [lambda client: client.post("vms", _drop_unset(body))], partial(_format_created, work)
+            return show_placement(args, runner.client.post("vms/plan", _drop_unset(body)))
+        return runner.run(
+            [lambda client: client.post("vms", _drop_unset(body))], partial(_format_created, runner)
         )
 
 
@@ -236,14 +236,16 @@ def _drop_unset(body: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in body.items() if value is not None}
 
 
-def _format_created(work: TaskRunner, task: Task) -> str:
+def _format_created(runner: TaskRunner, task: Task) -> str:
     """Format the result line for a new VM: its node, its ports and how to connect."""
     # Prefer the id: a partitioned node may have a VM of the same name.
     created = (task.get("result") or {}).get("vm") or {}
-    vm = work.follower.get(f"vms/{quote_segment(created.get('id') or task['subject'])}", "")
+    vm = runner.follower.get(f"vms/{quote_segment(created.get('id') or task['subject'])}", "")
     shown = cell(vm["name"])
     # Older releases do not report the node.
-    several = vm.get("node") and (work.client.node or len(work.follower.get("nodes")["nodes"]) > 1)
+    several = vm.get("node") and (
+        runner.client.node or len(runner.follower.get("nodes")["nodes"]) > 1
+    )
     place = f" on {cell(vm['node'])}" if several else ""
     if vm["state"] == "stopped":
         return f"created {shown}{place}; start it with `novacron vm start {shown}`"
@@ -268,14 +270,14 @@ def format_port(one: Mapping[str, Any]) -> str:
 
 def clone_vm(args: argparse.Namespace) -> int:
     body = _drop_unset({"name": args.new, "snapshot": args.snapshot, "start": args.start})
-    with TaskRunner(args) as work:
-        return work.run(
+    with TaskRunner(args) as runner:
+        return runner.run(
             [lambda client: client.post(f"vms/{quote_segment(args.name)}/clone", body)],
-            partial(_format_created, work),
+            partial(_format_created, runner),
         )
 
 
-def edit_vm(args: argparse.Namespace) -> int:
+def edit_vm_settings(args: argparse.Namespace) -> int:
     body = _drop_unset(_shared_fields(args))
     if args.eject:
         body["eject"] = True
@@ -304,7 +306,7 @@ def rename_vm(args: argparse.Namespace) -> int:
     return 0
 
 
-def release_name(args: argparse.Namespace) -> int:
+def release_lost_vm_name(args: argparse.Namespace) -> int:
     released = client_for(args).delete(f"cluster/vm-names/{quote_segment(args.name)}")
     if args.json:
         print(as_json(released))

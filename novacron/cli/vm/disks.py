@@ -36,7 +36,7 @@ def register(actions: Subparsers) -> None:
     add = add_node_action(
         disk,
         "add",
-        add_disk,
+        add_vm_disk,
         "Add an empty disk to a VM",
         "Add an empty disk. The guest sees its name as the serial number: /dev/disk/by-id/virtio-NAME.",
         [("novacron vm disk add web data 100G", "100 GiB, thin-provisioned")],
@@ -50,7 +50,7 @@ def register(actions: Subparsers) -> None:
     resize = add_node_action(
         disk,
         "resize",
-        resize_disk,
+        grow_vm_disk,
         "Grow a disk",
         "Grow a disk. cloud-init grows the guest's file system at the next start, or use the guest's own\ntools. A disk cannot shrink.",
         [
@@ -66,7 +66,7 @@ def register(actions: Subparsers) -> None:
     remove = add_node_action(
         disk,
         "remove",
-        remove_disk,
+        remove_vm_disk,
         "Remove a disk from a VM",
         "Remove a disk and move it to the trash. `novacron trash purge` frees the space immediately.",
         [("novacron vm disk remove web data", "undo with `novacron trash restore`")],
@@ -90,12 +90,12 @@ def _parse_resize(text: str) -> tuple[bool, int]:
     return typed.startswith("+"), sizes.parse_disk_size(typed.removeprefix("+"))
 
 
-def add_disk(args: argparse.Namespace) -> int:
+def add_vm_disk(args: argparse.Namespace) -> int:
     body = {"name": args.disk, "size_bytes": args.size}
     if args.pool:
         body["pool"] = args.pool
-    with TaskRunner(args) as work:
-        return work.run(
+    with TaskRunner(args) as runner:
+        return runner.run(
             [lambda client: client.post(f"vms/{quote_segment(args.name)}/disks", body)],
             lambda task: (
                 f"added disk {args.disk} ({format_size(args.size)}) to {cell(task['subject'])}"
@@ -103,10 +103,10 @@ def add_disk(args: argparse.Namespace) -> int:
         )
 
 
-def resize_disk(args: argparse.Namespace) -> int:
+def grow_vm_disk(args: argparse.Namespace) -> int:
     is_relative, size_bytes = args.size
 
-    def start(client: NodeClient) -> Any:
+    def request_disk_resize(client: NodeClient) -> Any:
         path = f"vms/{quote_segment(args.name)}/disks/{quote_segment(args.disk)}"
         if not is_relative:
             return client.patch(path, {"size_bytes": size_bytes})
@@ -117,16 +117,17 @@ def resize_disk(args: argparse.Namespace) -> int:
                 raise
             # Older nodes accept only an absolute size.
             return client.patch(
-                path, {"size_bytes": size_bytes + _current_disk_bytes(client, args)}
+                path, {"size_bytes": size_bytes + _fetch_disk_size_bytes(client, args)}
             )
 
-    with TaskRunner(args) as work:
-        return work.run(
-            [start], lambda task: f"resized disk {cell(args.disk)} of {cell(task['subject'])}"
+    with TaskRunner(args) as runner:
+        return runner.run(
+            [request_disk_resize],
+            lambda task: f"resized disk {cell(args.disk)} of {cell(task['subject'])}",
         )
 
 
-def _current_disk_bytes(client: NodeClient, args: argparse.Namespace) -> int:
+def _fetch_disk_size_bytes(client: NodeClient, args: argparse.Namespace) -> int:
     disks = client.get(f"vms/{quote_segment(args.name)}", "")["disks"]
     for disk in disks:
         if disk["name"] == args.disk:
@@ -139,10 +140,10 @@ def _current_disk_bytes(client: NodeClient, args: argparse.Namespace) -> int:
     )
 
 
-def remove_disk(args: argparse.Namespace) -> int:
+def remove_vm_disk(args: argparse.Namespace) -> int:
     path = f"vms/{quote_segment(args.name)}/disks/{quote_segment(args.disk)}"
-    with TaskRunner(args) as work:
-        return work.run(
+    with TaskRunner(args) as runner:
+        return runner.run(
             [lambda client: client.delete(path)],
             lambda task: with_notes(
                 f"removed disk {cell(args.disk)} from {cell(task['subject'])}", task

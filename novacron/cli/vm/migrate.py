@@ -83,7 +83,7 @@ def parse_downtime(text: str) -> float:
 
 def migrate_vms(args: argparse.Namespace) -> int:
     if args.cancel:
-        return _cancel(args)
+        return _cancel_migrations(args)
     if args.to is None:
         raise ArgumentError(
             "no destination node given", remedy="add --to NODE; `novacron nodes` lists the nodes"
@@ -94,14 +94,16 @@ def migrate_vms(args: argparse.Namespace) -> int:
     body = {"to": args.to, "offline": args.offline}
     body |= {name: value for name, value in options.items() if value is not None}
     if args.dry_run:
-        return _dry_run(args, body)
+        return _plan_migrations_dry_run(args, body)
 
-    def start(name: str, client: NodeClient) -> Any:
+    def request_migration(name: str, client: NodeClient) -> Any:
         return client.post(f"vms/{quote_segment(name)}/migrate", body | _deadline_field(args))
 
-    with TaskRunner(args) as work:
-        return work.run(
-            [partial(start, name) for name in args.names], format_migration, several=True
+    with TaskRunner(args) as runner:
+        return runner.run(
+            [partial(request_migration, name) for name in args.names],
+            format_migration,
+            several=True,
         )
 
 
@@ -117,11 +119,11 @@ def format_migration(task: Task) -> str:
     if "downtime_seconds" in result:
         text += f"; downtime {result['downtime_seconds'] * 1000:.0f} ms"
     if "promise" in result:
-        text += f"\n  {_format_deadline_result(result['promise'])}"
+        text += f"\n  {_format_migration_deadline_result(result['promise'])}"
     return text
 
 
-def _format_deadline_result(promise: Mapping[str, Any]) -> str:
+def _format_migration_deadline_result(promise: Mapping[str, Any]) -> str:
     parts = []
     if promise["seconds_low"] is not None:
         word = "guaranteed" if promise["promised"] else "not guaranteed, but expected"
@@ -139,7 +141,7 @@ def _format_deadline_result(promise: Mapping[str, Any]) -> str:
     return "; ".join(parts)
 
 
-def _dry_run(args: argparse.Namespace, body: dict[str, Any]) -> int:
+def _plan_migrations_dry_run(args: argparse.Namespace, body: dict[str, Any]) -> int:
     client = client_for(args)
     plans = [
         client.post(f"vms/{quote_segment(name)}/migrate/plan", body | _deadline_field(args))
@@ -149,11 +151,11 @@ def _dry_run(args: argparse.Namespace, body: dict[str, Any]) -> int:
         print(as_json({"plans": plans}))
         return 0
     for plan in plans:
-        _print_plan(plan)
+        _print_migration_plan(plan)
     return 0 if all(plan["fits"] for plan in plans) else EXIT_FAILED
 
 
-def _print_plan(plan: Mapping[str, Any]) -> None:
+def _print_migration_plan(plan: Mapping[str, Any]) -> None:
     how = "live" if plan["live"] else "offline"
     verb = "can" if plan["fits"] else "cannot"
     text = f"{cell(plan['vm'])} {verb} migrate {how} to {cell(plan['node'])}"
@@ -168,7 +170,7 @@ def _print_plan(plan: Mapping[str, Any]) -> None:
     parts = {"disks": plan["disk_bytes"], "memory": plan["memory_bytes"]}
     parts |= {"snapshots": plan["snapshot_bytes"], "images": plan["image_bytes"]}
     sent = ", ".join(f"{format_size(count)} of {name}" for name, count in parts.items() if count)
-    rows = [(check["part"], _format_check(check)) for check in plan["checks"]]
+    rows = [(check["part"], _format_migration_precheck(check)) for check in plan["checks"]]
     rows.append(("to send", sent or "nothing"))
     if plan["link_bytes_per_second"] is not None:
         link = f"{format_size(plan['link_bytes_per_second'])}/s"
@@ -188,7 +190,7 @@ def _print_plan(plan: Mapping[str, Any]) -> None:
         print(f"  {cell(name):<10} {cell(detail)}")
 
 
-def _format_check(check: Mapping[str, Any]) -> str:
+def _format_migration_precheck(check: Mapping[str, Any]) -> str:
     if check["fits"]:
         return str(check["text"])
     why = f": {check['why']}" if check["why"] else ""
@@ -196,12 +198,12 @@ def _format_check(check: Mapping[str, Any]) -> str:
     return f"NO, {check['what']}{why}{remedy}"
 
 
-def _is_migrating(task: Task, vm: Any) -> bool:
-    moves = task["kind"] == "vm.migrate" and task["state"] not in ENDED
-    return moves and bool(task["subject"] == vm["name"])
+def _is_active_migration_of(task: Task, vm: Any) -> bool:
+    is_active = task["kind"] == "vm.migrate" and task["state"] not in ENDED
+    return is_active and bool(task["subject"] == vm["name"])
 
 
-def _cancel(args: argparse.Namespace) -> int:
+def _cancel_migrations(args: argparse.Namespace) -> int:
     client = client_for(args)
     vms = {name: client.get(f"vms/{quote_segment(name)}", "") for name in args.names}
     cancelled = []
@@ -209,7 +211,7 @@ def _cancel(args: argparse.Namespace) -> int:
         # The task runs on the VM's node.
         where = f"nodes/{quote_segment(vm['node'])}/" if vm.get("node") else ""
         active = client.get(f"{where}tasks?state=active")["tasks"]
-        task = next((task for task in active if _is_migrating(task, vm)), None)
+        task = next((task for task in active if _is_active_migration_of(task, vm)), None)
         if task is None:
             raise ArgumentError(f"{name} is not being migrated")
         cancelled.append(client.post(f"tasks/{quote_segment(task['id'])}/cancel", None))

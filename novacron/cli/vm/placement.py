@@ -22,7 +22,7 @@ def register(actions: Subparsers) -> None:
     place = add_node_action(
         actions,
         "place",
-        place_vm,
+        migrate_vm_to_best_node,
         "Migrate a VM to the best node for it",
         "Migrate a VM to the best node for it, unless it is already there. With --dry-run, rank all nodes\nand show the deciding criterion and why nodes are excluded.",
         [
@@ -35,7 +35,7 @@ def register(actions: Subparsers) -> None:
     add_task_options(place)
 
 
-def place_vm(args: argparse.Namespace) -> int:
+def migrate_vm_to_best_node(args: argparse.Namespace) -> int:
     path = f"vms/{quote_segment(args.name)}"
     client = client_for(args)
     placement = client.get(f"{path}/place")
@@ -50,8 +50,8 @@ def place_vm(args: argparse.Namespace) -> int:
             )
         return 0
     body = {"to": placement["candidates"][0]["node_id"]}
-    with TaskRunner(args) as work:
-        return work.run([lambda client: client.post(f"{path}/migrate", body)], format_migration)
+    with TaskRunner(args) as runner:
+        return runner.run([lambda client: client.post(f"{path}/migrate", body)], format_migration)
 
 
 def show_placement(args: argparse.Namespace, placement: Mapping[str, Any]) -> int:
@@ -59,11 +59,11 @@ def show_placement(args: argparse.Namespace, placement: Mapping[str, Any]) -> in
     if args.json:
         print(as_json(placement))
     else:
-        print(format_placement(placement))
+        print(format_node_ranking(placement))
     return 0 if placement["node"] else EXIT_FAILED
 
 
-def format_placement(placement: Mapping[str, Any]) -> str:
+def format_node_ranking(placement: Mapping[str, Any]) -> str:
     candidates = placement["candidates"]
     by = list(candidates[0]["costs"]) if candidates else []
     columns = ("node", "load", *(_COLUMNS[name] for name in by if name in _COLUMNS), "why not")
@@ -71,7 +71,7 @@ def format_placement(placement: Mapping[str, Any]) -> str:
         [
             one["node"],
             f"{one['share']:.0%}",
-            *(_format_cost(name, one["costs"][name]) for name in by if name in _COLUMNS),
+            *(_format_placement_cost(name, one["costs"][name]) for name in by if name in _COLUMNS),
             "",
         ]
         for one in candidates
@@ -90,7 +90,7 @@ def format_placement(placement: Mapping[str, Any]) -> str:
 _COLUMNS = {"distance": "latency", "fetching": "to fetch"}  # A node's load has its own column.
 
 
-def _format_cost(name: str, value: float) -> str:
+def _format_placement_cost(name: str, value: float) -> str:
     if name == "fetching":
         return format_size(value) if value else "nothing"
     if value >= _UNKNOWN_DISTANCE_SECONDS:

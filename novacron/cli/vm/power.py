@@ -20,10 +20,10 @@ _FORCE_HELP = "power off immediately, without a guest shutdown"
 
 def register(actions: Subparsers) -> None:
     """Add the power actions (``vm start``, ``stop``, ``pause``, ``delete`` and others)."""
-    _add_task_action(
+    _add_power_subcommand(
         actions, "start", "Start VMs", "Start VMs and wait until they run.", "is running", "web db"
     )
-    stop = _add_task_action(
+    stop = _add_power_subcommand(
         actions,
         "stop",
         "Stop VMs",
@@ -40,7 +40,7 @@ def register(actions: Subparsers) -> None:
         metavar="TIME",
         help="shutdown timeout: 90s, 5m (default: 60s)",
     )
-    restart = _add_task_action(
+    restart = _add_power_subcommand(
         actions,
         "restart",
         "Restart VMs",
@@ -49,7 +49,7 @@ def register(actions: Subparsers) -> None:
         "web",
     )
     restart.add_argument("-f", "--force", action="store_true", help=_FORCE_HELP)
-    delete = _add_task_action(
+    delete = _add_power_subcommand(
         actions,
         "delete",
         "Delete VMs permanently",
@@ -64,19 +64,19 @@ def register(actions: Subparsers) -> None:
         ("resume", "Resume paused VMs", "Resume VMs from where they were paused."),
     ):
         action = add_node_action(
-            actions, name, pause_or_resume, help, description, [(f"novacron vm {name} web", "")]
+            actions, name, pause_or_resume_vms, help, description, [(f"novacron vm {name} web", "")]
         )
         action.add_argument("names", nargs="+", metavar="NAME", help="VM names")
         add_quiet_option(action)
 
 
-def _add_task_action(
+def _add_power_subcommand(
     actions: Subparsers, name: str, help: str, description: str, done: str, example: str
 ) -> argparse.ArgumentParser:
     parser = add_node_action(
         actions,
         name,
-        partial(_run_power_action, done=done),
+        partial(_start_stop_restart_or_delete_vms, done=done),
         help,
         description,
         [(f"novacron vm {name} {example}", "")],
@@ -86,8 +86,8 @@ def _add_task_action(
     return parser
 
 
-def _run_power_action(args: argparse.Namespace, *, done: str) -> int:
-    def start(name: str, client: NodeClient) -> Any:
+def _start_stop_restart_or_delete_vms(args: argparse.Namespace, *, done: str) -> int:
+    def request_power_action(name: str, client: NodeClient) -> Any:
         path = f"vms/{quote_segment(name)}"
         if args.action == "delete":
             return client.delete(f"{path}?force={'true' if args.force else 'false'}")
@@ -98,15 +98,17 @@ def _run_power_action(args: argparse.Namespace, *, done: str) -> int:
         }
         return client.post(f"{path}/{args.action}", body or None)
 
-    def summarize(task: Task) -> str:
+    def describe_power_result(task: Task) -> str:
         return with_notes(f"{cell(task['subject'])} {done}", task)
 
-    starts: list[Callable[[NodeClient], Any]] = [partial(start, name) for name in args.names]
-    with TaskRunner(args) as work:
-        return work.run(starts, summarize, several=True)
+    starts: list[Callable[[NodeClient], Any]] = [
+        partial(request_power_action, name) for name in args.names
+    ]
+    with TaskRunner(args) as runner:
+        return runner.run(starts, describe_power_result, several=True)
 
 
-def pause_or_resume(args: argparse.Namespace) -> int:
+def pause_or_resume_vms(args: argparse.Namespace) -> int:
     client = client_for(args)
     vms: list[Mapping[str, Any]] = []
     for name in args.names:

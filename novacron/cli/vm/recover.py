@@ -16,7 +16,7 @@ def register(actions: Subparsers) -> None:
     parser = add_node_action(
         actions,
         "recover",
-        recover_vm,
+        recover_vm_of_failed_node,
         "Recover a failed node's VM on another node",
         "Start a VM of a failed node on another node, from a shared pool or from its replica. The guest\nboots as after a power failure. The old node must be removed or confirmed to be off; if it\nreturns, it releases the VM.",
         [
@@ -41,8 +41,8 @@ def register(actions: Subparsers) -> None:
     add_task_options(parser)
 
 
-def recover_vm(args: argparse.Namespace) -> int:
-    def summarize(task: Task) -> str:
+def recover_vm_of_failed_node(args: argparse.Namespace) -> int:
+    def describe_recovered_vm(task: Task) -> str:
         result, name = task["result"], cell(task["subject"])
         if args.forget:
             return f"{name} is no longer listed; its files are untouched"
@@ -53,5 +53,5 @@ def recover_vm(args: argparse.Namespace) -> int:
 
     path = f"cluster/vms/{quote_segment(args.name)}/recover"
     body = {"node_is_off": args.node_is_off, "start": not args.no_start, "forget": args.forget}
-    with TaskRunner(args) as work:
-        return work.run([lambda client: client.post(path, body)], summarize)
+    with TaskRunner(args) as runner:
+        return runner.run([lambda client: client.post(path, body)], describe_recovered_vm)

@@ -25,7 +25,7 @@ async def relay_stdio(client: NodeClient, path: str, what: str) -> None:
     """
     unsent = False
 
-    async def forward_input(stream: Stream) -> None:
+    async def send_stdin_to_guest(stream: Stream) -> None:
         nonlocal unsent
         # The receiving task reports a broken stream, after writing all that did arrive.
         with suppress(StreamBrokenError):
@@ -36,8 +36,8 @@ async def relay_stdio(client: NodeClient, path: str, what: str) -> None:
             await stream.send_json(end=True)
 
     async with open_stream(client, path, what) as stream, trio.open_nursery() as nursery:
-        nursery.start_soon(forward_input, stream)
-        await _copy_to(stream, partial(write_output, OUTPUT))
+        nursery.start_soon(send_stdin_to_guest, stream)
+        await _copy_stream_until_end(stream, partial(write_output, OUTPUT))
         nursery.cancel_scope.cancel()
     if unsent or has_input(INPUT):
         raise StreamBrokenError(
@@ -47,7 +47,7 @@ async def relay_stdio(client: NodeClient, path: str, what: str) -> None:
         )
 
 
-async def _copy_to(stream: Stream, write: Callable[[bytes], Awaitable[None]]) -> None:
+async def _copy_stream_until_end(stream: Stream, write: Callable[[bytes], Awaitable[None]]) -> None:
     while (message := await stream.receive()) is not None:
         if isinstance(message, bytes):
             await write(message)
@@ -60,17 +60,17 @@ async def serve_screen(
 ) -> None:
     """Serve each VNC viewer that connects to *listeners* on its own stream, until interrupted."""
 
-    async def serve(viewer: trio.SocketStream) -> None:
+    async def serve_vnc_viewer(viewer: trio.SocketStream) -> None:
         try:
             async with open_stream(client, path, what) as stream, trio.open_nursery() as nursery:
 
-                async def forward_input() -> None:
+                async def send_viewer_input_to_guest() -> None:
                     while data := await viewer.receive_some(READ_BYTES):
                         await stream.send(bytes(data))
                     nursery.cancel_scope.cancel()
 
-                nursery.start_soon(forward_input)
-                await _copy_to(stream, viewer.send_all)
+                nursery.start_soon(send_viewer_input_to_guest)
+                await _copy_stream_until_end(stream, viewer.send_all)
                 nursery.cancel_scope.cancel()
         except* ApiError as group:
             for error in group.exceptions:
@@ -79,7 +79,7 @@ async def serve_screen(
         except* trio.BrokenResourceError:
             print(f"novacron: a viewer of {what} disconnected", file=sys.stderr)
 
-    await trio.serve_listeners(serve, listeners)
+    await trio.serve_listeners(serve_vnc_viewer, listeners)
 
 
 async def open_listeners(port: int | None) -> list[trio.SocketListener]:

@@ -20,11 +20,11 @@ def add_options(container: argparse._ActionsContainer, group: Group) -> None:
         option = one.setting.option
         if option is None or option.group != group:
             continue
-        how = _argparse_options(one)
+        keywords = _argparse_options(one)
         if option.metavar:
-            how["metavar"] = option.metavar
+            keywords["metavar"] = option.metavar
         help = f"{option.help}; {sizes.HELP}" if option.metavar == "SIZE" else option.help
-        container.add_argument(option.flag, dest=one.name, help=help, **how)
+        container.add_argument(option.flag, dest=one.name, help=help, **keywords)
 
 
 def given_settings(args: argparse.Namespace) -> dict[str, Any]:
@@ -44,7 +44,7 @@ def _argparse_options(one: Declaration) -> dict[str, Any]:
     if kind is Literal:
         return {"choices": get_args(one.type), "type": str.lower}
     by_type: Mapping[Any, Callable[[str], Any]] = {
-        int: partial(_parse_integer, one.setting.limits),
+        int: partial(_parse_bounded_integer, one.setting.limits),
         float: float,
         dict: parse_label,
     }
@@ -52,10 +52,12 @@ def _argparse_options(one: Declaration) -> dict[str, Any]:
     return {"type": parse, "action": "append" if kind in (tuple, dict) else "store"}
 
 
-def _parse_integer(limits: Mapping[str, int], text: str) -> int:
-    least, most = limits.get("ge", 0), limits.get("le", limits.get("lt", 2**53) - 1)
-    if not text.isdecimal() or not least <= int(text) <= most:
-        raise argparse.ArgumentTypeError(f"{text!r}: expected an integer from {least} to {most}")
+def _parse_bounded_integer(limits: Mapping[str, int], text: str) -> int:
+    minimum, maximum = limits.get("ge", 0), limits.get("le", limits.get("lt", 2**53) - 1)
+    if not text.isdecimal() or not minimum <= int(text) <= maximum:
+        raise argparse.ArgumentTypeError(
+            f"{text!r}: expected an integer from {minimum} to {maximum}"
+        )
     return int(text)
 
 

@@ -44,7 +44,7 @@ def register(actions: Subparsers) -> None:
     show = add_node_action(
         actions,
         "show",
-        show_vms,
+        show_vm_details,
         "Show the details of a VM",
         "Show a VM's settings and state.",
         [("novacron vm show web", ""), ("novacron vm show web --json | jq .state", "for scripts")],
@@ -53,16 +53,19 @@ def register(actions: Subparsers) -> None:
 
 
 def list_vms(args: argparse.Namespace) -> int:
-    answer = _fetch_vms(client_for(args).get, here=args.here or args.at_node)
+    response = _fetch_vms(client_for(args).get, here=args.here or args.at_node)
     args.essence = (
         (
-            [(vm["state"], vm["why"], vm["id"], _vm_row(vm)[:5]) for vm in _all_vms(answer)],
-            [(node["name"], node["status"]) for node in answer.get("nodes", [])],
+            [
+                (vm["state"], vm["why"], vm["id"], _vm_table_row(vm)[:5])
+                for vm in _merge_local_and_remote_vms(response)
+            ],
+            [(node["name"], node["status"]) for node in response.get("nodes", [])],
         )
         if args.watch
         else None
     )
-    print(as_json(answer) if args.json else _format_vm_list(answer))
+    print(as_json(response) if args.json else _format_vm_list(response))
     return 0
 
 
@@ -77,15 +80,15 @@ def _fetch_vms(get: Callable[[str], Any], here: object) -> Any:
     return get("vms")
 
 
-def _all_vms(answer: Mapping[str, Any]) -> list[Vm]:
-    elsewhere = answer.get("elsewhere")
+def _merge_local_and_remote_vms(response: Mapping[str, Any]) -> list[Vm]:
+    elsewhere = response.get("elsewhere")
     if not elsewhere:
-        return list(answer["vms"])
-    return sorted([*answer["vms"], *elsewhere], key=lambda vm: str(vm["name"]).lower())
+        return list(response["vms"])
+    return sorted([*response["vms"], *elsewhere], key=lambda vm: str(vm["name"]).lower())
 
 
-def _format_vm_list(answer: Mapping[str, Any]) -> str:
-    vms, nodes = _all_vms(answer), answer.get("nodes", [])
+def _format_vm_list(response: Mapping[str, Any]) -> str:
+    vms, nodes = _merge_local_and_remote_vms(response), response.get("nodes", [])
     notes = [
         f"{cell(vm['name'])} is {cell(vm['state'])}: {cell(vm['why'])}"
         for vm in vms
@@ -107,10 +110,10 @@ def _format_vm_list(answer: Mapping[str, Any]) -> str:
     if not vms:
         return "\n".join(["no VMs; create one with `novacron vm create`", *notes])
     if nodes:
-        rows = [[*_vm_row(vm), vm["node"]] for vm in vms]
+        rows = [[*_vm_table_row(vm), vm["node"]] for vm in vms]
         lines = [table((*_COLUMNS, "node"), rows)]
     else:
-        lines = [table(_COLUMNS, [_vm_row(vm) for vm in vms])]
+        lines = [table(_COLUMNS, [_vm_table_row(vm) for vm in vms])]
     return "\n".join([*lines, "", *notes] if notes else lines)
 
 
@@ -126,7 +129,7 @@ def _missing_node_note(node: Mapping[str, Any], vms: list[Vm]) -> str:
     return f"{name} is unreachable: its VMs are shown as last seen {format_last_seen(node['heard_at'])}"
 
 
-def _vm_row(vm: Vm) -> list[Any]:
+def _vm_table_row(vm: Vm) -> list[Any]:
     uptime = vm["uptime_seconds"]
     return [
         vm["name"],
@@ -146,7 +149,7 @@ def _format_address(vm: Vm) -> str | None:
     return f"{places[0]} +{len(places) - 1}" if len(places) > 1 else str(places[0])
 
 
-def show_vms(args: argparse.Namespace) -> int:
+def show_vm_details(args: argparse.Namespace) -> int:
     client = client_for(args)
     vm = client.get(f"vms/{quote_segment(args.name)}", "")
     args.essence = {**vm, "uptime_seconds": None}
@@ -175,7 +178,7 @@ def display_fields(vm: Vm) -> dict[str, Any]:
     for name, value in vm.items():
         if value in (None, "", [], {}) and name not in ("pid", "addresses"):
             continue
-        shown[_LABELS.get(name, name)] = _format_field(name, value)
+        shown[_LABELS.get(name, name)] = _format_field_for_display(name, value)
     return shown
 
 
@@ -190,7 +193,7 @@ _LABELS = {
 }
 
 
-def _format_field(name: str, value: Any) -> Any:
+def _format_field_for_display(name: str, value: Any) -> Any:
     if name == "publish":
         return [format_port(one) for one in value]
     if name == "replica":

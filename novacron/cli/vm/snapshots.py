@@ -19,7 +19,7 @@ def register(actions: Subparsers) -> None:
     snapshot = add_node_action(
         actions,
         "snapshot",
-        take_snapshot,
+        take_vm_snapshot,
         "Create a snapshot of a VM",
         "Create a snapshot of a VM's disks and, if it is running, its memory. The VM is paused briefly.",
         [("novacron vm snapshot web before-upgrade", "revert with `novacron vm restore`")],
@@ -34,7 +34,7 @@ def register(actions: Subparsers) -> None:
     restore = add_node_action(
         actions,
         "restore",
-        restore_snapshot,
+        restore_vm_snapshot,
         "Restore a VM to a snapshot",
         "Restore a VM to a snapshot. Later writes and disks move to the trash; other snapshots are kept.\nIf the snapshot includes memory, the VM resumes from that point.",
         [("novacron vm restore web before-upgrade", "undo the upgrade")],
@@ -46,7 +46,7 @@ def register(actions: Subparsers) -> None:
     listing = add_node_action(
         actions,
         "snapshots",
-        list_snapshots,
+        list_or_delete_snapshots,
         "List or delete a VM's snapshots",
         "List a VM's snapshots, or delete one.",
         [
@@ -59,11 +59,11 @@ def register(actions: Subparsers) -> None:
     add_task_options(listing)
 
 
-def take_snapshot(args: argparse.Namespace) -> int:
+def take_vm_snapshot(args: argparse.Namespace) -> int:
     body = {"name": args.snapshot, "memory": not args.no_memory}
     path = f"vms/{quote_segment(args.name)}/snapshots"
-    with TaskRunner(args) as work:
-        return work.run(
+    with TaskRunner(args) as runner:
+        return runner.run(
             [lambda client: client.post(path, body)],
             lambda task: (
                 f"created snapshot {args.snapshot}; restore it with `novacron vm restore {cell(task['subject'])} {args.snapshot}`"
@@ -71,10 +71,10 @@ def take_snapshot(args: argparse.Namespace) -> int:
         )
 
 
-def restore_snapshot(args: argparse.Namespace) -> int:
+def restore_vm_snapshot(args: argparse.Namespace) -> int:
     path = f"vms/{quote_segment(args.name)}/restore"
-    with TaskRunner(args) as work:
-        return work.run(
+    with TaskRunner(args) as runner:
+        return runner.run(
             [lambda client: client.post(path, {"snapshot": args.snapshot})],
             lambda task: with_notes(
                 f"restored {cell(task['subject'])} to snapshot {cell(args.snapshot)}", task
@@ -82,13 +82,13 @@ def restore_snapshot(args: argparse.Namespace) -> int:
         )
 
 
-def list_snapshots(args: argparse.Namespace) -> int:
+def list_or_delete_snapshots(args: argparse.Namespace) -> int:
     if args.delete and args.watch:
         raise NodeRefusedError("--delete and --watch cannot be combined", remedy="omit one of them")
     if args.delete:
         path = f"vms/{quote_segment(args.name)}/snapshots/{quote_segment(args.delete)}"
-        with TaskRunner(args) as work:
-            return work.run(
+        with TaskRunner(args) as runner:
+            return runner.run(
                 [lambda client: client.delete(path)],
                 lambda task: with_notes(
                     f"deleted snapshot {cell(args.delete)} of {cell(task['subject'])}", task

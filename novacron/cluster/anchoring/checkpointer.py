@@ -29,7 +29,7 @@ from novacron.errors import DatabaseError
 from novacron.security import Security
 
 if TYPE_CHECKING:
-    from novacron.cluster.anchoring.checkpoints import Checkpoints
+    from novacron.cluster.anchoring.checkpoints import AuditCheckpointWriter
 
 logger = logging.getLogger("novacron.anchoring")
 
@@ -41,7 +41,7 @@ MAX_MISSED_INTERVALS: Final = 3
 SHUTDOWN_TIMEOUT_SECONDS: Final = 2.0
 
 
-class Checkpointer(ObservableComponent):
+class AuditCheckpointer(ObservableComponent):
     """Checkpoints the audit log periodically, if the nodes share a database."""
 
     name: ClassVar[str] = "anchoring"
@@ -61,7 +61,7 @@ class Checkpointer(ObservableComponent):
         self._identity = identity
         self._interval = settings.audit_anchor_seconds
         self._shared = database_settings.engine == "postgresql"
-        self._anchors: Checkpoints | None = None
+        self._anchors: AuditCheckpointWriter | None = None
         self._running = False
         self._scope = trio.CancelScope()
         self._failure = ""
@@ -74,14 +74,14 @@ class Checkpointer(ObservableComponent):
         self._scope = trio.CancelScope()
         self._last_success = trio.current_time()
         self._running = True
-        nursery.start_soon(self._run_checkpoints)
+        nursery.start_soon(self._checkpoint_periodically)
 
-    def _load_checkpoints(self) -> Checkpoints:
+    def _load_checkpoints(self) -> AuditCheckpointWriter:
         """Return the checkpoint writer, which keeps its conflicts across restarts. Blocks."""
         if self._anchors is None:
-            from novacron.cluster.anchoring.checkpoints import Checkpoints
+            from novacron.cluster.anchoring.checkpoints import AuditCheckpointWriter
 
-            self._anchors = Checkpoints(
+            self._anchors = AuditCheckpointWriter(
                 self._database,
                 self._security.audit,
                 str(self._identity.node_id),
@@ -89,16 +89,16 @@ class Checkpointer(ObservableComponent):
             )
         return self._anchors
 
-    async def _run_checkpoints(self) -> None:
+    async def _checkpoint_periodically(self) -> None:
         with self._scope:
             await trio.sleep(min(INITIAL_DELAY_SECONDS, self._interval))
             while True:
-                await self._write_checkpoint()
+                await self._write_audit_checkpoint()
                 await trio.sleep(
                     min(RETRY_SECONDS, self._interval) if self._failure else self._interval
                 )
 
-    async def _write_checkpoint(self) -> None:
+    async def _write_audit_checkpoint(self) -> None:
         anchors = await trio.to_thread.run_sync(self._load_checkpoints)
         try:
             await anchors.add_checkpoint()
@@ -118,17 +118,17 @@ class Checkpointer(ObservableComponent):
         running, self._running = self._running, False
         if running:
             with trio.move_on_after(SHUTDOWN_TIMEOUT_SECONDS):
-                await self._write_checkpoint()
+                await self._write_audit_checkpoint()
 
     async def health_check(self, depth: HealthDepth) -> Health:
         """Report degraded if the audit log contradicts a checkpoint or checkpoints keep failing."""
-        misfits = {} if self._anchors is None else self._anchors.conflicts
-        if misfits:
-            anchor, why = next(iter(misfits.items()))
+        conflicts = {} if self._anchors is None else self._anchors.conflicts
+        if conflicts:
+            anchor, why = next(iter(conflicts.items()))
             return Health(
                 HealthState.DEGRADED,
                 f"the audit log does not match its anchor for record {anchor.seq}, created at {anchor.when}: {why}; see the runbook audit-broken",
-                {"conflicts": len(misfits)},
+                {"conflicts": len(conflicts)},
             )
         since = trio.current_time() - self._last_success
         if self._failure and since > MAX_MISSED_INTERVALS * self._interval:

@@ -80,7 +80,7 @@ class CheckpointTable:
             f"INSERT INTO audit_anchor ({_COLUMNS})"
             " VALUES (:node_id, :seq, :hash, :recorded) ON CONFLICT DO NOTHING",
             anchor._asdict(),
-            within=QUERY_TIMEOUT_SECONDS,
+            timeout_seconds=QUERY_TIMEOUT_SECONDS,
         )
         return added > 0
 
@@ -91,7 +91,7 @@ class CheckpointTable:
             " AND seq >= COALESCE((SELECT max(seq) FROM audit_anchor"
             " WHERE node_id = :node_id AND seq <= :seq), 0) ORDER BY seq, recorded LIMIT 100",
             {"node_id": node_id, "seq": seq},
-            within=QUERY_TIMEOUT_SECONDS,
+            timeout_seconds=QUERY_TIMEOUT_SECONDS,
         )
         return [AuditCheckpoint(*row) for row in rows]
 
@@ -101,7 +101,7 @@ class CheckpointTable:
             _NEWEST_OF_NODE if node_id else _NEWEST_OF_EACH,
             {"kept": MAX_CHECKPOINTS} | ({"node_id": node_id} if node_id else {}),
             limit=MAX_CHECKPOINTS,
-            within=QUERY_TIMEOUT_SECONDS,
+            timeout_seconds=QUERY_TIMEOUT_SECONDS,
         )
         return [AuditCheckpoint(*row) for row in rows]
 
@@ -109,7 +109,9 @@ class CheckpointTable:
         """Return whether nodes may update or delete checkpoints; always true with SQLite."""
         if self._database.store.engine != "postgresql":
             return True
-        row = await self._database.store.fetch_one(_MAY_CHANGE, within=QUERY_TIMEOUT_SECONDS)
+        row = await self._database.store.fetch_one(
+            _MAY_CHANGE, timeout_seconds=QUERY_TIMEOUT_SECONDS
+        )
         return row is None or bool(row[0])
 
     async def prune(self, node_id: str) -> int:
@@ -118,11 +120,11 @@ class CheckpointTable:
             "DELETE FROM audit_anchor WHERE node_id = :node_id AND seq <= (SELECT seq"
             " FROM audit_anchor WHERE node_id = :node_id ORDER BY seq DESC LIMIT 1 OFFSET :kept)",
             {"node_id": node_id, "kept": MAX_CHECKPOINTS},
-            within=QUERY_TIMEOUT_SECONDS,
+            timeout_seconds=QUERY_TIMEOUT_SECONDS,
         )
 
 
-class Checkpoints:
+class AuditCheckpointWriter:
     """Verifies the audit log against its checkpoints and adds new ones."""
 
     def __init__(
@@ -161,7 +163,7 @@ class Checkpoints:
             raise
         self.last = anchor
         _ANCHORS.inc("anchored")
-        await self._prune_checkpoints()
+        await self._prune_old_checkpoints()
         return True
 
     def statistics(self) -> dict[str, Any]:
@@ -197,7 +199,7 @@ class Checkpoints:
                 continue
             why = await self._describe_conflict(anchor, seq, hash)
             if why:
-                await self._report_conflict(anchor, why)
+                await self._report_log_mismatch(anchor, why)
                 reported = True
         return reported
 
@@ -222,7 +224,7 @@ class Checkpoints:
             return "the record is missing or corrupt"
         return f"the record has hash {found}: it or an earlier record was rewritten"
 
-    async def _report_conflict(self, anchor: AuditCheckpoint, why: str) -> None:
+    async def _report_log_mismatch(self, anchor: AuditCheckpoint, why: str) -> None:
         self.conflicts[anchor] = why
         _CONFLICTS.inc()
         _LOG.error(
@@ -243,7 +245,7 @@ class Checkpoints:
         except SecurityError as exc:
             _LOG.error("cannot record the anchor conflict in the audit log: %s", exc)
 
-    async def _prune_checkpoints(self) -> None:
+    async def _prune_old_checkpoints(self) -> None:
         try:
             self.append_only = not await self._table.is_mutable()
             if not self.append_only:

@@ -17,16 +17,18 @@ from novacron.durable import make_directory
 logger = logging.getLogger("novacron.state")
 
 
-class LocalCopy:
+class ReplicaFile:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._connection: sqlite3.Connection | None = None
 
-    def load(self) -> dict[str, bytes]:
+    def load_records(self) -> dict[str, bytes]:
         if not self._path.exists():
             return {}
         try:
-            return dict(self._connect().execute("SELECT key, CAST(value AS BLOB) FROM record"))
+            return dict(
+                self._open_database().execute("SELECT key, CAST(value AS BLOB) FROM record")
+            )
         except (sqlite3.Error, OSError) as exc:
             logger.warning("cannot read the cluster state replica in %s: %s", self._path, exc)
             self.close()
@@ -35,7 +37,7 @@ class LocalCopy:
     def save(self, changes: Mapping[str, bytes | None]) -> None:
         """Store all *changes* or none; None deletes. Raises OSError."""
         try:
-            with self._connect() as connection:
+            with self._open_database() as connection:
                 for key, value in changes.items():
                     if value is None:
                         connection.execute("DELETE FROM record WHERE key = ?", (key,))
@@ -48,7 +50,7 @@ class LocalCopy:
     def replace(self, records: Mapping[str, bytes]) -> None:
         """Replace the whole replica with *records*. Raises OSError."""
         try:
-            stored = dict(self._connect().execute("SELECT key, value FROM record"))
+            stored = dict(self._open_database().execute("SELECT key, value FROM record"))
         except sqlite3.Error as exc:
             self.close()
             if exc.sqlite_errorcode & 0xFF not in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
@@ -66,7 +68,7 @@ class LocalCopy:
             with contextlib.suppress(sqlite3.Error):
                 connection.close()
 
-    def _connect(self) -> sqlite3.Connection:
+    def _open_database(self) -> sqlite3.Connection:
         if self._connection is None:
             make_directory(self._path.parent)
             if not self._path.exists():

@@ -21,7 +21,7 @@ from novacron.cluster.collections.collection import (
     T,
     prefix_of,
 )
-from novacron.cluster.collections.local_copy import LocalCopy
+from novacron.cluster.collections.local_copy import ReplicaFile
 from novacron.cluster.state.errors import (
     StateCompactedError,
     StateError,
@@ -54,7 +54,7 @@ class Collections:
         self.synchronized = trio.Event()
         """Set after the first full listing; until then the replica dates from the last run."""
         self._store = store
-        self._copy = LocalCopy(path)
+        self._copy = ReplicaFile(path)
         self._values: dict[str, bytes] = {}
         self._position: Revision | None = None
         self._ahead: dict[str, Revision] = {}
@@ -76,7 +76,7 @@ class Collections:
             self._views[collection.prefix] = collection, {}
             for key, value in self._values.items():
                 if key.startswith(collection.prefix):
-                    self._update_view(key, value)
+                    self._decode_record_into_view(key, value)
         return self._views[collection.prefix][1]
 
     def records(self) -> dict[str, bytes]:
@@ -112,7 +112,7 @@ class Collections:
         entry = await self._store.get(collection.prefix + key, within=within)
         if entry is None:
             return None, None
-        self._apply_if_newer(entry.key, entry.value, entry.revision)
+        self._update_replica_if_newer(entry.key, entry.value, entry.revision)
         try:
             return collection.decode(entry.value), entry.revision
         except ValueError as exc:
@@ -138,7 +138,7 @@ class Collections:
             for change in changes:
                 if change.key.startswith(PREFIX):
                     value = change.value if isinstance(change, Put) else None
-                    self._apply_if_newer(change.key, value, revision)
+                    self._update_replica_if_newer(change.key, value, revision)
         return revision
 
     async def update(
@@ -181,17 +181,17 @@ class Collections:
 
     async def open(self) -> None:
         """Load the saved replica of the cluster's records from disk."""
-        self._values = await trio.to_thread.run_sync(self._copy.load)
+        self._values = await trio.to_thread.run_sync(self._copy.load_records)
 
     async def run(self) -> None:
         """Keep the replica in sync with the cluster state and publish pending updates."""
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._save_loop)
-                nursery.start_soon(self._publish_loop)
+                nursery.start_soon(self._save_replica_on_change)
+                nursery.start_soon(self._publish_updates_forever)
                 while True:
                     with trio.CancelScope() as self._watch_scope:
-                        await self._watch_changes()
+                        await self._watch_cluster_state()
         finally:
             with trio.CancelScope(shield=True):
                 await self._save_replica()
@@ -203,7 +203,7 @@ class Collections:
         self._ahead.clear()
         self._watch_scope.cancel()
 
-    async def _watch_changes(self) -> None:
+    async def _watch_cluster_state(self) -> None:
         try:
             if self._position is None:
                 await self._load_all_records()
@@ -215,8 +215,8 @@ class Collections:
                         return
                     for key, value, revision in changes:
                         if revision >= self._ahead.get(key, revision):
-                            self._apply_change(key, value)
-                    self._advance_position(watch.position)
+                            self._update_replica_record(key, value)
+                    self._advance_watch_revision(watch.position)
         except StateCompactedError:
             self._position = None
         except StateError as exc:
@@ -226,27 +226,27 @@ class Collections:
     async def _load_all_records(self) -> None:
         listing = await self._store.list(PREFIX)
         await trio.lowlevel.checkpoint_if_cancelled()
-        self._advance_position(listing.revision)
+        self._advance_watch_revision(listing.revision)
         listed = {entry.key: entry.value for entry in listing.entries}
         for key in (self._values.keys() | listed.keys()) - self._ahead.keys():
-            self._apply_change(key, listed.get(key))
+            self._update_replica_record(key, listed.get(key))
         self._save_all = True
         self._save_requested.set()
         self.synchronized.set()
         for reloaded in list(self._reload_subscribers):
             _notify(reloaded)
 
-    def _advance_position(self, position: Revision) -> None:
+    def _advance_watch_revision(self, position: Revision) -> None:
         self._position = position
         self._ahead = {key: ahead for key, ahead in self._ahead.items() if ahead > position}
 
-    def _apply_if_newer(self, key: str, value: bytes | None, revision: Revision) -> None:
+    def _update_replica_if_newer(self, key: str, value: bytes | None, revision: Revision) -> None:
         known = self._ahead.get(key, self._position)
         if known is None or revision > known:
             self._ahead[key] = revision
-            self._apply_change(key, value)
+            self._update_replica_record(key, value)
 
-    def _apply_change(self, key: str, value: bytes | None) -> None:
+    def _update_replica_record(self, key: str, value: bytes | None) -> None:
         if self._values.get(key) == value:
             return
         if value is None:
@@ -257,11 +257,11 @@ class Collections:
         self._save_requested.set()
         prefix = prefix_of(key)
         if prefix in self._views:
-            self._update_view(key, value)
+            self._decode_record_into_view(key, value)
         for changed in list(self._subscribers.get(prefix, ())):
             _notify(partial(changed, key.removeprefix(prefix)))
 
-    def _update_view(self, key: str, value: bytes | None) -> None:
+    def _decode_record_into_view(self, key: str, value: bytes | None) -> None:
         collection, records = self._views[prefix_of(key)]
         name = key.removeprefix(collection.prefix)
         records.pop(name, None)
@@ -271,7 +271,7 @@ class Collections:
             except ValueError as exc:
                 logger.warning("ignoring unreadable record %s in the cluster state: %s", key, exc)
 
-    async def _save_loop(self) -> None:
+    async def _save_replica_on_change(self) -> None:
         while True:
             await self._save_requested.wait()
             await trio.sleep(SAVE_DELAY_SECONDS)
@@ -297,16 +297,16 @@ class Collections:
         else:
             self._save_failure = ""
 
-    async def _publish_loop(self) -> None:
+    async def _publish_updates_forever(self) -> None:
         while True:
             await self._publish_requested.wait()
             self._publish_requested = trio.Event()
             pending = list(self._publications)
             async with trio.open_nursery() as nursery:
                 for _ in range(min(len(pending), MAX_CONCURRENT_PUBLISHES)):
-                    nursery.start_soon(self._publish_pending, pending)
+                    nursery.start_soon(self._publish_pending_updates, pending)
 
-    async def _publish_pending(self, pending: list[str]) -> None:
+    async def _publish_pending_updates(self, pending: list[str]) -> None:
         while pending:
             key = pending.pop()
             update = self._publications[key]

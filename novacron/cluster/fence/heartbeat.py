@@ -61,7 +61,7 @@ class Heartbeat:
 
     async def send(self, lease_seconds: float = LEASE_SECONDS) -> None:
         """Send one heartbeat to renew the lease; on StateError the outcome is unknown."""
-        if await self._increment_counter(lease_seconds):
+        if await self._commit_next_heartbeat(lease_seconds):
             return
         # The key was changed by another node, a previous run or an unacknowledged heartbeat.
         entry = await self._store.get(self._key, within=HEARTBEAT_SECONDS)
@@ -73,9 +73,9 @@ class Heartbeat:
         self._inherited_seconds = (
             LEASE_SECONDS if entry is None else _parse_lease_seconds(entry.value)
         )
-        await self._increment_counter(lease_seconds)
+        await self._commit_next_heartbeat(lease_seconds)
 
-    async def _increment_counter(self, lease_seconds: float) -> bool:
+    async def _commit_next_heartbeat(self, lease_seconds: float) -> bool:
         sent_at = self._now()
         self._count += 1
         advertised = max(lease_seconds, self._inherited_seconds)
@@ -105,7 +105,7 @@ class FailureDetector:
         self._store = store
         self._key = HEARTBEAT_PREFIX + node
         self._now = now
-        self._seen: dict[str, HeartbeatMonitor] = {}
+        self._monitors: dict[str, HeartbeatMonitor] = {}
         self._beats: dict[str, Entry] = {}
 
     async def poll(self) -> None:
@@ -113,16 +113,16 @@ class FailureDetector:
         listing = await self._store.list(HEARTBEAT_PREFIX, within=HEARTBEAT_SECONDS)
         now = self._now()
         self._beats = {entry.key: entry for entry in listing.entries}
-        self._seen = {key: self._seen.get(key, HeartbeatMonitor()) for key in self._beats}
+        self._monitors = {key: self._monitors.get(key, HeartbeatMonitor()) for key in self._beats}
         for key, entry in self._beats.items():
-            self._seen[key].observe(now, entry.revision)
+            self._monitors[key].observe(now, entry.revision)
 
     def next_poll_delay(self) -> float:
         """Return the seconds until the next poll, shortened if a lease expires before then."""
         now = self._now()
         due = (
             seen.takeover_time(_parse_lease_seconds(self._beats[key].value)) - now
-            for key, seen in self._seen.items()
+            for key, seen in self._monitors.items()
         )
         return min([POLL_INTERVAL_SECONDS, *(seconds for seconds in due if seconds > 0)])
 
@@ -131,25 +131,31 @@ class FailureDetector:
         # Nodes fenced earlier failed separately and no longer count.
         fenced = {key for key, entry in self._beats.items() if entry.value == FENCED}
         # Nor does a removed node with an expired lease, or the next failure would look like two.
-        fenced |= self._expired_keys() & {HEARTBEAT_PREFIX + node for node in self._removed()}
+        fenced |= self._expired_heartbeat_keys() & {
+            HEARTBEAT_PREFIX + node for node in self._removed()
+        }
         nodes = (self._beats.keys() | {self._key}) - fenced
         found = (
-            fenceable_nodes(self._expired_keys() & nodes, self._suspect_keys() & nodes, nodes)
+            fenceable_nodes(
+                self._expired_heartbeat_keys() & nodes, self._suspect_keys() & nodes, nodes
+            )
             | fenced
         )
         return frozenset(key.removeprefix(HEARTBEAT_PREFIX) for key in found)
 
     def unconfirmed_nodes(self) -> frozenset[str]:
         """Return the ids of expired nodes that need an operator because too many failed at once."""
-        silent = frozenset(key.removeprefix(HEARTBEAT_PREFIX) for key in self._expired_keys())
+        silent = frozenset(
+            key.removeprefix(HEARTBEAT_PREFIX) for key in self._expired_heartbeat_keys()
+        )
         return silent - self.failed_nodes()
 
-    def _expired_keys(self) -> set[str]:
+    def _expired_heartbeat_keys(self) -> set[str]:
         now = self._now()
         beats = self._beats
         return {
             k
-            for k, seen in self._seen.items()
+            for k, seen in self._monitors.items()
             if seen.is_expired(now, _parse_lease_seconds(beats[k].value))
         }
 
@@ -158,7 +164,7 @@ class FailureDetector:
         now = self._now()
         return {
             key
-            for key, seen in self._seen.items()
+            for key, seen in self._monitors.items()
             if seen.is_suspect(now)
             and _parse_lease_seconds(self._beats[key].value) == LEASE_SECONDS
         }
@@ -166,7 +172,7 @@ class FailureDetector:
     async def fence(self, node: str, *, confirmed: bool = False) -> Revision | None:
         """Fence a failed node so that it cannot renew its lease; return None if it is alive.
 
-        Otherwise returns the fence's revision, for :meth:`.Owners.take_over`. With *confirmed*, an
+        Otherwise returns the fence's revision, for :meth:`.ResourceOwners.take_over`. With *confirmed*, an
         operator has confirmed that it is off, so :meth:`unconfirmed_nodes` qualify too.
         """
         key = HEARTBEAT_PREFIX + node

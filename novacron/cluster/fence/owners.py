@@ -22,7 +22,7 @@ class Owner(Record):
     token: Revision
 
 
-class Owners:
+class ResourceOwners:
     """The owners of the resources under a key *prefix*, as managed by *node*."""
 
     def __init__(self, store: StateStore, node: str, prefix: str) -> None:
@@ -32,7 +32,7 @@ class Owners:
 
     async def find(self, resource: str) -> Owner | None:
         """Return the node that owns *resource* and its fencing token, or None."""
-        entry = await self._store.get(self._key(resource))
+        entry = await self._store.get(self._ownership_key(resource))
         return None if entry is None else Owner(entry.value.decode(), entry.revision)
 
     async def all(self) -> dict[str, Owner]:
@@ -48,21 +48,24 @@ class Owners:
     ) -> Revision | None:
         """Claim a new *resource*, committing *also*; return the token, or None on a conflict."""
         return await self._set_owner(
-            resource, [Expect(self._key(resource), None), *only_if], self._node, also
+            resource, [Expect(self._ownership_key(resource), None), *only_if], self._node, also
         )
 
     async def transfer(self, resource: str, token: Revision, to: str) -> Revision | None:
         """Transfer ownership to node *to*; return the new token, or None if *token* is stale."""
-        return await self._set_owner(resource, [Expect(self._key(resource), token)], to)
+        return await self._set_owner(resource, [Expect(self._ownership_key(resource), token)], to)
 
     async def release(self, resource: str, token: Revision, *also: Delete) -> bool:
         """Delete the ownership record; return False if *token* is stale."""
-        key = self._key(resource)
+        key = self._ownership_key(resource)
         return await self._store.commit([Expect(key, token)], [Delete(key), *also]) is not None
 
     async def commit_as_owner(self, resource: str, token: Revision, *changes: Put) -> bool:
         """Commit *changes* only while *token* is current; return False if it is stale."""
-        return await self._store.commit([Expect(self._key(resource), token)], changes) is not None
+        return (
+            await self._store.commit([Expect(self._ownership_key(resource), token)], changes)
+            is not None
+        )
 
     async def take_over(
         self, resource: str, owner: Owner, fence: Revision | None = None, *also: Put
@@ -72,7 +75,7 @@ class Owners:
         Returns None if the owner has returned or another node was first. *fence* is the revision
         from :meth:`.FailureDetector.fence`, required unless the resource is unowned.
         """
-        expected = [Expect(self._key(resource), owner.token)]
+        expected = [Expect(self._ownership_key(resource), owner.token)]
         if owner.node != UNOWNED:
             expected.append(Expect(HEARTBEAT_PREFIX + owner.node, fence))
         return await self._set_owner(resource, expected, self._node, also)
@@ -80,7 +83,9 @@ class Owners:
     async def _set_owner(
         self, resource: str, expected: list[Expect], node: str, also: Sequence[Put] = ()
     ) -> Revision | None:
-        return await self._store.commit(expected, [Put(self._key(resource), node.encode()), *also])
+        return await self._store.commit(
+            expected, [Put(self._ownership_key(resource), node.encode()), *also]
+        )
 
-    def _key(self, resource: str) -> str:
+    def _ownership_key(self, resource: str) -> str:
         return f"{self._prefix}{resource}"

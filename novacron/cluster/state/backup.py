@@ -22,9 +22,9 @@ from novacron import documents
 from novacron.cluster.collections.collection import PREFIX, VOTERS_ONLY_PREFIX, prefix_of
 from novacron.cluster.collections.service import Collections
 from novacron.cluster.state import backup_file
-from novacron.cluster.state.backup_file import MAX_FILE_BYTES, Backup, restore_error
+from novacron.cluster.state.backup_file import MAX_FILE_BYTES, Backup, backup_restore_error
 from novacron.cluster.state.embedded import EmbeddedState
-from novacron.cluster.state.engine import Engine, next_epoch
+from novacron.cluster.state.engine import StateEngine, next_epoch
 from novacron.cluster.state.errors import (
     BackupInvalidError,
     StateError,
@@ -58,12 +58,12 @@ _RESTORABLE_TRUST_PREFIXES: Final = (
 """The other voter-only records are tokens, and a missing one may have been revoked or used."""
 
 
-class Backups:
+class ClusterBackups:
     def __init__(
         self,
         store: HybridStore,
         collections: Collections,
-        engines: Callable[[], Sequence[Engine]],
+        engines: Callable[[], Sequence[StateEngine]],
         clusters: Sequence[str],
     ) -> None:
         self._store = store
@@ -78,14 +78,14 @@ class Backups:
         """Return the metadata and a chunk of backup *id*, or of a new one. Raises StateError."""
         if not id:
             # Read first, so that a state reset in between is not taken to predate the backup.
-            started_over = await self._read_reset_marker()
+            started_over = await self._read_state_reset_marker()
             listing = await self._store.list(PREFIX)
             records = {entry.key: entry.value for entry in listing.entries}
             backup = Backup(self._clusters[0], time(), started_over, records)
-            made = await trio.to_thread.run_sync(backup_file.encode, backup)
-            id = _register_transfer(self._downloads, (made, len(records)))
+            encoded = await trio.to_thread.run_sync(backup_file.encode, backup)
+            id = _register_backup_transfer(self._downloads, (encoded, len(records)))
         if id not in self._downloads:
-            raise _unknown_transfer_error()
+            raise _backup_transfer_lost_error()
         data, count = self._downloads[id]
         if offset + CHUNK_BYTES >= len(data):
             del self._downloads[id]
@@ -95,13 +95,13 @@ class Backups:
 
     def upload(self, id: str, offset: int, data: bytes) -> str:
         """Append a chunk to upload *id*, or start one; return its id. Raises BackupInvalidError."""
-        id = id or _register_transfer(self._uploads, bytearray())
+        id = id or _register_backup_transfer(self._uploads, bytearray())
         received = self._uploads.get(id)
         if received is None or len(received) != offset:
-            raise _unknown_transfer_error()
+            raise _backup_transfer_lost_error()
         if offset + len(data) > MAX_FILE_BYTES:
             del self._uploads[id]
-            raise restore_error("the file exceeds the maximum backup size of 64 MiB")
+            raise backup_restore_error("the file exceeds the maximum backup size of 64 MiB")
         received += data
         return id
 
@@ -111,15 +111,15 @@ class Backups:
         Raises StateError. An interrupted restore can be repeated.
         """
         if id not in self._uploads:
-            raise _unknown_transfer_error()
+            raise _backup_transfer_lost_error()
         backup = await trio.to_thread.run_sync(backup_file.decode, bytes(self._uploads[id]))
         if backup.cluster not in self._clusters or not 0 <= backup.created < 2**35:
-            raise restore_error("the backup belongs to another cluster")
+            raise backup_restore_error("the backup belongs to another cluster")
         if not self._collections.is_voter():
             raise voter_required_error()
         async with self._restoring:
             # Unless the state was replaced, a missing token was revoked or has expired.
-            replaced = await self._read_reset_marker() != backup.started_over
+            replaced = await self._read_state_reset_marker() != backup.started_over
             # A single node that lost state/ starts afresh without a reset marker.
             replaced = replaced or not (await self._store.list(_API_TOKENS)).entries
             restored: Counter[str] = Counter()
@@ -175,7 +175,7 @@ class Backups:
                 failure = exc
         raise failure
 
-    async def _read_reset_marker(self) -> str:
+    async def _read_state_reset_marker(self) -> str:
         entry = await self._store.get(STARTED_OVER_KEY)
         return "" if entry is None else entry.value.decode()
 
@@ -187,7 +187,7 @@ def _plan_restore(
     puts, tokens_left_out = [], 0
     for key, value in records.items():
         if not key.startswith(PREFIX):
-            raise restore_error(f"the backup contains the invalid key {key[:64]!r}")
+            raise backup_restore_error(f"the backup contains the invalid key {key[:64]!r}")
         check_commit((), [Put(key, value)])
         if key.startswith(_API_TOKENS):
             token = _parse_json_object(value)
@@ -195,7 +195,7 @@ def _plan_restore(
                 # The state may have been reset from a replica that missed the revocation.
                 if token.get("revoked") and not _parse_json_object(live[key].value).get("revoked"):
                     puts.append(Put(key, value))
-            elif not token.get("revoked") and _token_expiry(token) > time():
+            elif not token.get("revoked") and _token_expiry_time(token) > time():
                 if with_tokens:
                     puts.append(Put(key, value))
                 else:
@@ -220,7 +220,7 @@ def _parse_json_object(value: bytes) -> dict[str, Any]:
     return found if isinstance(found, dict) else {}
 
 
-def _token_expiry(token: Mapping[str, Any]) -> float:
+def _token_expiry_time(token: Mapping[str, Any]) -> float:
     expires = token.get("expires")
     return expires if isinstance(expires, int | float) else math.inf
 
@@ -238,7 +238,7 @@ def _split_into_batches(puts: Sequence[Put]) -> Iterator[list[Put]]:
         yield batch
 
 
-def _register_transfer(transfers: dict[str, Any], content: object) -> str:
+def _register_backup_transfer(transfers: dict[str, Any], content: object) -> str:
     while len(transfers) >= MAX_TRANSFERS:
         del transfers[next(iter(transfers))]
     id = secrets.token_hex(8)
@@ -246,7 +246,7 @@ def _register_transfer(transfers: dict[str, Any], content: object) -> str:
     return id
 
 
-def _unknown_transfer_error() -> BackupInvalidError:
+def _backup_transfer_lost_error() -> BackupInvalidError:
     return BackupInvalidError(
         "the backup transfer was interrupted",
         why="a chunk is missing, the node restarted, or newer transfers evicted it",

@@ -47,28 +47,30 @@ def encode(backup: Backup) -> bytes:
 def decode(data: bytes) -> Backup:
     """Parse and verify a backup file; raise BackupInvalidError if it is invalid. Blocks."""
     if not data.startswith(MAGIC):
-        raise restore_error("the file was not created by `novacron cluster backup`")
+        raise backup_restore_error("the file was not created by `novacron cluster backup`")
     body, digest = data[:-_DIGEST_BYTES], data[-_DIGEST_BYTES:]
     version, _, compressed = body.removeprefix(MAGIC).partition(b"\n")
     if version.isdigit() and len(version) < 4 and int(version) > VERSION:
-        raise restore_error(f"the file has the newer format {int(version)}", "upgrade this node")
+        raise backup_restore_error(
+            f"the file has the newer format {int(version)}", "upgrade this node"
+        )
     if hashlib.sha256(body).digest() != digest:
-        raise restore_error(
+        raise backup_restore_error(
             "checksum mismatch: the file is corrupt, truncated or was copied in text mode"
         )
     try:
         inflater = zlib.decompressobj(wbits=31)
         content = inflater.decompress(compressed, MAX_CONTENT_BYTES + 1)
         if not inflater.eof:
-            raise restore_error("the content is incomplete, or exceeds 256 MiB")
+            raise backup_restore_error("the content is incomplete, or exceeds 256 MiB")
         found = json.loads(content)
         records = {key: base64.b64decode(value) for key, value in found["records"].items()}
         return Backup(
             str(found["cluster"]), float(found["created"]), str(found["started_over"]), records
         )
     except (zlib.error, ValueError, KeyError, TypeError, AttributeError, RecursionError) as exc:
-        raise restore_error(f"the content is unreadable ({type(exc).__name__})") from exc
+        raise backup_restore_error(f"the content is unreadable ({type(exc).__name__})") from exc
 
 
-def restore_error(why: str, remedy: str = "use another backup") -> BackupInvalidError:
+def backup_restore_error(why: str, remedy: str = "use another backup") -> BackupInvalidError:
     return BackupInvalidError("cannot restore the cluster's records", why=why, remedy=remedy)

@@ -14,7 +14,7 @@ from novacron.cluster.state import succession
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.state.etcd.engine import EtcdEngine, init_state
-from novacron.cluster.state.messages import Keepers
+from novacron.cluster.state.messages import VoterSet
 from novacron.cluster.state.mode import PROBE_KEY
 from novacron.cluster.state.voter_list import VoterList
 from novacron.data_directory import DataDirectory
@@ -47,12 +47,12 @@ async def find_cluster_state(service: Candidate) -> None:
     A founder without a voter list is either new or restored from a single-node backup; only its
     peers can tell. If none of them can, its state is still superseded when it meets the real one.
     """
-    keepers = service.voter_list
-    while keepers.current is None:
+    voter_list = service.voter_list
+    while voter_list.current is None:
         may_bootstrap = service.embedded is not None and service.is_founder
-        if may_bootstrap and await keepers.sync_with_peers() and keepers.current is None:
-            await keepers.adopt(succession.initial_list(service.file_epoch, service.node_id))
-        if keepers.current is None:
+        if may_bootstrap and await voter_list.sync_with_peers() and voter_list.current is None:
+            await voter_list.adopt(succession.initial_list(service.file_epoch, service.node_id))
+        if voter_list.current is None:
             with trio.move_on_after(RETRY_SECONDS):
                 await service.network.wait_sessions_changed()
     service.in_cluster.set()
@@ -76,7 +76,7 @@ async def find_external_state(
                 if may_bootstrap:
                     await init_state(engine.member)
                 _, revision = await engine.get(PROBE_KEY, eventual=False)
-                used = Keepers(revision.epoch, 0, "external", ())
+                used = VoterSet(revision.epoch, 0, "external", ())
                 await trio.to_thread.run_sync(succession.save, path, clusters[0], used)
                 return
             except (StateError, OSError) as exc:

@@ -10,7 +10,7 @@ import trio
 
 from novacron.cluster.state.commits import CommitBatcher
 from novacron.cluster.state.endpoints import MIN_BACKOFF_SECONDS, Attempts, Endpoints
-from novacron.cluster.state.engine import ZERO_REVISION, Commit, Engine, EngineWatch
+from novacron.cluster.state.engine import ZERO_REVISION, Commit, EngineWatch, StateEngine
 from novacron.cluster.state.errors import StateError, StateUnavailableError
 from novacron.cluster.state.store import (
     DEFAULT_TIMEOUT_SECONDS,
@@ -42,12 +42,12 @@ class StateClient(StateStore):
     def __init__(
         self,
         name: str,
-        engines: Callable[[], Sequence[Engine]],
+        engines: Callable[[], Sequence[StateEngine]],
         new_epoch: Callable[[], None] = lambda: None,
     ) -> None:
         self._new_epoch = new_epoch
-        self._ways = Endpoints(engines)
-        self._commits = CommitBatcher(name, self._ways)
+        self._endpoints = Endpoints(engines)
+        self._commits = CommitBatcher(name, self._endpoints)
         self._latest = ZERO_REVISION
 
     def forget_revisions(self) -> None:
@@ -61,13 +61,15 @@ class StateClient(StateStore):
         check_key(key)
         eventual = reads == "eventual"
 
-        async def read(engine: Engine) -> Entry | None:
+        async def get_from_engine(engine: StateEngine) -> Entry | None:
             entry, revision = await engine.get(key, eventual=eventual)
             self._check_not_stale(engine, revision, eventual=eventual)
             return entry
 
         deadline = trio.current_time() + within
-        return await self._ways.call_with_retry(read, deadline, f"cannot read {key}", Attempts())
+        return await self._endpoints.call_with_retry(
+            get_from_engine, deadline, f"cannot read {key}", Attempts()
+        )
 
     async def list(
         self, prefix: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
@@ -75,7 +77,7 @@ class StateClient(StateStore):
         """List the cluster state's entries under *prefix*, all at one revision."""
         eventual = reads == "eventual"
 
-        async def read(engine: Engine) -> Listing:
+        async def list_all_pages(engine: StateEngine) -> Listing:
             entries: list[Entry] = []
             at = None
             while True:
@@ -92,19 +94,21 @@ class StateClient(StateStore):
                     return Listing(tuple(entries), at)
 
         deadline = trio.current_time() + within
-        return await self._ways.call_with_retry(read, deadline, f"cannot list {prefix}", Attempts())
+        return await self._endpoints.call_with_retry(
+            list_all_pages, deadline, f"cannot list {prefix}", Attempts()
+        )
 
-    def _check_not_stale(self, engine: Engine, revision: Revision, *, eventual: bool) -> None:
+    def _check_not_stale(self, engine: StateEngine, revision: Revision, *, eventual: bool) -> None:
         """Reject a linearizable read older than a revision that this node has already seen.
 
         An etcd 3.4 member that was paused may wrongly consider itself up to date.
         """
         if revision >= self._latest:
-            self._track_revision(revision)
+            self._record_latest_revision(revision)
         elif not eventual:
             raise StateUnavailableError(f"{engine.name} returned a stale revision")
 
-    def _track_revision(self, revision: Revision) -> None:
+    def _record_latest_revision(self, revision: Revision) -> None:
         before, self._latest = self._latest, max(self._latest, revision)
         if before != ZERO_REVISION and revision.epoch > before.epoch:
             self._new_epoch()
@@ -122,21 +126,21 @@ class StateClient(StateStore):
         commit = Commit(tuple(expected), tuple(changes))
         revision = await self._commits.submit(commit, trio.current_time() + within, what)
         if revision is not None:
-            self._track_revision(revision)
+            self._record_latest_revision(revision)
         return revision
 
     def watch(self, prefix: str, after: Revision) -> _ResumingWatch:
         """Watch the keys under *prefix* for changes, resuming after an endpoint fails."""
 
-        async def open_watch(position: Revision) -> EngineWatch:
-            return await self._ways.call_with_retry(
+        async def open_watch_with_retry(position: Revision) -> EngineWatch:
+            return await self._endpoints.call_with_retry(
                 lambda engine: engine.watch(prefix, position),
                 trio.current_time() + WATCH_OPEN_TIMEOUT_SECONDS,
                 f"cannot watch {prefix}",
                 Attempts(),
             )
 
-        return _ResumingWatch(open_watch, after)
+        return _ResumingWatch(open_watch_with_retry, after)
 
 
 class _ResumingWatch:
@@ -153,17 +157,17 @@ class _ResumingWatch:
             try:
                 found, position = await self._watch.next()
             except StateUnavailableError:
-                await self._close()
+                await self._close_engine_watch()
                 await trio.sleep(MIN_BACKOFF_SECONDS)
                 continue
             except StateError:
-                await self._close()
+                await self._close_engine_watch()
                 raise
             self.position = position
             if found:
                 return found
 
-    async def _close(self) -> None:
+    async def _close_engine_watch(self) -> None:
         watch, self._watch = self._watch, None
         if watch is not None:
             await watch.aclose()
@@ -177,4 +181,4 @@ class _ResumingWatch:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        await self._close()
+        await self._close_engine_watch()

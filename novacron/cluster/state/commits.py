@@ -13,7 +13,7 @@ from typing import Final
 import trio
 
 from novacron.cluster.state.endpoints import STATUS_REMEDY, Attempts, Endpoints
-from novacron.cluster.state.engine import ZERO_REVISION, Commit, Engine, Outcome, Ticket
+from novacron.cluster.state.engine import ZERO_REVISION, Commit, Outcome, StateEngine, Ticket
 from novacron.cluster.state.errors import StateError, StateUnavailableError, StateUnknownError
 from novacron.cluster.state.store import MAX_CHANGES, MAX_COMMIT_BYTES, Put, Revision
 from novacron.observe import Counter
@@ -69,8 +69,8 @@ class _Lane:
 class CommitBatcher:
     """Batches commits to the cluster state; *name* identifies this writer and must be unique."""
 
-    def __init__(self, name: str, ways: Endpoints) -> None:
-        self._ways = ways
+    def __init__(self, name: str, endpoints: Endpoints) -> None:
+        self._endpoints = endpoints
         self._lanes = [_Lane(f"{name}/{number}") for number in range(MAX_BATCHES_IN_FLIGHT)]
         self._queue: list[_PendingCommit] = []
         self._waiters = trio.lowlevel.ParkingLot()
@@ -88,7 +88,7 @@ class CommitBatcher:
                     else:
                         await self._run_lane(lane, deadline, what)
         finally:
-            self._stop_waiting(pending)
+            self._withdraw_pending_commit(pending)
         group = pending.group
         if pending.failure is not None:
             _COMMITS.inc("failed")
@@ -114,7 +114,7 @@ class CommitBatcher:
             return next((lane for lane in free if lane.group is pending.group), None)
         return next((lane for lane in free if lane.group is None), None)
 
-    def _stop_waiting(self, pending: _PendingCommit) -> None:
+    def _withdraw_pending_commit(self, pending: _PendingCommit) -> None:
         if pending.group is None:
             self._queue.remove(pending)
             return
@@ -157,10 +157,14 @@ class CommitBatcher:
         while True:
             ticket = Ticket(lane.writer, group.request, lane.seen)
 
-            async def apply(engine: Engine, ticket: Ticket = ticket) -> Outcome:
+            async def apply_batch_on_engine(
+                engine: StateEngine, ticket: Ticket = ticket
+            ) -> Outcome:
                 return await engine.apply(ticket, commits)
 
-            outcome = await self._ways.call_with_retry(apply, deadline, what, group.tries)
+            outcome = await self._endpoints.call_with_retry(
+                apply_batch_on_engine, deadline, what, group.tries
+            )
             before, lane.seen = lane.seen, outcome.revision
             if outcome.made is not None:
                 for pending, made in zip(group.members, outcome.made, strict=True):

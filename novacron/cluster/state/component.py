@@ -30,8 +30,8 @@ from novacron.security import Security
 
 if TYPE_CHECKING:
     from novacron.cluster.collections.service import Collections
-    from novacron.cluster.state.backup import Backups
-    from novacron.cluster.state.service import Service
+    from novacron.cluster.state.backup import ClusterBackups
+    from novacron.cluster.state.service import ClusterStateService
     from novacron.cluster.state.store import StateStore
 
 _METHODS: Final = (
@@ -46,7 +46,7 @@ _METHODS: Final = (
 """The peer methods, described in :mod:`novacron.cluster.state.messages`."""
 
 
-class State(Announcer, ObservableComponent):
+class StateComponent(Announcer, ObservableComponent):
     name: ClassVar[str] = "state"
     phase: ClassVar[Phase] = Phase.CORE
     criticality: ClassVar[Criticality] = Criticality.WARNING
@@ -67,7 +67,7 @@ class State(Announcer, ObservableComponent):
         self._settings = settings.ass
         self._address = network_settings.advertise_address or network_settings.listen_address
         self._data = data
-        self._service: Service | None = None
+        self._service: ClusterStateService | None = None
         self._recovering = trio.Lock()
         self._ready = trio.Event()
         self._start_requested = trio.Event()
@@ -79,8 +79,8 @@ class State(Announcer, ObservableComponent):
             # Replace the events only if they fired, so that existing waiters survive a restart.
             self._start_requested, self._opened = trio.Event(), trio.Event()
         for method in _METHODS:
-            self._network.register_handler(method, self._make_handler(method))
-        nursery.start_soon(self._run)
+            self._network.register_handler(method, self._make_peer_request_handler(method))
+        nursery.start_soon(self._run_state_service)
 
     async def announce(self) -> None:
         """Let the state service start, now that the node is ready."""
@@ -98,14 +98,14 @@ class State(Announcer, ObservableComponent):
         """Return the cluster's typed records, starting the state service if necessary."""
         return (await self.service()).collections
 
-    async def wait_started(self) -> Service:
+    async def wait_started(self) -> ClusterStateService:
         """Wait for the state service without starting it; a standalone node waits forever."""
         await self._opened.wait()
         assert self._service is not None
         return self._service
 
     @property
-    def started_service(self) -> Service | None:
+    def started_service(self) -> ClusterStateService | None:
         """The state service if it is running, otherwise None."""
         return self._service
 
@@ -113,29 +113,29 @@ class State(Announcer, ObservableComponent):
     def is_standalone(self) -> bool:
         """Whether this node has never had a peer or used the cluster state."""
         return not (
-            self._start_requested.is_set() or self._has_used_state() or self._network.has_members
+            self._start_requested.is_set() or self._has_state_files() or self._network.has_members
         )
 
-    def _has_used_state(self) -> bool:
+    def _has_state_files(self) -> bool:
         return self._data.state.exists() or self._data.voter_list.exists()
 
-    async def service(self) -> Service:
+    async def service(self) -> ClusterStateService:
         """Return the state service, starting it if necessary."""
         self._start_requested.set()
         await self._opened.wait()
         assert self._service is not None
         return self._service
 
-    async def backups(self) -> Backups:
+    async def backups(self) -> ClusterBackups:
         """Return the service that backs up and restores the cluster's records."""
         return (await self.service()).backups
 
     async def describe(self) -> JsonObject:
         """Return the cluster status: the voters and the current fault tolerance."""
         service = await self.service()
-        from novacron.cluster.state.status import cluster_status
+        from novacron.cluster.state.status import build_cluster_status
 
-        return await cluster_status(service)
+        return await build_cluster_status(service)
 
     async def recover(self, *, others_stay_off: bool, start_over: bool = False) -> JsonObject:
         """Recover a lost quorum, or reset the state; raise VoterRefusedError if that is unsafe."""
@@ -153,27 +153,27 @@ class State(Announcer, ObservableComponent):
         """Confirm an operator's removal of a node, so that a voter can reassign its vote at once."""
         (await self.service()).members.confirm_removal(node_id)
 
-    async def _run(self) -> None:
+    async def _run_state_service(self) -> None:
         await self._ready.wait()
-        if not self._has_used_state():
+        if not self._has_state_files():
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._wait_for_peer)
+                nursery.start_soon(self._start_on_first_peer)
                 await self._start_requested.wait()
                 nursery.cancel_scope.cancel()
-        service = await trio.to_thread.run_sync(self._create_service)
+        service = await trio.to_thread.run_sync(self._create_state_service)
         await service.open()
         self._service = service
         self._opened.set()
         await service.run()
 
-    async def _wait_for_peer(self) -> None:
+    async def _start_on_first_peer(self) -> None:
         await self._network.wait_for_member()
         self._start_requested.set()
 
-    def _create_service(self) -> Service:
-        from novacron.cluster.state.service import Service
+    def _create_state_service(self) -> ClusterStateService:
+        from novacron.cluster.state.service import ClusterStateService
 
-        return Service(
+        return ClusterStateService(
             str(self._identity.node_id),
             self._security,
             self._network,
@@ -182,17 +182,17 @@ class State(Announcer, ObservableComponent):
             self._address,
         )
 
-    def _make_handler(self, method: str) -> RequestHandler:
-        async def handle_request(session: PeerSession, body: bytes) -> bytes:
+    def _make_peer_request_handler(self, method: str) -> RequestHandler:
+        async def forward_to_state_service(session: PeerSession, body: bytes) -> bytes:
             return await (await self.service()).handlers[method](session, body)
 
-        return handle_request
+        return forward_to_state_service
 
     async def health_check(self, depth: HealthDepth) -> Health:
         """Report degraded if the cluster state service has a problem."""
-        trouble = self._service.health_problem if self._service is not None else ""
-        if trouble:
-            return Health(HealthState.DEGRADED, f"{trouble}; see novacron cluster status")
+        problem = self._service.health_problem if self._service is not None else ""
+        if problem:
+            return Health(HealthState.DEGRADED, f"{problem}; see novacron cluster status")
         return HEALTHY
 
     def statistics(self) -> Mapping[str, Any]:

@@ -25,7 +25,7 @@ from novacron.cluster.state.store import (
     Expect,
     Put,
     Revision,
-    compacted_error,
+    revision_compacted_error,
 )
 from novacron.data_directory import DataDirectory
 from novacron.database.sqlite.host_file import HostFile
@@ -82,26 +82,26 @@ COMMIT;
 
     async def head(self) -> Head:
         """Return the state file's epoch, revision number and compaction point."""
-        return await self._call(_read_head)
+        return await self._call(_read_head_row)
 
     async def get(self, key: str, *, eventual: bool) -> tuple[Entry | None, Revision]:
         """Read the entry for *key* and the current revision from the local state file."""
 
-        def work(raw: sqlite3.Connection) -> tuple[Entry | None, Revision]:
+        def select_entry(raw: sqlite3.Connection) -> tuple[Entry | None, Revision]:
             head = _current_head(raw)
             row = raw.execute(
                 "SELECT key, value, number FROM entry WHERE key = ?", (key,)
             ).fetchone()
             return (_row_to_entry(head, row) if row else None), Revision(head.epoch, head.number)
 
-        return await self._run_query(work)
+        return await self._run_sqlite_query(select_entry)
 
     async def page(
         self, prefix: str, after: str, at: Revision | None, *, eventual: bool
     ) -> Page | None:
         """Read a page of entries under *prefix*; return None if revision *at* is outdated."""
 
-        def work(raw: sqlite3.Connection) -> Page | None:
+        def select_page_of_entries(raw: sqlite3.Connection) -> Page | None:
             head = _current_head(raw)
             revision = Revision(head.epoch, head.number)
             if at is not None and at != revision:
@@ -114,12 +114,12 @@ COMMIT;
             entries = tuple(_row_to_entry(head, row) for row in rows[:MAX_PAGE_ENTRIES])
             return Page(entries, revision, len(rows) > MAX_PAGE_ENTRIES)
 
-        return await self._run_query(work)
+        return await self._run_sqlite_query(select_page_of_entries)
 
     async def apply(self, ticket: Ticket, commits: Sequence[Commit]) -> Outcome:
         """Apply the commits whose conditions hold to the state file, once per ticket."""
 
-        def work(raw: sqlite3.Connection) -> Outcome:
+        def apply_commits_in_transaction(raw: sqlite3.Connection) -> Outcome:
             if self.frozen:
                 raise StateUnavailableError(self.name, why="the state is being migrated to etcd")
             head = _current_head(raw)
@@ -136,7 +136,7 @@ COMMIT;
             for commit in commits:
                 made.append(all(_revision_matches(raw, head, item) for item in commit.expected))
                 if made[-1]:
-                    _write_changes(raw, revision.number, commit.changes)
+                    _write_changes_to_sqlite(raw, revision.number, commit.changes)
             raw.execute("UPDATE head SET number = ?", (revision.number,))
             raw.execute(
                 "INSERT OR REPLACE INTO writer VALUES (?, ?, ?, ?)",
@@ -151,13 +151,13 @@ COMMIT;
                 _compact(raw, revision.number - MAX_RETAINED_CHANGES)
             return Outcome(revision, tuple(made))
 
-        outcome = await self._run_query(work, changing=True)
+        outcome = await self._run_sqlite_query(apply_commits_in_transaction, changing=True)
         self._notify_watchers()
         return outcome
 
-    async def watch(self, prefix: str, after: Revision) -> _Watch:
+    async def watch(self, prefix: str, after: Revision) -> _EmbeddedWatch:
         """Open a watch on the keys under *prefix* in the local state file."""
-        watch = _Watch(self, prefix, after)
+        watch = _EmbeddedWatch(self, prefix, after)
         await watch.check()
         return watch
 
@@ -168,27 +168,27 @@ COMMIT;
 
     async def begin_epoch(self) -> None:
         """Start a new epoch, keeping all entries and forcing watchers to list them again."""
-        await self._run_query(self._after_recovery, changing=True)
+        await self._run_sqlite_query(self._after_recovery, changing=True)
         self._notify_watchers()
 
     async def reset(self, epoch: int, entries: Sequence[tuple[str, bytes]]) -> None:
         """Replace the whole state with *entries*, in the given *epoch*."""
 
-        def work(raw: sqlite3.Connection) -> None:
+        def replace_all_entries(raw: sqlite3.Connection) -> None:
             for table in ("entry", "change", "writer"):
                 raw.execute(f"DELETE FROM {table}")
             raw.executemany("INSERT INTO entry VALUES (?, ?, 1)", entries)
             raw.execute("UPDATE head SET epoch = ?, number = 1, compacted = 1, moved = 0", (epoch,))
 
-        await self._change(work)
+        await self._change(replace_all_entries)
 
     async def changes(self, prefix: str, after: Revision) -> tuple[list[Change], Revision]:
         """Return the changes under *prefix* since *after*, or raise StateCompactedError."""
 
-        def work(raw: sqlite3.Connection) -> tuple[list[Change], Revision]:
+        def select_changes_since(raw: sqlite3.Connection) -> tuple[list[Change], Revision]:
             head = _current_head(raw)
             if after.epoch != head.epoch or after.number < head.compacted:
-                raise compacted_error(prefix, after)
+                raise revision_compacted_error(prefix, after)
             rows = raw.execute(
                 "SELECT key, value, number FROM change WHERE number > ? AND key >= ? AND key < ?"
                 " ORDER BY number",
@@ -197,10 +197,10 @@ COMMIT;
             found = [Change(key, value, Revision(head.epoch, n)) for key, value, n in rows]
             return found, Revision(head.epoch, head.number)
 
-        return await self._run_query(work)
+        return await self._run_sqlite_query(select_changes_since)
 
     @property
-    def commits(self) -> int:
+    def commit_count(self) -> int:
         return self._commits
 
     async def wait_commit(self, after: int) -> None:
@@ -212,7 +212,7 @@ COMMIT;
         self._commits += 1
         self._waiters.unpark_all()
 
-    async def _run_query(
+    async def _run_sqlite_query(
         self, work: Callable[[sqlite3.Connection], T], *, changing: bool = False
     ) -> T:
         try:
@@ -229,11 +229,12 @@ COMMIT;
     def _after_recovery(self, raw: sqlite3.Connection) -> None:
         """Start a new epoch, since revision numbers assigned after the backup will be reused."""
         raw.execute(
-            "UPDATE head SET epoch = ?, compacted = number", (next_epoch(_read_head(raw).epoch),)
+            "UPDATE head SET epoch = ?, compacted = number",
+            (next_epoch(_read_head_row(raw).epoch),),
         )
 
 
-class _Watch:
+class _EmbeddedWatch:
     def __init__(self, state: EmbeddedState, prefix: str, after: Revision) -> None:
         self._state = state
         self._prefix = prefix
@@ -246,7 +247,7 @@ class _Watch:
     async def next(self) -> tuple[Sequence[Change], Revision]:
         """Wait for the next changes under the watched prefix."""
         while True:
-            commits = self._state.commits
+            commits = self._state.commit_count
             found, revision = await self._state.changes(self._prefix, self._position)
             self._position = revision
             if found:
@@ -258,13 +259,13 @@ class _Watch:
         await trio.lowlevel.checkpoint()
 
 
-def _read_head(raw: sqlite3.Connection) -> Head:
+def _read_head_row(raw: sqlite3.Connection) -> Head:
     return Head(*raw.execute("SELECT epoch, number, compacted, moved FROM head").fetchone())
 
 
 def _current_head(raw: sqlite3.Connection) -> Head:
     """Read the head row, raising StateUnavailableError if the state has migrated to etcd."""
-    head = _read_head(raw)
+    head = _read_head_row(raw)
     if head.moved:
         raise StateUnavailableError("the local state file", why="the state has migrated to etcd")
     return head
@@ -285,7 +286,9 @@ def _revision_matches(raw: sqlite3.Connection, head: Head, item: Expect) -> bool
     return item.revision == (Revision(head.epoch, row[0]) if row else None)
 
 
-def _write_changes(raw: sqlite3.Connection, number: int, changes: Sequence[Put | Delete]) -> None:
+def _write_changes_to_sqlite(
+    raw: sqlite3.Connection, number: int, changes: Sequence[Put | Delete]
+) -> None:
     for change in changes:
         if isinstance(change, Put):
             raw.execute(

@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from novacron.cluster.state.engine import Engine
+from novacron.cluster.state.engine import StateEngine
 from novacron.cluster.state.errors import StateError, StateUnavailableError, StateUnknownError
 from novacron.observe import Counter
 
@@ -40,13 +40,17 @@ class Attempts:
 class Endpoints:
     """Retries a call across the engines that *engines* returns, preferred first."""
 
-    def __init__(self, engines: Callable[[], Sequence[Engine]]) -> None:
+    def __init__(self, engines: Callable[[], Sequence[StateEngine]]) -> None:
         self._engines = engines
-        self._preferred: Engine | None = None
+        self._preferred: StateEngine | None = None
         """The last engine that responded."""
 
     async def call_with_retry(
-        self, call: Callable[[Engine], Awaitable[T]], deadline: float, what: str, attempts: Attempts
+        self,
+        call: Callable[[StateEngine], Awaitable[T]],
+        deadline: float,
+        what: str,
+        attempts: Attempts,
     ) -> T:
         """Return *call*'s result from the first engine that responds, or raise at *deadline*.
 
@@ -54,7 +58,7 @@ class Endpoints:
         """
         timeout, pause = FIRST_ATTEMPT_SECONDS, MIN_BACKOFF_SECONDS
         while True:
-            for engine in self._ordered_engines():
+            for engine in self._engines_preferred_first():
                 attempt_deadline = min(deadline, trio.current_time() + timeout)
                 try:
                     with trio.CancelScope(deadline=attempt_deadline):
@@ -67,9 +71,9 @@ class Endpoints:
                     attempts.doubt = True
                     raise
                 except StateUnknownError as exc:
-                    attempts.doubt, attempts.why = True, _format_error(exc)
+                    attempts.doubt, attempts.why = True, _format_state_error(exc)
                 except StateUnavailableError as exc:
-                    attempts.why = _format_error(exc)
+                    attempts.why = _format_state_error(exc)
                 if trio.current_time() >= deadline:
                     break
                 _RETRIES.inc()
@@ -83,7 +87,7 @@ class Endpoints:
                 min(MAX_BACKOFF_SECONDS, 2 * pause),
             )
 
-    def _ordered_engines(self) -> Sequence[Engine]:
+    def _engines_preferred_first(self) -> Sequence[StateEngine]:
         engines = self._engines()
         if len(engines) > 1 and self._preferred in engines[1:]:
             start = engines.index(self._preferred)
@@ -94,5 +98,5 @@ class Endpoints:
 STATUS_REMEDY: Final = "check the voters with `novacron cluster status`"
 
 
-def _format_error(error: StateError) -> str:
+def _format_state_error(error: StateError) -> str:
     return f"{error.what}: {error.why}" if error.why else error.what

@@ -71,7 +71,7 @@ def next_epoch(epoch: int) -> int:
     return max(epoch + 1, int(time.time()))
 
 
-class Engine(Protocol):
+class StateEngine(Protocol):
     """One endpoint of the cluster state.
 
     A call raises StateUnavailableError if it had no effect and StateUnknownError if it may have.

@@ -12,7 +12,7 @@ import trio
 
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.gossip.store import PREFIX
-from novacron.cluster.state.mode import PROBE_KEY, Mode
+from novacron.cluster.state.mode import PROBE_KEY, GossipMode
 from novacron.cluster.state.store import (
     DEFAULT_TIMEOUT_SECONDS,
     Delete,
@@ -29,7 +29,7 @@ from novacron.cluster.state.store import (
 
 
 class HybridStore(StateStore):
-    def __init__(self, consensus: StateStore, gossip: StateStore, mode: Mode) -> None:
+    def __init__(self, consensus: StateStore, gossip: StateStore, mode: GossipMode) -> None:
         self._consensus = consensus
         self._gossip = gossip
         self._mode = mode
@@ -38,17 +38,17 @@ class HybridStore(StateStore):
         self, key: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Entry | None:
         """Read one key from the gossip or the Raft store, depending on its prefix."""
-        return await self._store_for(key).get(key, reads, within=within)
+        return await self._backend_for_key(key).get(key, reads, within=within)
 
     async def list(
         self, prefix: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Listing:
         """List the entries under *prefix* from the gossip or the Raft store."""
-        return await self._store_for(prefix).list(prefix, reads, within=within)
+        return await self._backend_for_key(prefix).list(prefix, reads, within=within)
 
     def watch(self, prefix: str, after: Revision) -> Watch:
         """Watch the keys under *prefix* in the gossip or the Raft store."""
-        return self._store_for(prefix).watch(prefix, after)
+        return self._backend_for_key(prefix).watch(prefix, after)
 
     async def commit(
         self,
@@ -77,5 +77,5 @@ class HybridStore(StateStore):
             expected, changes, within=deadline - trio.current_time()
         )
 
-    def _store_for(self, key: str) -> StateStore:
+    def _backend_for_key(self, key: str) -> StateStore:
         return self._gossip if key.startswith(PREFIX) else self._consensus

@@ -26,11 +26,11 @@ from novacron.record import Record
 
 T = TypeVar("T")
 
-ABOUT: Final = "state.about"
+REPORT_METHOD: Final = "state.about"
 READ: Final = "state.read"
 WRITE: Final = "state.write"
 WATCH: Final = "state.watch"
-SEAT: Final = "state.seat"
+ASSIGN_MEMBER_METHOD: Final = "state.seat"
 GOSSIP: Final = "state.gossip"
 REST: Final = "state.rest"
 
@@ -44,7 +44,7 @@ _ERRORS_BY_CODE: Final = {
 }
 
 
-class Keepers(Record):
+class VoterSet(Record):
     """The nodes that store the cluster state; ordered by epoch, then number."""
 
     epoch: int
@@ -66,10 +66,10 @@ class Keepers(Record):
         return self.origin or self.epoch
 
 
-class About(Record):
+class VoterReport(Record):
     """A node's report about its etcd member and its ability to vote."""
 
-    keepers: Keepers | None
+    keepers: VoterSet | None
     url: str
     """The peer URL that its etcd has or would have."""
     version: str
@@ -92,7 +92,7 @@ class About(Record):
     """Where its etcd listens. After an address change the other members must be updated."""
 
 
-class Seating(Record):
+class MemberConfig(Record):
     """The start-up settings of a new etcd member."""
 
     url: str
@@ -104,7 +104,7 @@ class Seating(Record):
     """The member id; 0 if unknown until it has started."""
 
 
-def pack(body: Mapping[str, Any]) -> bytes:
+def encode_message_body(body: Mapping[str, Any]) -> bytes:
     return encode_payload(body)
 
 
@@ -119,7 +119,7 @@ def unpack(body: bytes) -> dict[str, Any]:
     return found
 
 
-def error_response(error: NovaCronError) -> dict[str, Any]:
+def build_error_response(error: NovaCronError) -> dict[str, Any]:
     return {
         "error": error.code,
         "what": error.what[:300],
@@ -135,44 +135,46 @@ def raise_for_error(response: Mapping[str, Any]) -> None:
         raise kind(str(response["what"]), why=str(response["why"]), remedy=str(response["remedy"]))
 
 
-def encode_entry(entry: Entry) -> list[Any]:
+def encode_state_entry(entry: Entry) -> list[Any]:
     return [entry.key, entry.value, *entry.revision]
 
 
-def decode_entry(row: Sequence[Any]) -> Entry:
+def decode_state_entry(row: Sequence[Any]) -> Entry:
     key, value, *revision = row
     return Entry(_expect_str(key), _expect_bytes(value), decode_revision(revision))
 
 
-def encode_change(change: Change) -> list[Any]:
+def encode_state_change(change: Change) -> list[Any]:
     return [change.key, change.value, *change.revision]
 
 
-def decode_change(row: Sequence[Any]) -> Change:
+def decode_state_change(row: Sequence[Any]) -> Change:
     key, value, *revision = row
     return Change(
         _expect_str(key), None if value is None else _expect_bytes(value), decode_revision(revision)
     )
 
 
-def encode_commit(commit: Commit) -> list[Any]:
+def encode_state_commit(commit: Commit) -> list[Any]:
     return [
         [[item.key, *(item.revision or ())] for item in commit.expected],
         [list(change) for change in commit.changes],
     ]
 
 
-def decode_commit(row: Sequence[Any]) -> Commit:
+def decode_state_commit(row: Sequence[Any]) -> Commit:
     expected, changes = row
-    return Commit(tuple(map(_decode_expect, expected)), tuple(map(_decode_operation, changes)))
+    return Commit(
+        tuple(map(_decode_commit_condition, expected)), tuple(map(_decode_put_or_delete, changes))
+    )
 
 
-def _decode_expect(row: Sequence[Any]) -> Expect:
+def _decode_commit_condition(row: Sequence[Any]) -> Expect:
     key, *revision = row
     return Expect(_expect_str(key), decode_revision(revision) if revision else None)
 
 
-def _decode_operation(row: Sequence[Any]) -> Put | Delete:
+def _decode_put_or_delete(row: Sequence[Any]) -> Put | Delete:
     if len(row) == 1:
         return Delete(_expect_str(row[0]))
     key, value = row
@@ -186,35 +188,35 @@ def decode_revision(row: Sequence[Any]) -> Revision:
     return Revision(epoch, number)
 
 
-def encode_report(about: About) -> bytes:
-    keepers = about.keepers
-    body = about._asdict()
-    if keepers is not None:
-        nodes, copies = list(keepers.nodes), list(keepers.copies)
-        body["keepers"] = keepers._asdict() | {"nodes": nodes, "copies": copies}
+def encode_voter_report(report: VoterReport) -> bytes:
+    voters = report.keepers
+    body = report._asdict()
+    if voters is not None:
+        nodes, copies = list(voters.nodes), list(voters.copies)
+        body["keepers"] = voters._asdict() | {"nodes": nodes, "copies": copies}
     return encode_payload(body)
 
 
-def decode_report(body: bytes) -> About:
+def decode_voter_report(body: bytes) -> VoterReport:
     found = unpack(body)
-    keepers = found["keepers"]
-    about = About._read(
-        found | {"keepers": None if keepers is None else decode_voter_list(keepers)}
+    voters = found["keepers"]
+    report = VoterReport._read(
+        found | {"keepers": None if voters is None else decode_voter_list(voters)}
     )
-    if type(about.revision) is not int:
+    if type(report.revision) is not int:
         raise _invalid_message_error("the revision is not an integer")
-    _expect_str(about.bound_url)
-    return about
+    _expect_str(report.bound_url)
+    return report
 
 
-def decode_voter_list(found: Mapping[str, Any]) -> Keepers:
+def decode_voter_list(found: Mapping[str, Any]) -> VoterSet:
     decode_revision((found["epoch"], found["number"]))
     nodes = tuple(_expect_str(node) for node in found["nodes"])
     copies = tuple(_expect_str(node) for node in found["copies"])
-    keepers = Keepers._read({**found, "nodes": nodes, "copies": copies})
-    if any(type(epoch) is not int for epoch in keepers[5:]):
+    voters = VoterSet._read({**found, "nodes": nodes, "copies": copies})
+    if any(type(epoch) is not int for epoch in voters[5:]):
         raise _invalid_message_error("an epoch is not an integer")
-    return keepers
+    return voters
 
 
 def _expect_str(value: Any) -> str:

@@ -32,7 +32,7 @@ MODE_KEY: Final = "mode"
 FORCED_GOSSIP_REASON: Final = "dwcp.ass.mode is gossip"
 
 
-class Mode:
+class GossipMode:
     """Tracks whether this node is in gossip mode; *forced* keeps it there despite a leader."""
 
     def __init__(self, consensus: StateStore, gossip: GossipStore, *, forced: bool = False) -> None:
@@ -44,7 +44,7 @@ class Mode:
 
     async def run(self) -> None:
         """Probe for a Raft leader every second, entering or leaving gossip mode accordingly."""
-        await self._set_gossip_reason(self.gossip_reason)
+        await self._set_and_publish_reason(self.gossip_reason)
         good = 0
         while not self.forced:
             try:
@@ -53,7 +53,7 @@ class Mode:
                 good = 0
                 if not self.gossip_reason:
                     last = exc.why or exc.what
-                    await self._set_gossip_reason(
+                    await self._set_and_publish_reason(
                         f"no leader has responded for {LEADER_TIMEOUT_SECONDS:g} s ({last})"
                     )
                     logger.warning("switching to gossip mode: %s", self.gossip_reason)
@@ -68,7 +68,7 @@ class Mode:
         if self.gossip_reason and not self.forced:
             exchange = self._gossip.exchange
             await exchange.sync_with(exchange.refresh_peers(), SYNC_TIMEOUT_SECONDS)
-            await self._set_gossip_reason("")
+            await self._set_and_publish_reason("")
             logger.info("a leader is reachable again; leaving gossip mode")
 
     async def others_in_gossip(self) -> list[str]:
@@ -79,7 +79,7 @@ class Mode:
             if await self._gossip.get(prefix_of(id) + MODE_KEY, "eventual") is not None
         ]
 
-    async def _set_gossip_reason(self, why: str) -> None:
+    async def _set_and_publish_reason(self, why: str) -> None:
         self.gossip_reason = why
         _GOSSIP_MODE.set(float(bool(why)))
         key = self._gossip.own_prefix + MODE_KEY

@@ -11,11 +11,11 @@ from novacron.cluster.state.messages import (
     READ,
     WATCH,
     WRITE,
-    decode_change,
-    decode_entry,
     decode_revision,
-    encode_commit,
-    pack,
+    decode_state_change,
+    decode_state_entry,
+    encode_message_body,
+    encode_state_commit,
     raise_for_error,
     unpack,
 )
@@ -51,50 +51,52 @@ class RemoteEngine:
 
     async def get(self, key: str, *, eventual: bool) -> tuple[Entry | None, Revision]:
         """Read the entry for *key* and the current revision through the voter."""
-        response = await self._request(READ, {"key": key, "eventual": eventual})
+        response = await self._send_request_to_voter(READ, {"key": key, "eventual": eventual})
         entry = response["entry"]
         revision = decode_revision(response["revision"])
-        return (None if entry is None else decode_entry(entry)), revision
+        return (None if entry is None else decode_state_entry(entry)), revision
 
     async def page(
         self, prefix: str, after: str, at: Revision | None, *, eventual: bool
     ) -> Page | None:
         """Read a page of entries under *prefix* through the voter; None if *at* was compacted."""
-        response = await self._request(
+        response = await self._send_request_to_voter(
             READ, {"prefix": prefix, "after": after, "at": at and list(at), "eventual": eventual}
         )
         if response["entries"] is None:
             return None
-        entries = tuple(map(decode_entry, response["entries"]))
+        entries = tuple(map(decode_state_entry, response["entries"]))
         return Page(entries, decode_revision(response["revision"]), response["more"])
 
     async def apply(self, ticket: Ticket, commits: Sequence[Commit]) -> Outcome:
         """Send the commits to the voter, which applies them at most once per ticket."""
-        response = await self._request(
+        response = await self._send_request_to_voter(
             WRITE,
             {
                 "writer": ticket.writer,
                 "request": ticket.request,
                 "seen": list(ticket.seen),
-                "commits": [encode_commit(commit) for commit in commits],
+                "commits": [encode_state_commit(commit) for commit in commits],
             },
         )
         made = response["made"]
         return Outcome(decode_revision(response["revision"]), None if made is None else tuple(made))
 
-    async def watch(self, prefix: str, after: Revision) -> _Watch:
+    async def watch(self, prefix: str, after: Revision) -> _RemoteWatch:
         """Open a long-polling watch on the keys under *prefix* through the voter."""
         # A node that no longer holds the state must fail here, so that the next one is tried.
-        await self._request(WATCH, {"prefix": prefix, "after": list(after), "within": 0})
-        return _Watch(self, prefix, after)
+        await self._send_request_to_voter(
+            WATCH, {"prefix": prefix, "after": list(after), "within": 0}
+        )
+        return _RemoteWatch(self, prefix, after)
 
     async def changes(self, prefix: str, after: Revision) -> tuple[Sequence[Change], Revision]:
         """Long-poll the voter for changes; the result is empty if the poll times out."""
         body = {"prefix": prefix, "after": list(after), "within": LONG_POLL_SECONDS}
-        response = await self._request(
-            WATCH, body, within=LONG_POLL_SECONDS + LONG_POLL_GRACE_SECONDS
+        response = await self._send_request_to_voter(
+            WATCH, body, timeout_seconds=LONG_POLL_SECONDS + LONG_POLL_GRACE_SECONDS
         )
-        return [decode_change(row) for row in response["changes"]], decode_revision(
+        return [decode_state_change(row) for row in response["changes"]], decode_revision(
             response["position"]
         )
 
@@ -108,12 +110,18 @@ class RemoteEngine:
         except NovaCronError as exc:
             raise StateUnavailableError(self.name, why=str(exc)) from exc
 
-    async def _request(
-        self, method: str, body: Mapping[str, Any], *, within: float = RESPONSE_TIMEOUT_SECONDS
+    async def _send_request_to_voter(
+        self,
+        method: str,
+        body: Mapping[str, Any],
+        *,
+        timeout_seconds: float = RESPONSE_TIMEOUT_SECONDS,
     ) -> dict[str, Any]:
         session = await self._get_session()
         try:
-            response = unpack(await session.request(method, pack(body), within=within))
+            response = unpack(
+                await session.request(method, encode_message_body(body), within=timeout_seconds)
+            )
         except RequestFailedError as exc:
             # Rejected without effect: the peer runs an older release or is still starting.
             raise StateUnavailableError(self.name, why=str(exc)) from exc
@@ -123,7 +131,7 @@ class RemoteEngine:
         return response
 
 
-class _Watch:
+class _RemoteWatch:
     def __init__(self, engine: RemoteEngine, prefix: str, after: Revision) -> None:
         self._engine = engine
         self._prefix = prefix

@@ -13,9 +13,9 @@ from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.engine import next_epoch
 from novacron.cluster.state.errors import StateError, VoterRefusedError
 from novacron.cluster.state.etcd.engine import init_state
-from novacron.cluster.state.messages import About
+from novacron.cluster.state.messages import VoterReport
 from novacron.cluster.state.mode import PROBE_KEY
-from novacron.cluster.state.service import Service
+from novacron.cluster.state.service import ClusterStateService
 from novacron.cluster.state.store import (
     AWAITS_START_OVER_PREFIX,
     MAX_CHANGES,
@@ -30,7 +30,7 @@ logger = logging.getLogger("novacron.state")
 PROBE_SECONDS: Final = 5.0
 
 
-async def start_over(service: Service, *, others_stay_off: bool) -> None:
+async def start_over(service: ClusterStateService, *, others_stay_off: bool) -> None:
     """Replace a lost cluster state with this node's replica of the records, without VM owners.
 
     Raises VoterRefusedError if it is not lost or *others_stay_off* is false, or another StateError.
@@ -41,12 +41,14 @@ async def start_over(service: Service, *, others_stay_off: bool) -> None:
     available = await _is_state_available(service)
     waiting = (await service.store.list(AWAITS_START_OVER_PREFIX)).entries if available else ()
     if available and not waiting:
-        raise _start_over_error("the cluster state is not lost", "see `novacron cluster status`")
+        raise _reset_refused_error("the cluster state is not lost", "see `novacron cluster status`")
     if not available and not service.external:
-        _check_no_surviving_state(service, reports | {service.node_id: service.status_report()})
+        _refuse_reset_if_state_survives(
+            service, reports | {service.node_id: service.status_report()}
+        )
         _check_peers_accept_reset(service, reports)
     if not others_stay_off:
-        raise _start_over_error(
+        raise _reset_refused_error(
             "VMs would run twice if an unreachable node is still running with the old state",
             "make sure that the unreachable nodes are off, then add --others-stay-off",
         )
@@ -61,7 +63,7 @@ async def start_over(service: Service, *, others_stay_off: bool) -> None:
         await _reset_embedded_state(service, reports)
 
 
-async def _is_state_available(service: Service) -> bool:
+async def _is_state_available(service: ClusterStateService) -> bool:
     if not service.in_cluster.is_set() and service.network.sessions():
         return False
     try:
@@ -71,42 +73,48 @@ async def _is_state_available(service: Service) -> bool:
     return True
 
 
-def _check_no_surviving_state(service: Service, reports: dict[str, About]) -> None:
-    keepers = service.voter_list.current
-    if keepers is None:
+def _refuse_reset_if_state_survives(
+    service: ClusterStateService, reports: dict[str, VoterReport]
+) -> None:
+    voters = service.voter_list.current
+    if voters is None:
         return
-    for node, about in reports.items():
-        if about.failure and not about.revision:
+    for node, report in reports.items():
+        if report.failure and not report.revision:
             continue
         # A learner that restarted without a voter does not respond and cannot be recovered.
-        if (node in keepers.nodes and about.member) or (node in keepers.copies and about.revision):
+        if (node in voters.nodes and report.member) or (node in voters.copies and report.revision):
             name = service.display_name(node)
-            raise _start_over_error(
+            raise _reset_refused_error(
                 f"{name} still has the cluster state",
                 f"run `novacron cluster recover --others-stay-off` on {name}",
             )
-        if keepers.engine == "embedded" and node in keepers.nodes:
-            raise _start_over_error(
+        if voters.engine == "embedded" and node in voters.nodes:
+            raise _reset_refused_error(
                 f"{service.display_name(node)} still has the cluster state", "try again"
             )
 
 
-def _check_peers_accept_reset(service: Service, reports: dict[str, About]) -> None:
+def _check_peers_accept_reset(
+    service: ClusterStateService, reports: dict[str, VoterReport]
+) -> None:
     """Refuse a reset on a non-voter while a voter or learner is up, which would ignore it."""
-    keepers = service.voter_list.current
-    holders = () if keepers is None else (*keepers.nodes, *keepers.copies)
+    voters = service.voter_list.current
+    holders = () if voters is None else (*voters.nodes, *voters.copies)
     if service.node_id in holders:
         return
     for node in holders:
         if node in reports:
-            raise _start_over_error(
+            raise _reset_refused_error(
                 "the other nodes accept a new state only from a voter",
                 f"run this command on {service.display_name(node)}",
             )
 
 
-async def _reset_embedded_state(service: Service, reports: dict[str, About]) -> None:
-    lists = (service.voter_list.current, *(about.keepers for about in reports.values()))
+async def _reset_embedded_state(
+    service: ClusterStateService, reports: dict[str, VoterReport]
+) -> None:
+    lists = (service.voter_list.current, *(report.keepers for report in reports.values()))
     epoch = next_epoch(max((max(one.epoch, one.origin) for one in lists if one), default=0))
     entries = [*service.collections.records().items(), (STARTED_OVER_KEY, _new_reset_marker())]
     embedded = service.embedded
@@ -122,14 +130,14 @@ async def _reset_embedded_state(service: Service, reports: dict[str, About]) -> 
         )
 
 
-async def _reset_external_state(service: Service) -> None:
+async def _reset_external_state(service: ClusterStateService) -> None:
     entries = [*service.collections.records().items(), (STARTED_OVER_KEY, _new_reset_marker())]
     failure = None
     for engine in service.external:
         try:
             with trio.fail_after(PROBE_SECONDS):
-                if await engine.has_state():
-                    raise _start_over_error(
+                if await engine.has_cluster_state():
+                    raise _reset_refused_error(
                         "the external etcd still has the cluster state", "try again"
                     )
         except VoterRefusedError:
@@ -140,7 +148,7 @@ async def _reset_external_state(service: Service) -> None:
         await write_entries(engine.member, entries)
         await init_state(engine.member)
         return
-    raise _start_over_error(
+    raise _reset_refused_error(
         f"the external etcd is unreachable ({failure or 'timeout'})", "start etcd, then try again"
     )
 
@@ -150,5 +158,5 @@ def _new_reset_marker() -> bytes:
     return secrets.token_hex(8).encode()
 
 
-def _start_over_error(why: str, remedy: str) -> VoterRefusedError:
+def _reset_refused_error(why: str, remedy: str) -> VoterRefusedError:
     return VoterRefusedError("cannot start over with a new cluster state", why=why, remedy=remedy)

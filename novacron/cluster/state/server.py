@@ -9,7 +9,7 @@ from typing import Any, Final
 import trio
 
 from novacron.cluster.collections.collection import VOTERS_ONLY_PREFIX
-from novacron.cluster.state.engine import Engine, EngineWatch, Ticket
+from novacron.cluster.state.engine import EngineWatch, StateEngine, Ticket
 from novacron.cluster.state.errors import (
     StateInvalidError,
     StateUnavailableError,
@@ -17,12 +17,12 @@ from novacron.cluster.state.errors import (
 )
 from novacron.cluster.state.messages import (
     MAX_RESPONSE_BYTES,
-    decode_commit,
+    build_error_response,
     decode_revision,
-    encode_change,
-    encode_entry,
-    error_response,
-    pack,
+    decode_state_commit,
+    encode_message_body,
+    encode_state_change,
+    encode_state_entry,
     unpack,
 )
 from novacron.cluster.state.store import (
@@ -50,7 +50,7 @@ class StateServer:
 
     def __init__(
         self,
-        engine: Callable[[], Engine | None],
+        engine: Callable[[], StateEngine | None],
         is_voter: Callable[[str], bool],
         is_learner: Callable[[str], bool] = lambda node_id: False,
     ) -> None:
@@ -61,19 +61,23 @@ class StateServer:
         self._draining = self._closed = False
         self._watches: dict[tuple[PeerSession, str, Revision], tuple[EngineWatch, float]] = {}
 
-    async def read(self, session: PeerSession, body: bytes) -> bytes:
-        return await self._dispatch(body, self._read)
+    async def handle_read_request(self, session: PeerSession, body: bytes) -> bytes:
+        return await self._decode_and_run_request(body, self._read_key_or_page)
 
-    async def write(self, session: PeerSession, body: bytes) -> bytes:
-        return await self._dispatch(body, partial(self._write, session.node_id))
+    async def handle_write_request(self, session: PeerSession, body: bytes) -> bytes:
+        return await self._decode_and_run_request(
+            body, partial(self._apply_peer_commits, session.node_id)
+        )
 
-    async def watch(self, session: PeerSession, body: bytes) -> bytes:
-        async def changes(engine: Engine, request: Mapping[str, Any]) -> dict[str, Any]:
-            return await self._poll_changes(session, engine, request)
+    async def handle_watch_request(self, session: PeerSession, body: bytes) -> bytes:
+        async def poll_session_watch(
+            engine: StateEngine, request: Mapping[str, Any]
+        ) -> dict[str, Any]:
+            return await self._long_poll_changes(session, engine, request)
 
-        return await self._dispatch(body, changes)
+        return await self._decode_and_run_request(body, poll_session_watch)
 
-    async def _dispatch(self, body: bytes, handler: Any) -> bytes:
+    async def _decode_and_run_request(self, body: bytes, handler: Any) -> bytes:
         try:
             engine = self._engine()
             if engine is None:
@@ -85,35 +89,37 @@ class StateServer:
                     "a peer sent an invalid cluster state message", why=repr(exc)
                 ) from exc
         except NovaCronError as exc:
-            response = error_response(exc)
-        return pack(response)
+            response = build_error_response(exc)
+        return encode_message_body(response)
 
-    async def _read(self, engine: Engine, request: Mapping[str, Any]) -> dict[str, Any]:
+    async def _read_key_or_page(
+        self, engine: StateEngine, request: Mapping[str, Any]
+    ) -> dict[str, Any]:
         eventual = bool(request["eventual"])
         if "key" in request:
             check_key(request["key"])
             entry, revision = await engine.get(request["key"], eventual=eventual)
-            return {"entry": entry and encode_entry(entry), "revision": list(revision)}
+            return {"entry": entry and encode_state_entry(entry), "revision": list(revision)}
         at = request["at"] and decode_revision(request["at"])
         page = await engine.page(
             str(request["prefix"]), str(request["after"]), at, eventual=eventual
         )
         if page is None:
             return {"entries": None}
-        kept = _count_fitting(page.entries)
+        fitting = _count_fitting(page.entries)
         return {
-            "entries": [encode_entry(entry) for entry in page.entries[:kept]],
+            "entries": [encode_state_entry(entry) for entry in page.entries[:fitting]],
             "revision": list(page.revision),
-            "more": page.more or kept < len(page.entries),
+            "more": page.more or fitting < len(page.entries),
         }
 
-    async def _write(
-        self, sender: str, engine: Engine, request: Mapping[str, Any]
+    async def _apply_peer_commits(
+        self, sender: str, engine: StateEngine, request: Mapping[str, Any]
     ) -> dict[str, Any]:
-        commits = [decode_commit(row) for row in request["commits"]]
+        commits = [decode_state_commit(row) for row in request["commits"]]
         for commit in commits:
             check_commit(commit.expected, commit.changes)
-            if not all(self._may_change(sender, one.key) for one in commit.changes):
+            if not all(self._sender_may_change_key(sender, one.key) for one in commit.changes):
                 raise voter_required_error()
         check_key(request["writer"])
         ticket = Ticket(
@@ -123,20 +129,20 @@ class StateServer:
         made = None if outcome.made is None else list(outcome.made)
         return {"made": made, "revision": list(outcome.revision)}
 
-    def _may_change(self, sender: str, key: str) -> bool:
+    def _sender_may_change_key(self, sender: str, key: str) -> bool:
         if key.startswith(CLUSTER_PREFIX) and self._is_learner(sender):
             return True
         return not key.startswith((VOTERS_ONLY_PREFIX, CLUSTER_PREFIX)) or self._is_voter(sender)
 
-    async def _poll_changes(
-        self, session: PeerSession, engine: Engine, request: Mapping[str, Any]
+    async def _long_poll_changes(
+        self, session: PeerSession, engine: StateEngine, request: Mapping[str, Any]
     ) -> dict[str, Any]:
         if self._draining:
             raise StateUnavailableError("this node is stopping")
         prefix, after = str(request["prefix"]), decode_revision(request["after"])
         await self._close_idle_watches()
-        kept = self._watches.pop((session, prefix, after), None)
-        watch = kept[0] if kept else await engine.watch(prefix, after)
+        existing = self._watches.pop((session, prefix, after), None)
+        watch = existing[0] if existing else await engine.watch(prefix, after)
         found: Sequence[Change] = ()
         position = after
         try:
@@ -165,7 +171,10 @@ class StateServer:
             self._watches[place] = (watch, trio.current_time() + WATCH_IDLE_SECONDS)
             if twin is not None:
                 await twin[0].aclose()
-        return {"changes": [encode_change(change) for change in found], "position": list(position)}
+        return {
+            "changes": [encode_state_change(change) for change in found],
+            "position": list(position),
+        }
 
     def drain(self) -> None:
         """End all long polls, since a session closes only when nothing is in flight."""

@@ -13,7 +13,7 @@ import trio
 
 from novacron.cluster.collections.service import Collections
 from novacron.cluster.members import CERTIFICATES, MemberSync
-from novacron.cluster.state.backup import Backups
+from novacron.cluster.state.backup import ClusterBackups
 from novacron.cluster.state.bootstrap import (
     START_OVER_COMMAND,
     find_cluster_state,
@@ -21,7 +21,7 @@ from novacron.cluster.state.bootstrap import (
 )
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.embedded import EmbeddedState
-from novacron.cluster.state.engine import Engine
+from novacron.cluster.state.engine import StateEngine
 from novacron.cluster.state.errors import (
     StateError,
     StateUnavailableError,
@@ -34,19 +34,19 @@ from novacron.cluster.state.etcd.member import Member
 from novacron.cluster.state.gossip.store import GossipStore
 from novacron.cluster.state.hybrid import HybridStore
 from novacron.cluster.state.messages import (
-    ABOUT,
+    ASSIGN_MEMBER_METHOD,
     READ,
-    SEAT,
+    REPORT_METHOD,
     WATCH,
     WRITE,
-    About,
-    Keepers,
-    Seating,
-    error_response,
-    pack,
+    MemberConfig,
+    VoterReport,
+    VoterSet,
+    build_error_response,
+    encode_message_body,
     unpack,
 )
-from novacron.cluster.state.mode import FORCED_GOSSIP_REASON, Mode
+from novacron.cluster.state.mode import FORCED_GOSSIP_REASON, GossipMode
 from novacron.cluster.state.remote import RemoteEngine
 from novacron.cluster.state.server import StateServer
 from novacron.cluster.state.succession import outdates_etcd, same_store
@@ -55,7 +55,7 @@ from novacron.cluster.state.voters.addresses import PeerUrlUpdater
 from novacron.cluster.state.voters.eligibility import Eligibility, EligibilityProbe
 from novacron.cluster.state.voters.handover import copy_to_etcd
 from novacron.cluster.state.voters.maintenance import restart_if_outdated, run_maintenance
-from novacron.cluster.state.voters.process import Voter
+from novacron.cluster.state.voters.process import EtcdProcess
 from novacron.cluster.state.voters.reconciler import VOTER_LIST_KEY, MembershipReconciler
 from novacron.config.dwcp import AssSettings
 from novacron.data_directory import DataDirectory
@@ -78,7 +78,7 @@ UNLISTED_GRACE_SECONDS: Final = 60.0
 """A member that is being added is briefly missing from the voter list."""
 
 
-class Service:
+class ClusterStateService:
     """Runs the cluster state on this node, which peers reach at *address* (``host[:port]``)."""
 
     def __init__(
@@ -98,9 +98,9 @@ class Service:
         self.state_file = directory.state / "state.db"
         self._eligibility_probe = EligibilityProbe(security, address, settings.port)
         self.eligibility = Eligibility("", "", "the node is still starting")
-        self.voter = Voter(directory, node_id, security, self._write_deny_list)
+        self.voter = EtcdProcess(directory, node_id, security, self._write_deny_list)
         self._serials: dict[str, str] = {}
-        self._admitted = ("", 0.0)
+        self._pending_learner = ("", 0.0)
         self.embedded: EmbeddedState | None = None
         self.file_epoch = 0
         self.external: list[EtcdEngine] = []
@@ -112,7 +112,7 @@ class Service:
         self.in_cluster = trio.Event()
         """Set once :attr:`store` is the cluster's state rather than a standalone file."""
         self._gossip = GossipStore(node_id, network)
-        self.mode = Mode(consensus, self._gossip, forced=settings.mode == "gossip")
+        self.mode = GossipMode(consensus, self._gossip, forced=settings.mode == "gossip")
         self.store = HybridStore(consensus, self._gossip, self.mode)
         self.collections = Collections(
             self.store,
@@ -124,8 +124,8 @@ class Service:
         self.voter_list = VoterList(
             directory, self._clusters, network, self.status_report, self._discard_outdated_state
         )
-        self.backups = Backups(self.store, self.collections, self.engines, self._clusters)
-        self.server = StateServer(self._own_engine, self.is_voter, self._is_learner)
+        self.backups = ClusterBackups(self.store, self.collections, self.engines, self._clusters)
+        self.server = StateServer(self._local_state_engine, self.is_voter, self._is_learner)
         self.reconciler = MembershipReconciler(
             node_id,
             network,
@@ -136,32 +136,32 @@ class Service:
             self.members.is_removal_confirmed,
         )
         self.handlers: Mapping[str, RequestHandler] = {
-            ABOUT: self.voter_list.handle_report,
-            READ: partial(self._serve, self.server.read),
-            WRITE: partial(self._serve, self.server.write),
-            WATCH: partial(self._serve, self.server.watch),
-            SEAT: self.handle_member_request,
+            REPORT_METHOD: self.voter_list.handle_report,
+            READ: partial(self._serve_if_state_is_current, self.server.handle_read_request),
+            WRITE: partial(self._serve_if_state_is_current, self.server.handle_write_request),
+            WATCH: partial(self._serve_if_state_is_current, self.server.handle_watch_request),
+            ASSIGN_MEMBER_METHOD: self.handle_member_request,
             **self._gossip.exchange.handlers,
         }
         self._has_leader = False
         self._revision = 0
-        self._verified = False
+        self._etcd_data_verified = False
         self._reconcile_scope = trio.CancelScope()
         self._reconcile_lock = trio.Lock()
-        self._bootstrap_failure = ""
+        self._etcd_migration_failure = ""
         self._crl_failure = ""
-        self._idle_since: float | None = None
+        self._unlisted_since: float | None = None
         self._nursery: trio.Nursery | None = None
-        network.watch_expulsions(self._on_expelled)
+        network.watch_expulsions(self._record_expelled_node)
 
-    def engines(self) -> Sequence[Engine]:
+    def engines(self) -> Sequence[StateEngine]:
         """Return the endpoints through which this node can reach the state, its own first."""
         if self.external:
             return self.external
-        found: list[Engine] = [] if (own := self._own_engine()) is None else [own]
-        keepers = self.voter_list.current
-        if self.active_file is None and keepers is not None:
-            for node in keepers.nodes:
+        found: list[StateEngine] = [] if (own := self._local_state_engine()) is None else [own]
+        voter_set = self.voter_list.current
+        if self.active_file is None and voter_set is not None:
+            for node in voter_set.nodes:
                 if node != self.node_id:
                     if node not in self._remote:
                         self._remote[node] = RemoteEngine(node, self.network)
@@ -171,31 +171,33 @@ class Service:
     @property
     def active_file(self) -> EmbeddedState | None:
         """The local state file, unless the cluster's state has superseded it."""
-        keepers = self.voter_list.current
-        return self.embedded if keepers is None or self._uses_state_file() else None
+        voter_set = self.voter_list.current
+        return self.embedded if voter_set is None or self._state_belongs_in_local_file() else None
 
-    def _own_engine(self) -> Engine | None:
+    def _local_state_engine(self) -> StateEngine | None:
         """Return the local state file or etcd, if this node may serve the state from it."""
         if self.active_file is not None:
             return self.active_file
-        keepers = self.voter_list.current
-        votes = keepers is not None and self.node_id in keepers.nodes
-        return self._local if votes and self.voter.running and self._verified else None
+        voter_set = self.voter_list.current
+        votes = voter_set is not None and self.node_id in voter_set.nodes
+        return self._local if votes and self.voter.running and self._etcd_data_verified else None
 
     def is_voter(self, node_id: str) -> bool:
         """Return whether a node stores the state, as an etcd voter or in its file."""
-        keepers = self.voter_list.current
-        if keepers is None:
+        voter_set = self.voter_list.current
+        if voter_set is None:
             return node_id == self.node_id and self.active_file is not None
-        return node_id in keepers.nodes
+        return node_id in voter_set.nodes
 
     def _is_learner(self, node_id: str) -> bool:
         return self.voter_list.current is not None and node_id in self.voter_list.current.copies
 
-    async def _serve(self, handler: RequestHandler, session: PeerSession, body: bytes) -> bytes:
+    async def _serve_if_state_is_current(
+        self, handler: RequestHandler, session: PeerSession, body: bytes
+    ) -> bytes:
         if not await self.voter_list.may_serve(session):
             error = StateUnavailableError("this node does not have the current cluster state")
-            return pack(error_response(error))
+            return encode_message_body(build_error_response(error))
         return await handler(session, body)
 
     @property
@@ -203,10 +205,10 @@ class Service:
         """Whether this node's file holds the cluster's state rather than a standalone one."""
         return self.active_file is not None and self.voter_list.current is not None
 
-    def _uses_state_file(self) -> bool:
-        keepers = self.voter_list.current
-        if keepers is not None:
-            return keepers.engine == "embedded" and keepers.nodes == (self.node_id,)
+    def _state_belongs_in_local_file(self) -> bool:
+        voter_set = self.voter_list.current
+        if voter_set is not None:
+            return voter_set.engine == "embedded" and voter_set.nodes == (self.node_id,)
         return self.is_founder or self._security.certificates.joined is None
 
     @property
@@ -226,9 +228,9 @@ class Service:
             return
         await trio.to_thread.run_sync(self.voter_list.load)
         await self.collections.open()
-        seating = await trio.to_thread.run_sync(lambda: self.voter.member_config)
+        member_config = await trio.to_thread.run_sync(lambda: self.voter.member_config)
         # A new file would be a second, empty state.
-        if self._uses_state_file() and (
+        if self._state_belongs_in_local_file() and (
             self.voter_list.current is None or self.state_file.exists()
         ):
             embedded = EmbeddedState(self.state_file, self.directory)
@@ -239,7 +241,7 @@ class Service:
                 await embedded.close()
             else:
                 self.embedded, self.file_epoch = embedded, head.epoch
-                if seating is not None:
+                if member_config is not None:
                     # The migration to etcd was interrupted, so etcd's data may be partial.
                     await self.voter.remove_member()
 
@@ -273,27 +275,27 @@ class Service:
             nursery.start_soon(self.voter_list.run)
             nursery.start_soon(find_cluster_state, self)
             await self._start_voter(nursery)
-            nursery.start_soon(self._run_reconciler)
+            nursery.start_soon(self._run_membership_reconciler)
             nursery.start_soon(self._monitor_etcd)
             nursery.start_soon(PeerUrlUpdater(self, self._security).run)
 
     async def _start_voter(self, nursery: trio.Nursery) -> None:
         """Start the local etcd, discarding its data if a learner has a newer revision."""
         # A sole voter forms a quorum by itself, even with data from a backup, so ask the learners.
-        keepers, copied = self.voter_list.current, 0
-        if keepers is not None and keepers.nodes == (self.node_id,) and keepers.copies:
-            reports = await self.voter_list.collect_reports(keepers.copies)
-            if self.voter_list.current == keepers:
-                copied = max((about.revision for about in reports.values()), default=0)
+        voter_set, copied = self.voter_list.current, 0
+        if voter_set is not None and voter_set.nodes == (self.node_id,) and voter_set.copies:
+            reports = await self.voter_list.collect_reports(voter_set.copies)
+            if self.voter_list.current == voter_set:
+                copied = max((report.revision for report in reports.values()), default=0)
         nursery.start_soon(self.voter.run)
         if copied and self.voter.member_config is not None and not self.voter.has_lost_data:
             with contextlib.suppress(StateError):
                 await self.voter.wait_started()
-                if (await self.voter.member.get_status()).revision < copied:
+                if (await self.voter.member.get_etcd_status()).revision < copied:
                     await self.quarantine_etcd()
-        self._verified = True
+        self._etcd_data_verified = True
 
-    async def _run_reconciler(self) -> None:
+    async def _run_membership_reconciler(self) -> None:
         while True:
             with trio.CancelScope() as self._reconcile_scope:
                 async with self._reconcile_lock:
@@ -308,14 +310,14 @@ class Service:
             self._reconcile_scope.cancel()
             yield
 
-    async def _discard_outdated_state(self, known: Keepers | None, offered: Keepers) -> None:
+    async def _discard_outdated_state(self, known: VoterSet | None, offered: VoterSet) -> None:
         """Stop using local state that the *offered* voter list supersedes."""
-        another = known is None or not same_store(offered, known)
+        state_changed = known is None or not same_store(offered, known)
         named = offered.engine == "embedded" and offered.nodes == (self.node_id,)
         if self.embedded is not None and not (named and offered.epoch == self.file_epoch):
             logger.info("the cluster already has a state; ignoring this node's state file")
             self._reconcile_scope.cancel()
-            unused, self.embedded, another = self.embedded, None, True
+            unused, self.embedded, state_changed = self.embedded, None, True
             if named:
                 # Otherwise the next boot would mistake it for the lost file.
                 with contextlib.suppress(NovaCronError):
@@ -327,13 +329,13 @@ class Service:
             and outdates_etcd(offered, known, self.node_id)
         ):
             self._reconcile_scope.cancel()
-            another = True
+            state_changed = True
             await (
                 self.quarantine_etcd()
                 if known.nodes == (self.node_id,)
                 else self.voter.remove_member()
             )
-        if another:
+        if state_changed:
             self._consensus.forget_revisions()
             self.collections.reload()
 
@@ -341,16 +343,18 @@ class Service:
         """Remove this node's etcd member, keeping its data in quarantine for the operator."""
         await self.voter.stop()
         with contextlib.suppress(OSError):
-            kept = await trio.to_thread.run_sync(self.directory.quarantine, self.voter.directory)
-            logger.warning("moved this node's outdated etcd data to %s", kept)
+            quarantined = await trio.to_thread.run_sync(
+                self.directory.quarantine, self.voter.directory
+            )
+            logger.warning("moved this node's outdated etcd data to %s", quarantined)
         await self.voter.remove_member()
 
-    def _on_expelled(self, node_id: str, why: NovaCronError) -> None:
+    def _record_expelled_node(self, node_id: str, why: NovaCronError) -> None:
         self.reconciler.expelled.add(node_id)
 
     async def close(self) -> None:
         """Stop the local etcd, and close its connections and the state file."""
-        self.network.unwatch_expulsions(self._on_expelled)
+        self.network.unwatch_expulsions(self._record_expelled_node)
         await self.voter.stop()
         await self._close_connections()
         if self.embedded is not None:
@@ -364,14 +368,14 @@ class Service:
                 try:
                     # An etcd started without a quorum accepts connections but does not respond.
                     with trio.fail_after(STATUS_TIMEOUT_SECONDS):
-                        status = await self.voter.member.get_status()
+                        status = await self.voter.member.get_etcd_status()
                     self._has_leader, self._revision = status.leader != 0, status.revision
-                    self._bootstrap_failure = ""
+                    self._etcd_migration_failure = ""
                     await run_maintenance(self.voter, status)
                 except (StateError, trio.TooSlowError) as exc:
                     self._has_leader, self._revision = False, 0
                     logger.debug("local etcd check failed: %s", exc)
-                await restart_if_outdated(self.voter, self._restart_position())
+                await restart_if_outdated(self.voter, self._position_in_restart_order())
             if self.voter.member_config is not None:
                 _VOTES.set(float(self._has_leader))
             await self._remove_if_unlisted()
@@ -382,13 +386,13 @@ class Service:
 
     async def admit_learner(self, node_id: str) -> None:
         """Let a new learner connect to this node's etcd before it appears on the voter list."""
-        self._admitted = node_id, time.monotonic() + UNLISTED_GRACE_SECONDS
+        self._pending_learner = node_id, time.monotonic() + UNLISTED_GRACE_SECONDS
         await self._update_deny_list()
 
     def _write_deny_list(self) -> None:
         """Write the list of certificates that etcd must reject. Blocks."""
-        keepers, (admitted, until) = self.voter_list.current, self._admitted
-        allowed = {self.node_id, *((*keepers.nodes, *keepers.copies) if keepers else ())}
+        voter_set, (admitted, until) = self.voter_list.current, self._pending_learner
+        allowed = {self.node_id, *((*voter_set.nodes, *voter_set.copies) if voter_set else ())}
         if time.monotonic() < until:
             allowed.add(admitted)
         self.voter.deny_list.update(allowed, self._serials)
@@ -406,41 +410,41 @@ class Service:
         else:
             self._crl_failure = ""
 
-    def _restart_position(self) -> int:
-        keepers = self.voter_list.current
-        nodes = keepers.nodes if keepers is not None else ()
+    def _position_in_restart_order(self) -> int:
+        voter_set = self.voter_list.current
+        nodes = voter_set.nodes if voter_set is not None else ()
         return nodes.index(self.node_id) if self.node_id in nodes else len(nodes)
 
     @property
     def health_problem(self) -> str:
         """The problem to report in the health check, or an empty string."""
-        keepers = self.voter_list.current
+        voter_set = self.voter_list.current
         if self.active_file is not None:
-            failure = self._etcd_failure()
+            failure = self._why_etcd_fails()
             return f"etcd is not running on this node: {failure}" if failure else ""
-        if keepers is not None and not any(map(self.network.session, keepers.nodes)):
+        if voter_set is not None and not any(map(self.network.session, voter_set.nodes)):
             for node in self.voter_list.unconfirmed_lists():
                 return f"{self.display_name(node)} reports a different voter list, which no known voter confirms"
-        if keepers is None or self.node_id not in keepers.nodes:
+        if voter_set is None or self.node_id not in voter_set.nodes:
             return ""
         if self.voter.running:
             return "" if self._has_leader else "cannot reach a quorum"
-        return f"etcd is not running on this node: {self._etcd_failure() or 'still starting'}"
+        return f"etcd is not running on this node: {self._why_etcd_fails() or 'still starting'}"
 
-    def _etcd_failure(self) -> str:
+    def _why_etcd_fails(self) -> str:
         if self.active_file is not None:
-            return self.voter.failure or self._bootstrap_failure
-        keepers = self.voter_list.current
+            return self.voter.failure or self._etcd_migration_failure
+        voter_set = self.voter_list.current
         if (
-            keepers is not None
-            and self.node_id in keepers.nodes
+            voter_set is not None
+            and self.node_id in voter_set.nodes
             and self.voter.member_config is None
         ):
             missing = f"{DATA_MISSING} from {self.directory.state}"
-            if len(keepers.nodes) > 1:
+            if len(voter_set.nodes) > 1:
                 return missing
-            if keepers.copies:
-                copy = self.display_name(keepers.copies[0])
+            if voter_set.copies:
+                copy = self.display_name(voter_set.copies[0])
                 return f"{missing}; run `novacron cluster recover` on {copy}, which has a copy"
             return f"{missing}; restore it, or run `{START_OVER_COMMAND}`"
         failure, why_not = self.voter.failure, self.eligibility.why_not
@@ -450,28 +454,28 @@ class Service:
 
     async def _remove_if_unlisted(self) -> None:
         """Delete the local etcd member if the cluster removed it while this node was down."""
-        keepers = self.voter_list.current
+        voter_set = self.voter_list.current
         now = trio.current_time()
         if (
-            keepers is None
+            voter_set is None
             or self.active_file is not None
-            or self.node_id in (*keepers.nodes, *keepers.copies)
+            or self.node_id in (*voter_set.nodes, *voter_set.copies)
             or self.voter.member_config is None
         ):
-            self._idle_since = None
+            self._unlisted_since = None
         elif self._has_leader:
-            self._idle_since = None
+            self._unlisted_since = None
             try:
                 _, revision = await self._local.get(VOTER_LIST_KEY, eventual=True)
             except StateError:
                 return
-            if revision.epoch < keepers.epoch:
+            if revision.epoch < voter_set.epoch:
                 # The cluster was recovered without this member, and any that returned with it.
                 logger.warning("removing this node's outdated copy of the cluster state")
                 await self.voter.remove_member()
-        elif self._idle_since is None:
-            self._idle_since = now
-        elif now - self._idle_since > UNLISTED_GRACE_SECONDS:
+        elif self._unlisted_since is None:
+            self._unlisted_since = now
+        elif now - self._unlisted_since > UNLISTED_GRACE_SECONDS:
             logger.info("this node is no longer an etcd member; removing its data")
             await self.voter.remove_member()
 
@@ -484,15 +488,15 @@ class Service:
     def is_etcd_running(self) -> bool:
         return self.voter.running
 
-    def status_report(self) -> About:
+    def status_report(self) -> VoterReport:
         """Return this node's report on its etcd member and its ability to vote."""
-        seating = None if self.voter.has_lost_data else self.voter.member_config
+        member_config = None if self.voter.has_lost_data else self.voter.member_config
         state = "down"
         if self.voter.running:
             state = "serves" if self._has_leader else "runs"
         url, version, why_not = self.eligibility
-        member = 0 if seating is None else seating.id
-        return About(
+        member = 0 if member_config is None else member_config.id
+        return VoterReport(
             self.voter_list.current,
             url,
             version,
@@ -501,9 +505,9 @@ class Service:
             state,
             self.reconciler.is_leader,
             self.reconciler.pending_change if self.reconciler.is_leader else "",
-            self._etcd_failure(),
+            self._why_etcd_fails(),
             self._revision if self.voter.running else 0,
-            "" if seating is None else seating.url,
+            "" if member_config is None else member_config.url,
         )
 
     def display_name(self, node_id: str) -> str:
@@ -518,13 +522,13 @@ class Service:
         self._nursery.start_soon(partial(self.voter.run, alone=alone))
         await self.voter.wait_started()
 
-    async def adopt_file(self, embedded: EmbeddedState, keepers: Keepers) -> None:
+    async def adopt_file(self, embedded: EmbeddedState, voter_set: VoterSet) -> None:
         """Switch the cluster state from etcd to the file *embedded*."""
         with trio.CancelScope(shield=True):
             async with self.reconciler_paused():
-                self.embedded, self.file_epoch = embedded, keepers.epoch
+                self.embedded, self.file_epoch = embedded, voter_set.epoch
                 # List first: until it names the file, a crash leaves etcd's data as the only copy.
-                await self.voter_list.adopt(keepers)
+                await self.voter_list.adopt(voter_set)
                 self.collections.reload()
                 await self.voter.remove_member()
 
@@ -533,15 +537,17 @@ class Service:
         embedded = self.embedded
         assert embedded is not None
         url = self.eligibility.url
-        seating = Seating(url, f"{self.node_id}={url}", True, 0)
-        await self._start_member(seating)
+        member_config = MemberConfig(url, f"{self.node_id}={url}", True, 0)
+        await self._start_new_etcd_member(member_config)
         try:
             await self.voter.wait_started()
         except VoterError as exc:
-            self._bootstrap_failure = f"no response ({exc.why})"
+            self._etcd_migration_failure = f"no response ({exc.why})"
             raise
-        self._bootstrap_failure = ""
-        await self.voter.save_config(seating._replace(id=(await self.voter.member.get_status()).id))
+        self._etcd_migration_failure = ""
+        await self.voter.save_config(
+            member_config._replace(id=(await self.voter.member.get_etcd_status()).id)
+        )
         embedded.frozen = True
         try:
             await copy_to_etcd(embedded, self.voter.member)
@@ -562,28 +568,32 @@ class Service:
             request = unpack(body)["seating"]
             # The leader may have published its list a moment ago.
             await self.voter_list.fetch_report(session.node_id)
-            keepers = self.voter_list.current
-            if keepers is None or keepers.engine != "etcd" or session.node_id not in keepers.nodes:
+            voter_set = self.voter_list.current
+            if (
+                voter_set is None
+                or voter_set.engine != "etcd"
+                or session.node_id not in voter_set.nodes
+            ):
                 raise voter_required_error()
             if request is None:
                 await self.voter.remove_member()
             else:
-                await self._start_member(Seating._read(request))
+                await self._start_new_etcd_member(MemberConfig._read(request))
         except NovaCronError as exc:
-            return pack(error_response(exc))
-        return pack({})
+            return encode_message_body(build_error_response(exc))
+        return encode_message_body({})
 
-    async def _start_member(self, seating: Seating) -> None:
+    async def _start_new_etcd_member(self, member_config: MemberConfig) -> None:
         assert self._nursery is not None
-        await self.voter.init_member(seating)
+        await self.voter.init_member(member_config)
         self._has_leader = False
         self._nursery.start_soon(self.voter.run)
 
     def statistics(self) -> dict[str, Any]:
         """Return the state's engine, its voters and whether this node is one of them."""
-        keepers = self.voter_list.current
+        voter_set = self.voter_list.current
         return {
-            "engine": keepers.engine if keepers is not None else "embedded",
-            "keepers": list(keepers.nodes) if keepers is not None else [],
-            "votes": self._own_engine() is not None,
+            "engine": voter_set.engine if voter_set is not None else "embedded",
+            "keepers": list(voter_set.nodes) if voter_set is not None else [],
+            "votes": self._local_state_engine() is not None,
         }

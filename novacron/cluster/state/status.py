@@ -7,8 +7,8 @@ import trio
 from novacron.cluster.state.bootstrap import START_OVER_COMMAND
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.state.etcd.engine import NO_STATE
-from novacron.cluster.state.messages import About, Keepers
-from novacron.cluster.state.service import DATA_MISSING, Service
+from novacron.cluster.state.messages import VoterReport, VoterSet
+from novacron.cluster.state.service import DATA_MISSING, ClusterStateService
 from novacron.cluster.state.voters.core import MemberState, describe_fault_tolerance, has_quorum
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
@@ -18,7 +18,7 @@ CONNECT_TIMEOUT_SECONDS = 1.0
 _STANDALONE_REASON = "standalone node; the cluster state is in a local file"
 
 
-async def cluster_status(service: Service) -> JsonObject:
+async def build_cluster_status(service: ClusterStateService) -> JsonObject:
     view, failures = (
         (await _external_status(service), [])
         if service.external
@@ -32,140 +32,150 @@ async def cluster_status(service: Service) -> JsonObject:
     return view | {"why": "; ".join([view["why"], *failures])}
 
 
-async def _managed_status(service: Service) -> tuple[JsonObject, list[str]]:
+async def _managed_status(service: ClusterStateService) -> tuple[JsonObject, list[str]]:
     """Return the status of a state hosted by the nodes, and a message per failing etcd."""
     rows = service.network.nodes()
     names = {row["node_id"]: row["name"] or row["node_id"][:8] for row in rows}
-    keepers = service.voter_list.current
-    if keepers is None:
+    voter_set = service.voter_list.current
+    if voter_set is None:
         if service.embedded is None:
-            return _build_status(
+            return _build_cluster_status_json(
                 "unknown", "no peer has reported where the cluster state is yet", [], [], "", ""
             ), []
-        why = _STANDALONE_REASON if len(rows) < 2 else _why_not_bootstrapped(service)
-        keepers = Keepers(0, 0, "embedded", (service.node_id,))
-    elif keepers.engine == "embedded":
+        why = _STANDALONE_REASON if len(rows) < 2 else _why_state_not_bootstrapped(service)
+        voter_set = VoterSet(0, 0, "embedded", (service.node_id,))
+    elif voter_set.engine == "embedded":
         why = "the cluster state is in a file on one node"
     else:
-        why = f"etcd replicates the cluster state on {len(names.keys() & keepers.nodes)} of {len(rows)} nodes"
-    members = [*keepers.nodes, *keepers.copies]
+        why = f"etcd replicates the cluster state on {len(names.keys() & voter_set.nodes)} of {len(rows)} nodes"
+    members = [*voter_set.nodes, *voter_set.copies]
     for node in members:
         if node in service.network.members.removed:
             # A reinstalled host may have reused the name.
             names[node] = f"{service.network.members.name_of(node)} (removed)"
             why += f"; the next eligible node will replace {names[node]}"
     others = [row["node_id"] for row in rows if row["node_id"] not in members]
-    reports = await _collect_reports(service, [*members, *others[:MAX_NON_MEMBERS_QUERIED]])
-    seats = [
+    reports = await _collect_voter_reports(service, [*members, *others[:MAX_NON_MEMBERS_QUERIED]])
+    member_states = [
         MemberState(
             node,
-            node in keepers.copies,
+            node in voter_set.copies,
             True,
-            0.0 if _is_member_up(keepers, node, reports) else 1.0,
+            0.0 if _is_member_up(voter_set, node, reports) else 1.0,
         )
         for node in members
     ]
-    leader = _find_leader(keepers, seats, reports)
+    leader = _find_leader(voter_set, member_states, reports)
     failures = [
-        f"{'etcd' if keepers.engine == 'etcd' or _is_member_up(keepers, node, reports) else 'the state file'} on {names.get(node, node[:8])} is failing: {reports[node].failure}"
+        f"{'etcd' if voter_set.engine == 'etcd' or _is_member_up(voter_set, node, reports) else 'the state file'} on {names.get(node, node[:8])} is failing: {reports[node].failure}"
         for node in members
         if node in reports and reports[node].failure
     ]
-    view = _build_status(
-        "raft" if keepers.engine == "etcd" else "embedded",
+    view = _build_cluster_status_json(
+        "raft" if voter_set.engine == "etcd" else "embedded",
         why,
-        [_member_row(seat, names, reports.get(seat.node), leader) for seat in seats],
-        [_non_member_row(node, names, reports.get(node)) for node in others],
-        describe_fault_tolerance(seats, names, len(others)),
-        next((about.next for about in reports.values() if about.leads and about.next), ""),
+        [
+            _member_status_row(member, names, reports.get(member.node), leader)
+            for member in member_states
+        ],
+        [_non_member_status_row(node, names, reports.get(node)) for node in others],
+        describe_fault_tolerance(member_states, names, len(others)),
+        next((report.next for report in reports.values() if report.leads and report.next), ""),
     )
     return view, failures
 
 
-def _why_not_bootstrapped(service: Service) -> str:
+def _why_state_not_bootstrapped(service: ClusterStateService) -> str:
     if service.is_founder:
         return "waiting for peers to report whether a cluster state already exists"
     return "the state is not shared: with external certificates, dwcp.ass.founder must be set on one node"
 
 
-async def _collect_reports(service: Service, nodes: list[str]) -> dict[str, About]:
+async def _collect_voter_reports(
+    service: ClusterStateService, nodes: list[str]
+) -> dict[str, VoterReport]:
     reports = {service.node_id: service.status_report()}
 
-    async def query_node(node: str) -> None:
+    async def fetch_voter_report(node: str) -> None:
         if service.network.session(node) is None:
             try:
                 with trio.move_on_after(CONNECT_TIMEOUT_SECONDS):
                     await service.network.reach(node)
             except NovaCronError:
                 return
-        about = await service.voter_list.fetch_report(node)
-        if about is not None:
-            reports[node] = about
+        report = await service.voter_list.fetch_report(node)
+        if report is not None:
+            reports[node] = report
 
     async with trio.open_nursery() as nursery:
         for node in nodes:
             if node != service.node_id:
-                nursery.start_soon(query_node, node)
+                nursery.start_soon(fetch_voter_report, node)
     return reports
 
 
-def _is_member_up(keepers: Keepers, node: str, reports: dict[str, About]) -> bool:
-    about = reports.get(node)
-    if about is None:
+def _is_member_up(voter_set: VoterSet, node: str, reports: dict[str, VoterReport]) -> bool:
+    report = reports.get(node)
+    if report is None:
         return False
     # A member that runs but does not serve is up, and waiting for a quorum.
-    return not about.failure.startswith(DATA_MISSING) and (
-        keepers.engine == "embedded" or about.state != "down"
+    return not report.failure.startswith(DATA_MISSING) and (
+        voter_set.engine == "embedded" or report.state != "down"
     )
 
 
 def _find_leader(
-    keepers: Keepers, seats: list[MemberState], reports: dict[str, About]
+    voter_set: VoterSet, member_states: list[MemberState], reports: dict[str, VoterReport]
 ) -> str | None:
-    if keepers.engine == "embedded":
-        return keepers.nodes[0]
-    if not has_quorum(seats):
+    if voter_set.engine == "embedded":
+        return voter_set.nodes[0]
+    if not has_quorum(member_states):
         return None
-    return next((seat.node for seat in seats if seat.up and reports[seat.node].leads), None)
+    return next(
+        (member.node for member in member_states if member.is_up and reports[member.node].leads),
+        None,
+    )
 
 
-def _member_row(
-    seat: MemberState, names: dict[str, str], about: About | None, leader: str | None
+def _member_status_row(
+    member: MemberState, names: dict[str, str], report: VoterReport | None, leader: str | None
 ) -> JsonObject:
-    if not seat.up:
-        state = "does not answer" if about is None else "down"
+    if not member.is_up:
+        state = "does not answer" if report is None else "down"
     else:
-        state = "serves" if about is None or about.state != "runs" else "waits for the others"
+        state = "serves" if report is None or report.state != "runs" else "waits for the others"
     return {
-        "node_id": seat.node,
-        "name": names.get(seat.node, seat.node[:8]),
-        "role": "copy" if seat.learner else "voter",
-        "leads": seat.node == leader,
+        "node_id": member.node,
+        "name": names.get(member.node, member.node[:8]),
+        "role": "copy" if member.learner else "voter",
+        "leads": member.node == leader,
         "state": state,
-        "version": about.version if about is not None else "",
+        "version": report.version if report is not None else "",
     }
 
 
-def _non_member_row(node: str, names: dict[str, str], about: About | None) -> JsonObject:
-    why = "the node is unreachable or runs an older release" if about is None else about.why_not
+def _non_member_status_row(
+    node: str, names: dict[str, str], report: VoterReport | None
+) -> JsonObject:
+    why = "the node is unreachable or runs an older release" if report is None else report.why_not
     return {"node_id": node, "name": names.get(node, node[:8]), "cannot_vote": why}
 
 
-async def _external_status(service: Service) -> JsonObject:
+async def _external_status(service: ClusterStateService) -> JsonObject:
     """Return the status of an external etcd by querying each endpoint."""
-    seats, rows, why = [], [], ""
+    member_states, rows, why = [], [], ""
     for engine in service.external:
         up, leads, version = False, False, ""
         try:
             with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
-                status = await engine.member.get_status()
-                if status.leader and not await engine.has_state():
+                status = await engine.member.get_etcd_status()
+                if status.leader and not await engine.has_cluster_state():
                     why = f"; {NO_STATE}: restore it, or run `{START_OVER_COMMAND}`"
             up, leads, version = True, status.leader == status.id, status.version
         except (StateError, trio.TooSlowError) as exc:
             why = f"; {exc}"
-        seat = MemberState(engine.name, False, True, 0.0 if up else 1.0)
-        seats.append(seat)
+        member = MemberState(engine.name, False, True, 0.0 if up else 1.0)
+        member_states.append(member)
         rows.append(
             {
                 "node_id": engine.name,
@@ -176,12 +186,14 @@ async def _external_status(service: Service) -> JsonObject:
                 "version": version,
             }
         )
-    names = {seat.node: seat.node for seat in seats}
+    names = {member.node: member.node for member in member_states}
     reason = f"using the external etcd at dwcp.ass.endpoints{why}"
-    return _build_status("raft", reason, rows, [], describe_fault_tolerance(seats, names, 0), "")
+    return _build_cluster_status_json(
+        "raft", reason, rows, [], describe_fault_tolerance(member_states, names, 0), ""
+    )
 
 
-def _build_status(
+def _build_cluster_status_json(
     mode: str,
     why: str,
     voters: list[JsonObject],

@@ -130,11 +130,11 @@ class StateStore(Protocol):
         self, key: str, value: bytes, *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Revision:
         """Write one key to the cluster state unconditionally and return the revision."""
-        return _require_revision(await self.commit((), (Put(key, value),), within=within))
+        return _assert_commit_succeeded(await self.commit((), (Put(key, value),), within=within))
 
     async def delete(self, key: str, *, within: float = DEFAULT_TIMEOUT_SECONDS) -> Revision:
         """Delete one key from the cluster state unconditionally and return the revision."""
-        return _require_revision(await self.commit((), (Delete(key),), within=within))
+        return _assert_commit_succeeded(await self.commit((), (Delete(key),), within=within))
 
     async def commit(
         self,
@@ -156,12 +156,12 @@ class StateStore(Protocol):
         """Watch the keys that start with *prefix* for changes after revision *after*."""
 
 
-def _require_revision(revision: Revision | None) -> Revision:
+def _assert_commit_succeeded(revision: Revision | None) -> Revision:
     assert revision is not None, "an unconditional commit cannot conflict"
     return revision
 
 
-def compacted_error(prefix: str, after: Revision) -> StateCompactedError:
+def revision_compacted_error(prefix: str, after: Revision) -> StateCompactedError:
     return StateCompactedError(
         f"cannot watch {prefix} from {after.epoch}.{after.number}",
         why="the revision has been compacted",

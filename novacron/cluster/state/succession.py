@@ -11,7 +11,7 @@ import logging
 from pathlib import Path
 
 from novacron.cluster.state.engine import next_epoch
-from novacron.cluster.state.messages import Keepers, decode_voter_list
+from novacron.cluster.state.messages import VoterSet, decode_voter_list
 from novacron.cluster.state.store import Revision
 from novacron.durable import make_directory, write_durably
 from novacron.errors import NovaCronError
@@ -19,7 +19,7 @@ from novacron.errors import NovaCronError
 logger = logging.getLogger("novacron.state")
 
 
-def supersedes(offered: Keepers, known: Keepers | None) -> bool:
+def supersedes(offered: VoterSet, known: VoterSet | None) -> bool:
     """Return whether the *offered* voter list should replace the *known* one."""
     if known is None:
         return True
@@ -27,18 +27,18 @@ def supersedes(offered: Keepers, known: Keepers | None) -> bool:
         return offered[:2] > known[:2]
     # Two nodes may bootstrap in the same second; all nodes must then prefer the same state.
     if (offered.origin_epoch, offered.nodes) > (known.origin_epoch, known.nodes):
-        return _replaces(offered, known)
-    return not _replaces(known, offered)
+        return _list_replaces_earlier_state(offered, known)
+    return not _list_replaces_earlier_state(known, offered)
 
 
-def same_store(one: Keepers, other: Keepers) -> bool:
+def same_store(one: VoterSet, other: VoterSet) -> bool:
     """Return whether two voter lists describe the same state file or etcd cluster."""
     if one.engine == other.engine == "embedded" and one.nodes != other.nodes:
         return False
     return one.epoch == other.epoch or one.origin_epoch == other.origin_epoch
 
 
-def _replaces(later: Keepers, earlier: Keepers) -> bool:
+def _list_replaces_earlier_state(later: VoterSet, earlier: VoterSet) -> bool:
     if not earlier.origin and (earlier.engine, later.engine) == ("embedded", "etcd"):
         # An older release has relayed the file's list without its origin.
         return True
@@ -46,22 +46,22 @@ def _replaces(later: Keepers, earlier: Keepers) -> bool:
     return not later.origin or later.replaces_from <= earlier.origin_epoch <= later.replaces_until
 
 
-def initial_list(file_epoch: int, node: str) -> Keepers:
+def initial_list(file_epoch: int, node: str) -> VoterSet:
     """Return the first voter list of a new cluster."""
     origin = next_epoch(file_epoch)
-    return Keepers(file_epoch, 0, "embedded", (node,), (), origin, origin, origin)
+    return VoterSet(file_epoch, 0, "embedded", (node,), (), origin, origin, origin)
 
 
-def recovered_list(epoch: int, engine: str, node: str) -> Keepers:
+def recovered_list(epoch: int, engine: str, node: str) -> VoterSet:
     """Return the voter list after a recovery, which replaces all earlier ones."""
-    return Keepers(epoch, 0, engine, (node,), (), epoch, 0, epoch)
+    return VoterSet(epoch, 0, engine, (node,), (), epoch, 0, epoch)
 
 
 def next_list(
-    known: Keepers | None, revision: Revision, nodes: tuple[str, ...], copies: tuple[str, ...]
-) -> Keepers:
+    known: VoterSet | None, revision: Revision, nodes: tuple[str, ...], copies: tuple[str, ...]
+) -> VoterSet:
     """Return the voter list that the leader publishes after *known*."""
-    plain = Keepers(revision.epoch, revision.number, "etcd", nodes, copies)
+    plain = VoterSet(revision.epoch, revision.number, "etcd", nodes, copies)
     if known is None:
         return plain
     return plain._replace(
@@ -73,7 +73,7 @@ def next_list(
     )
 
 
-def outdates_etcd(offered: Keepers, known: Keepers, node: str) -> bool:
+def outdates_etcd(offered: VoterSet, known: VoterSet, node: str) -> bool:
     """Return whether the *offered* voter list makes the etcd data of *node* obsolete."""
     if not same_store(offered, known):
         # A leader of an older release publishes no origin after `cluster restore`.
@@ -82,7 +82,7 @@ def outdates_etcd(offered: Keepers, known: Keepers, node: str) -> bool:
     return known.nodes == (node,) and (len(offered.nodes) > 2 or node not in offered.nodes)
 
 
-def load(path: Path) -> tuple[str, Keepers | None]:
+def load(path: Path) -> tuple[str, VoterSet | None]:
     """Read the cluster hash and voter list; the list is None if missing or corrupt. Blocks."""
     try:
         body = json.loads(path.read_bytes())
@@ -94,7 +94,7 @@ def load(path: Path) -> tuple[str, Keepers | None]:
         return "", None
 
 
-def save(path: Path, cluster: str, keepers: Keepers) -> None:
+def save(path: Path, cluster: str, voter_set: VoterSet) -> None:
     """Durably write the cluster hash and voter list. Blocks. Raises OSError."""
     make_directory(path.parent)
-    write_durably(path, json.dumps({"cluster": cluster, "keepers": keepers._asdict()}).encode())
+    write_durably(path, json.dumps({"cluster": cluster, "keepers": voter_set._asdict()}).encode())

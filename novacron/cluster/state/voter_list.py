@@ -13,7 +13,13 @@ from typing import Final
 import trio
 
 from novacron.cluster.state import succession
-from novacron.cluster.state.messages import ABOUT, About, Keepers, decode_report, encode_report
+from novacron.cluster.state.messages import (
+    REPORT_METHOD,
+    VoterReport,
+    VoterSet,
+    decode_voter_report,
+    encode_voter_report,
+)
 from novacron.cluster.state.store import Revision
 from novacron.cluster.state.succession import same_store, supersedes
 from novacron.data_directory import DataDirectory
@@ -41,18 +47,18 @@ class VoterList:
         directory: DataDirectory,
         clusters: Sequence[str],
         network: Network,
-        about: Callable[[], About],
-        replacing: Callable[[Keepers | None, Keepers], Awaitable[None]],
+        own_report: Callable[[], VoterReport],
+        replacing: Callable[[VoterSet | None, VoterSet], Awaitable[None]],
     ) -> None:
-        self.current: Keepers | None = None
-        self.reports: dict[str, tuple[About, float]] = {}
+        self.current: VoterSet | None = None
+        self.reports: dict[str, tuple[VoterReport, float]] = {}
         """Each node's last report, and its time."""
         self._report_sessions: dict[str, PeerSession] = {}
         self._directory = directory
         self._path = directory.state / "keepers.json"
         self._clusters = clusters
         self._network = network
-        self._about = about
+        self._own_report = own_report
         self._replacing = replacing
         self._changed = trio.Event()
         self._unconfirmed = trio.Event()
@@ -70,14 +76,14 @@ class VoterList:
                 self._path.exists() or (directory.state / "etcd").exists()
             )
             if directory.state.exists() and not damaged:
-                kept = directory.quarantine(directory.state)
-                logger.warning("state/ is from an older backup and was moved to %s", kept)
+                quarantined = directory.quarantine(directory.state)
+                logger.warning("state/ is from an older backup and was moved to %s", quarantined)
             stored, last = last, None
         self.current = stored
         if stored is not None and stored != last:
-            self._save(stored)
+            self._write_list_to_disk(stored)
 
-    def discard_former_cluster(self) -> tuple[Keepers | None, Keepers | None]:
+    def discard_former_cluster(self) -> tuple[VoterSet | None, VoterSet | None]:
         """Quarantine ``state/`` if this node has since joined another cluster. Blocks.
 
         Otherwise the old list might look newer, and its members and tokens would spread. Returns
@@ -89,15 +95,15 @@ class VoterList:
         has_left = last is not None and last_cluster not in self._clusters
         foreign = has_left if stored is None else cluster not in self._clusters
         if foreign and directory.state.exists():
-            kept = directory.quarantine(directory.state)
-            logger.warning("moved the state of this node's former cluster to %s", kept)
+            quarantined = directory.quarantine(directory.state)
+            logger.warning("moved the state of this node's former cluster to %s", quarantined)
         if has_left:
             directory.voter_list.unlink()
         return None if foreign else stored, None if has_left else last
 
     async def run(self) -> None:
         """Send the voter list to each new peer, and to all peers when it changes."""
-        sent: dict[PeerSession, Keepers | None] = {}
+        sent: dict[PeerSession, VoterSet | None] = {}
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._confirm_offers)
             while True:
@@ -118,41 +124,43 @@ class VoterList:
             await self._network.wait_sessions_changed()
         self._changed.set()
 
-    async def fetch_report(self, node_id: str) -> About | None:
+    async def fetch_report(self, node_id: str) -> VoterReport | None:
         """Fetch a connected node's status report; return None on failure or for an old release."""
         session = self._network.session(node_id)
-        return None if session is None else await self._exchange_reports(session)
+        return None if session is None else await self._exchange_voter_reports(session)
 
-    async def _exchange_reports(self, session: PeerSession) -> About | None:
+    async def _exchange_voter_reports(self, session: PeerSession) -> VoterReport | None:
         try:
-            report = decode_report(
+            report = decode_voter_report(
                 await session.request(
-                    ABOUT, encode_report(self._about()), within=REQUEST_TIMEOUT_SECONDS
+                    REPORT_METHOD,
+                    encode_voter_report(self._own_report()),
+                    within=REQUEST_TIMEOUT_SECONDS,
                 )
             )
         except (NovaCronError, KeyError, TypeError, ValueError) as exc:
             logger.debug("no state report from node %s: %s", session.node_id, exc)
             return None
-        await self._record_report(session, report)
+        await self._store_report_and_adopt_list(session, report)
         return report
 
-    async def collect_reports(self, nodes: Collection[str]) -> dict[str, About]:
+    async def collect_reports(self, nodes: Collection[str]) -> dict[str, VoterReport]:
         """Fetch the status reports of those *nodes* that are reachable within a few seconds."""
-        reports: dict[str, About] = {}
+        reports: dict[str, VoterReport] = {}
 
-        async def query_node(node_id: str) -> None:
+        async def fetch_voter_report(node_id: str) -> None:
             try:
                 with trio.fail_after(REQUEST_TIMEOUT_SECONDS):
                     session = self._network.session(node_id) or await self._network.reach(node_id)
             except (NovaCronError, trio.TooSlowError):
                 return
-            if (about := await self._exchange_reports(session)) is not None:
-                reports[node_id] = about
+            if (report := await self._exchange_voter_reports(session)) is not None:
+                reports[node_id] = report
 
         async with trio.open_nursery() as nursery:
             # Only members: reach() would dial any address that a peer has put on a list.
-            for node_id in self._peer_ids().intersection(nodes):
-                nursery.start_soon(query_node, node_id)
+            for node_id in self._known_peer_ids().intersection(nodes):
+                nursery.start_soon(fetch_voter_report, node_id)
         return reports
 
     async def sync_with_peers(self) -> bool:
@@ -162,8 +170,8 @@ class VoterList:
 
     async def handle_report(self, session: PeerSession, body: bytes) -> bytes:
         """Handle ``state.about``: record the peer's report and return this node's."""
-        await self._record_report(session, decode_report(body))
-        return encode_report(self._about())
+        await self._store_report_and_adopt_list(session, decode_voter_report(body))
+        return encode_voter_report(self._own_report())
 
     async def may_serve(self, session: PeerSession) -> bool:
         """Return whether this node holds the state that the peer expects.
@@ -172,7 +180,7 @@ class VoterList:
         """
         if (
             self._report_sessions.get(session.node_id) is not session
-            and await self._exchange_reports(session) is None
+            and await self._exchange_voter_reports(session) is None
         ):
             return False
         known, theirs = self.current, self.reports[session.node_id][0].keepers
@@ -182,18 +190,18 @@ class VoterList:
             return True
         return same_store(theirs, known) and len(known.nodes) > 1
 
-    async def _record_report(self, session: PeerSession, about: About) -> None:
-        self.reports[session.node_id] = about, trio.current_time()
+    async def _store_report_and_adopt_list(self, session: PeerSession, report: VoterReport) -> None:
+        self.reports[session.node_id] = report, trio.current_time()
         self._report_sessions[session.node_id] = session
-        offered = about.keepers
+        offered = report.keepers
         if offered is None or not supersedes(offered, self.current):
             return
-        if await self._is_authorized(session, offered):
-            await self._replace_if_newer(offered, from_peer=True)
+        if await self._may_peer_change_voters(session, offered):
+            await self._adopt_list_if_newer(offered, from_peer=True)
         else:
             self._unconfirmed.set()
 
-    async def _is_authorized(self, session: PeerSession, offered: Keepers) -> bool:
+    async def _may_peer_change_voters(self, session: PeerSession, offered: VoterSet) -> bool:
         known = self.current
         # Learners count: `cluster recover` runs on them, and they are the next voters.
         if known is None or session.node_id in (*known.nodes, *known.copies):
@@ -205,18 +213,20 @@ class VoterList:
             return False
         # With external certificates no node holds a CA key; trust a majority of at least two.
         witnesses = sum(
-            about.keepers == offered and self._network.session(node) is not None
-            for node, (about, _) in self.reports.items()
+            report.keepers == offered and self._network.session(node) is not None
+            for node, (report, _) in self.reports.items()
         )
-        return witnesses >= 2 and 2 * witnesses > len(self._peer_ids().difference(known.nodes))
+        return witnesses >= 2 and 2 * witnesses > len(
+            self._known_peer_ids().difference(known.nodes)
+        )
 
-    def unconfirmed_lists(self) -> dict[str, Keepers]:
+    def unconfirmed_lists(self) -> dict[str, VoterSet]:
         """Return the newer voter lists sent by connected but unauthorised nodes, by node."""
         return {
-            node: about.keepers
-            for node, (about, _) in self.reports.items()
-            if about.keepers is not None
-            and supersedes(about.keepers, self.current)
+            node: report.keepers
+            for node, (report, _) in self.reports.items()
+            if report.keepers is not None
+            and supersedes(report.keepers, self.current)
             and self._network.session(node) is not None
         }
 
@@ -232,7 +242,7 @@ class VoterList:
             await self.collect_reports(list(nodes)[:MAX_CONFIRM_NODES])
             await trio.sleep(CONFIRM_EVERY_SECONDS)
 
-    def _peer_ids(self) -> set[str]:
+    def _known_peer_ids(self) -> set[str]:
         connected = {session.node_id for session in self._network.sessions()}
         return connected.union(row["node_id"] for row in self._network.nodes()[1:])
 
@@ -242,34 +252,34 @@ class VoterList:
         """Adopt the leader's list of voters and learners as of *revision*."""
         await self.adopt(succession.next_list(self.current, revision, nodes, copies))
 
-    async def adopt(self, keepers: Keepers) -> None:
+    async def adopt(self, voter_set: VoterSet) -> None:
         """Switch to a voter list created by this node, if it is newer than the current one."""
-        await self._replace_if_newer(keepers, from_peer=False)
+        await self._adopt_list_if_newer(voter_set, from_peer=False)
 
     async def wait_idle(self) -> None:
         """Wait until no change of the voter list is in progress."""
         async with self._change_lock:
             return
 
-    async def _replace_if_newer(self, keepers: Keepers, *, from_peer: bool) -> None:
+    async def _adopt_list_if_newer(self, voter_set: VoterSet, *, from_peer: bool) -> None:
         async with self._change_lock:
             known = self.current
-            if not supersedes(keepers, known):
+            if not supersedes(voter_set, known):
                 return
-            if known is not None and known.epoch == keepers.epoch and not keepers.origin:
+            if known is not None and known.epoch == voter_set.epoch and not voter_set.origin:
                 # Older releases drop the fields that they do not know.
-                keepers = Keepers(*keepers[:5], *known[5:])
+                voter_set = VoterSet(*voter_set[:5], *known[5:])
             with trio.CancelScope(shield=True):
                 if from_peer:
-                    await self._replacing(known, keepers)
-                self.current = keepers
+                    await self._replacing(known, voter_set)
+                self.current = voter_set
                 self._changed.set()
-                await trio.to_thread.run_sync(self._save, keepers)
+                await trio.to_thread.run_sync(self._write_list_to_disk, voter_set)
 
-    def _save(self, keepers: Keepers) -> None:
+    def _write_list_to_disk(self, voter_set: VoterSet) -> None:
         try:
             for path in (self._path, self._directory.voter_list):
-                succession.save(path, self._clusters[0], keepers)
+                succession.save(path, self._clusters[0], voter_set)
         except OSError as exc:
             # Peers send it again after a restart.
             logger.warning("cannot store the voter list: %s", exc)

@@ -118,18 +118,18 @@ class ClusterTokens:
         id = token_policy.parse_token_id(secret, CLUSTER_PREFIX)
         if id is None:
             return None
-        known = await self._find_token(id, source)
+        known = await self._find_token_by_id(id, source)
         if (
             known is not None
             and self._clock() - known.read_at >= REREAD_SECONDS
             and known.token.match_secret(hash_token(secret), self._now()) is None
         ):
             # Another node may have rotated the token, and the new secret must be accepted.
-            known = await self._limited_lookup(source, self._read_from_database, id)
+            known = await self._limited_lookup(source, self._read_token_from_database, id)
         return token_policy.verify(known.token if known else None, secret, self._now(), CHECKS)
 
-    async def _find_token(self, id: str, source: str) -> _CachedToken | None:
-        known = self._get_cached(id)
+    async def _find_token_by_id(self, id: str, source: str) -> _CachedToken | None:
+        known = self._get_locally_cached_token(id)
         if known is None:
             if self._unknown.get(id, 0.0) > self._clock():
                 return None
@@ -139,7 +139,7 @@ class ClusterTokens:
         try:
             return await self._limited_lookup(None, self._load_through_cache, id)
         except ClusterTokensUnavailableError:
-            if (known := self._get_cached(id)) is None:  # it has changed
+            if (known := self._get_locally_cached_token(id)) is None:  # it has changed
                 raise
             return known
 
@@ -151,10 +151,12 @@ class ClusterTokens:
             with self._lookups.admit(source):
                 return await lookup(id)
         except _UnknownToken:
-            _put_bounded(self._unknown, id, self._clock() + NEGATIVE_TTL_SECONDS, MAX_UNKNOWN_IDS)
+            _insert_evicting_oldest(
+                self._unknown, id, self._clock() + NEGATIVE_TTL_SECONDS, MAX_UNKNOWN_IDS
+            )
             return None
 
-    def _get_cached(self, id: str) -> _CachedToken | None:
+    def _get_locally_cached_token(self, id: str) -> _CachedToken | None:
         known = self._known.get(id)
         if known is None or self._clock() - known.read_at < self._ttl_seconds:
             return known
@@ -172,34 +174,34 @@ class ClusterTokens:
     async def _load_through_cache(self, id: str) -> _CachedToken:
         """Load a token, skipping the database if the cached fingerprint matches."""
         if self._cache is None:
-            return await self._read_from_database(id)
+            return await self._read_token_from_database(id)
 
-        async def load() -> bytes:
-            return (await self._read_from_database(id)).fingerprint
+        async def load_token_fingerprint() -> bytes:
+            return (await self._read_token_from_database(id)).fingerprint
 
         try:
             fingerprint = await self._cache.get_or_load(
-                _CACHE_KEY_PREFIX + id, load, ttl=self._ttl_seconds
+                _CACHE_KEY_PREFIX + id, load_token_fingerprint, ttl=self._ttl_seconds
             )
-            known = self._get_cached(id)
+            known = self._get_locally_cached_token(id)
             if known is not None and known.fingerprint == fingerprint:
                 return known
             # Another node cached a fingerprint that this node has not read recently.
-            known = await self._read_from_database(id)
+            known = await self._read_token_from_database(id)
             if known.fingerprint != fingerprint:
                 await self._cache.delete(_CACHE_KEY_PREFIX + id)
             return known
         except CacheError:
-            return await self._read_from_database(id)
+            return await self._read_token_from_database(id)
 
-    async def _read_from_database(self, id: str) -> _CachedToken:
+    async def _read_token_from_database(self, id: str) -> _CachedToken:
         read_at = self._clock()  # before the query, so that the TTL covers its result
         row = await self._table.read(id)
         if row is None:
             self._known.pop(id, None)
             raise _UnknownToken
         known = _CachedToken(row.token, row.fingerprint, read_at)
-        _put_bounded(self._known, id, known, MAX_CACHED_TOKENS)
+        _insert_evicting_oldest(self._known, id, known, MAX_CACHED_TOKENS)
         return known
 
     async def create(
@@ -235,7 +237,7 @@ class ClusterTokens:
         """
         row = await self._table.read(id)
         if row is None:
-            raise _not_found_error("rotate", id)
+            raise _token_not_found_error("rotate", id)
         rotated, created = token_policy.rotate_token(
             CLUSTER_PREFIX, row.token, grace, ttl, self._now()
         )
@@ -258,7 +260,7 @@ class ClusterTokens:
         found = await self._table.revoke(id, self._now())
         await self._invalidate(id, "revoked; they reject it")
         if not found:
-            raise _not_found_error("revoke", id)
+            raise _token_not_found_error("revoke", id)
 
     def _on_cache_change(self, key: str | None) -> None:
         """Drop the local copy of a cache *key* that changed on any node; None means all keys."""
@@ -289,14 +291,16 @@ class ClusterTokens:
         return [row.token.describe(now) | {"created_by": row.created_by} for row in rows]
 
 
-def _put_bounded(entries: OrderedDict[str, Any], id: str, value: Any, limit: int) -> None:
+def _insert_evicting_oldest(
+    entries: OrderedDict[str, Any], id: str, value: Any, limit: int
+) -> None:
     entries[id] = value
     entries.move_to_end(id)
     if len(entries) > limit:
         entries.popitem(last=False)
 
 
-def _not_found_error(verb: str, id: str) -> TokenNotFoundError:
+def _token_not_found_error(verb: str, id: str) -> TokenNotFoundError:
     return TokenNotFoundError(
         f"cannot {verb} the token {id[:32]!r}",
         why="no node or cluster token has that id",

@@ -35,7 +35,7 @@ from novacron.security.errors import TokenLimitError, TokenNotFoundError
 
 if TYPE_CHECKING:
     from novacron.cluster.collections.service import Collections
-    from novacron.cluster.state.component import State
+    from novacron.cluster.state.component import StateComponent
 
 MAX_TOKENS: Final = 1000
 """Counts valid tokens only. Every node holds all of them."""
@@ -70,7 +70,7 @@ class TokenRecord(SharedRecord):
             id, self.name, self.role, bytes.fromhex(self.hash), *times, self.resources, former
         )
 
-    def with_secret_of(self, token: Token) -> Self:
+    def with_rotated_secret(self, token: Token) -> Self:
         former = tuple(FormerSecret(hash=hash.hex(), until=until) for hash, until in token.former)
         changes = {"hash": token.hash.hex(), "expires": token.expires, "former": former}
         return self.model_copy(update=changes)
@@ -84,13 +84,13 @@ class TokenRecord(SharedRecord):
 API_TOKENS: Final = Collection("api-tokens", TokenRecord, voters_only=True)
 
 
-class StateTokens:
+class ClusterStateTokens:
     """API tokens in the cluster state; only :meth:`create` starts it on a standalone node.
 
     Changes raise VoterRequiredError on a non-voter, and StateError without a quorum.
     """
 
-    def __init__(self, state: State, *, now: Callable[[], float] = time.time) -> None:
+    def __init__(self, state: StateComponent, *, now: Callable[[], float] = time.time) -> None:
         self._state = state
         self._now = now
         self._lookups = LookupLimit("the cluster state")
@@ -106,13 +106,13 @@ class StateTokens:
         id = token_policy.parse_token_id(secret, STATE_PREFIX)
         if id is None or not (id.isascii() and id.isalnum()) or self._state.is_standalone:
             return None
-        collections = await self._synced_collections()
+        collections = await self._wait_for_synced_collections()
         record = collections.view(API_TOKENS).get(id)
         hash = token_policy.hash_token(secret)
         if record is None or record.to_token(id).match_secret(hash, self._now()) is None:
             # It may have been created or rotated a moment ago, on another node.
             try:
-                record = await self._read_through(collections, id, source)
+                record = await self._read_token_from_quorum(collections, id, source)
             except (ClusterTokensUnavailableError, LookupsLimitedError):
                 # Still reject a replaced secret: only a rejection ends its open streams.
                 if record is None:
@@ -121,7 +121,7 @@ class StateTokens:
             record.to_token(id) if record else None, secret, self._now(), CHECKS
         )
 
-    async def _synced_collections(self) -> Collections:
+    async def _wait_for_synced_collections(self) -> Collections:
         collections = None
         with trio.move_on_after(LOOKUP_TIMEOUT_SECONDS):
             collections = await self._state.collections()
@@ -139,7 +139,7 @@ class StateTokens:
                 await collections.synchronized.wait()
         return collections
 
-    async def _read_through(
+    async def _read_token_from_quorum(
         self, collections: Collections, id: str, source: str
     ) -> TokenRecord | None:
         with self._lookups.admit(source):
@@ -157,7 +157,7 @@ class StateTokens:
         """List the tokens in the local replica, oldest first, including recently revoked ones."""
         if self._state.is_standalone:
             return []
-        records = (await self._synced_collections()).view(API_TOKENS)
+        records = (await self._wait_for_synced_collections()).view(API_TOKENS)
         now = self._now()
         return [
             record.to_token(id).describe(now) | {"created_by": record.created_by}
@@ -166,9 +166,9 @@ class StateTokens:
 
     async def has(self, id: str) -> bool:
         """Return whether the local replica has the token *id*."""
-        return not self._state.is_standalone and id in (await self._synced_collections()).view(
-            API_TOKENS
-        )
+        return not self._state.is_standalone and id in (
+            await self._wait_for_synced_collections()
+        ).view(API_TOKENS)
 
     async def create(
         self,
@@ -182,7 +182,7 @@ class StateTokens:
         """Create a cluster token. Raises TokenInvalidError or TokenLimitError."""
         now = self._now()
         token, created = token_policy.new_token(STATE_PREFIX, name, role, ttl, resources, now)
-        collections = await self._require_voter("create a cluster token")
+        collections = await self._require_node_is_voter("create a cluster token")
         records = collections.view(API_TOKENS)
         if sum(now < record.valid_until for record in records.values()) >= MAX_TOKENS:
             raise TokenLimitError(
@@ -208,25 +208,25 @@ class StateTokens:
         """Give a token a new secret; see :func:`token_policy.rotate_token`."""
         attempts: list[CreatedToken] = []
 
-        def apply_rotation(record: TokenRecord) -> TokenRecord:
+        def rotate_token_record(record: TokenRecord) -> TokenRecord:
             token, created = token_policy.rotate_token(
                 STATE_PREFIX, record.to_token(id), grace, ttl, self._now()
             )
             attempts.append(created)
-            return record.with_secret_of(token)
+            return record.with_rotated_secret(token)
 
-        await self._update_token("rotate", id, apply_rotation)
+        await self._update_token_record("rotate", id, rotate_token_record)
         return attempts[-1]
 
     async def revoke(self, id: str) -> None:
         """Revoke a token. Idempotent. Raises TokenNotFoundError."""
 
-        def apply_revocation(record: TokenRecord) -> TokenRecord:
+        def mark_token_revoked(record: TokenRecord) -> TokenRecord:
             return record.model_copy(update={"revoked": record.revoked or self._now()})
 
-        await self._update_token("revoke", id, apply_revocation)
+        await self._update_token_record("revoke", id, mark_token_revoked)
 
-    async def _update_token(
+    async def _update_token_record(
         self, verb: str, id: str, change: Callable[[TokenRecord], TokenRecord]
     ) -> None:
         not_found = TokenNotFoundError(
@@ -235,20 +235,20 @@ class StateTokens:
             remedy="list them with `novacron token list --cluster`",
         )
 
-        def apply_change(record: TokenRecord | None) -> TokenRecord:
+        def change_existing_token(record: TokenRecord | None) -> TokenRecord:
             if record is None:
                 raise not_found
             return change(record)
 
         # A voter reads the cluster state, since the token may be newer than its replica.
         if self._state.is_standalone or not (
-            await self.has(id) or (await self._synced_collections()).is_voter()
+            await self.has(id) or (await self._wait_for_synced_collections()).is_voter()
         ):
             raise not_found
-        collections = await self._require_voter(f"{verb} the cluster token {id}")
-        await collections.update(API_TOKENS, id, apply_change)
+        collections = await self._require_node_is_voter(f"{verb} the cluster token {id}")
+        await collections.update(API_TOKENS, id, change_existing_token)
 
-    async def _require_voter(self, action: str) -> Collections:
+    async def _require_node_is_voter(self, action: str) -> Collections:
         service = await self._state.service()
         if service.collections.is_voter():
             return service.collections

@@ -47,29 +47,29 @@ class TokenTable:
         sql = f"SELECT {_COLUMNS} FROM api_token WHERE id = :id"
         with _map_outage_errors("check the cluster token"):
             row = await self._database.store.fetch_one(
-                sql, {"id": id}, within=QUERY_TIMEOUT_SECONDS
+                sql, {"id": id}, timeout_seconds=QUERY_TIMEOUT_SECONDS
             )
-        return None if row is None else _parse_row(row)
+        return None if row is None else _parse_token_row(row)
 
     async def list_rows(self) -> list[TokenRow]:
         """Return all tokens, oldest first."""
         sql = f"SELECT {_COLUMNS} FROM api_token ORDER BY created, id"
         with _map_outage_errors("list the tokens"):
             found = await self._database.store.fetch_all(
-                sql, limit=2 * MAX_TOKENS, within=2 * QUERY_TIMEOUT_SECONDS
+                sql, limit=2 * MAX_TOKENS, timeout_seconds=2 * QUERY_TIMEOUT_SECONDS
             )
-        return [_parse_row(row) for row in found]
+        return [_parse_token_row(row) for row in found]
 
     async def insert(self, token: Token, created_by: str) -> None:
         """Store *token* and purge old expired or revoked ones. Raises TokenLimitError."""
         sql = "DELETE FROM api_token WHERE revoked < :horizon OR expires < :horizon"
-        await self._execute("create", sql, horizon=token.created - RETENTION_SECONDS)
+        await self._execute_token_update("create", sql, horizon=token.created - RETENTION_SECONDS)
         with _map_outage_errors("create the token"):
             row = await self._database.store.fetch_one(
                 "SELECT count(*) FROM api_token WHERE revoked IS NULL"
                 " AND (expires IS NULL OR expires > :now)",
                 {"now": token.created},
-                within=QUERY_TIMEOUT_SECONDS,
+                timeout_seconds=QUERY_TIMEOUT_SECONDS,
             )
         if row is not None and row[0] >= MAX_TOKENS:
             raise TokenLimitError(
@@ -77,7 +77,7 @@ class TokenTable:
                 why=f"the cluster already has {MAX_TOKENS} valid tokens",
                 remedy="revoke some with `novacron token revoke --cluster`",
             )
-        await self._execute(
+        await self._execute_token_update(
             "create",
             f"INSERT INTO api_token ({_COLUMNS}) VALUES (:id, :name, :role, :hash, :resources,"
             " :created, :created_by, :expires, NULL, '[]')",
@@ -93,7 +93,7 @@ class TokenTable:
 
     async def replace(self, before: Token, after: Token) -> bool:
         """Store a rotated token; return False if *before* was rotated or revoked meanwhile."""
-        return await self._execute(
+        return await self._execute_token_update(
             "rotate",
             "UPDATE api_token SET hash = :hash, expires = :expires, former = :former"
             " WHERE id = :id AND hash = :before AND revoked IS NULL",
@@ -107,17 +107,19 @@ class TokenTable:
     async def revoke(self, id: str, now: float) -> bool:
         """Mark a token as revoked; return whether it exists."""
         sql = "UPDATE api_token SET revoked = COALESCE(revoked, :now) WHERE id = :id"
-        return await self._execute("revoke", sql, now=now, id=id)
+        return await self._execute_token_update("revoke", sql, now=now, id=id)
 
-    async def _execute(self, verb: str, sql: str, **parameters: Any) -> bool:
+    async def _execute_token_update(self, verb: str, sql: str, **parameters: Any) -> bool:
         with _map_outage_errors(f"{verb} the token"):
             return (
-                await self._database.store.execute(sql, parameters, within=QUERY_TIMEOUT_SECONDS)
+                await self._database.store.execute(
+                    sql, parameters, timeout_seconds=QUERY_TIMEOUT_SECONDS
+                )
                 > 0
             )
 
 
-def _parse_row(row: tuple[Any, ...]) -> TokenRow:
+def _parse_token_row(row: tuple[Any, ...]) -> TokenRow:
     id, name, role, hash, resources, created, created_by, expires, revoked, former = row
     token = Token(
         id,

@@ -37,7 +37,11 @@ class AddressedToken(Record):
 def encode(join_token: str, node_name: str, api_addresses: list[str], seeds: list[str]) -> str:
     """Build the ``cluster add`` token from a join token, a node name and cluster addresses."""
     fields = " ".join((node_name, ",".join(api_addresses), ",".join(seeds))).encode()
-    details = base64.urlsafe_b64encode(fields + _checksum(join_token, fields)).decode().rstrip("=")
+    details = (
+        base64.urlsafe_b64encode(fields + _join_token_crc32(join_token, fields))
+        .decode()
+        .rstrip("=")
+    )
     return f"{join_token}_{len(details):03x}{details}"
 
 
@@ -46,23 +50,25 @@ def parse(text: str) -> AddressedToken:
     token, whole, rest = _split(text)
     length = _LENGTH.match(rest)
     if length is None:
-        raise _invalid_token_error(
+        raise _invalid_join_token_error(
             "the token has no cluster address: it is truncated or came from `token create`",
             f"{_REMEDY}; for a token from `token create`, use `novacron join HOST`",
         )
     details = rest[length.end() :][: int(length[1], 16)]
     if len(details) < int(length[1], 16):
-        raise _invalid_token_error("the token is truncated")
+        raise _invalid_join_token_error("the token is truncated")
     try:
         data = base64.urlsafe_b64decode(details + "==")
         fields, checksum = data[:-_CHECKSUM_BYTES], data[-_CHECKSUM_BYTES:]
         # A later release may add fields.
         name, api, peers, *_ = fields.decode().split(" ")
     except ValueError:
-        raise _invalid_token_error("the token is corrupt") from None
+        raise _invalid_join_token_error("the token is corrupt") from None
     api_addresses, seeds = tuple(api.split(",")), tuple(peers.split(","))
-    if checksum != _checksum(whole, fields) or not all(map(is_address, api_addresses + seeds)):
-        raise _invalid_token_error("the token is corrupt")
+    if checksum != _join_token_crc32(whole, fields) or not all(
+        map(is_address, api_addresses + seeds)
+    ):
+        raise _invalid_join_token_error("the token is corrupt")
     return AddressedToken(token, name, api_addresses, seeds)
 
 
@@ -75,24 +81,26 @@ def _split(text: str) -> tuple[JoinTokenText, str, str]:
     """Return the parsed join token, its raw text and the text after it."""
     packed = _NOT_IN_A_TOKEN.sub("", text)
     if len(set(_JOIN_TOKEN.findall(packed))) > 1:
-        raise _invalid_token_error(
+        raise _invalid_join_token_error(
             "the input contains several tokens", "give each host only its own token"
         )
     found = _JOIN_TOKEN.search(packed)
     if found is not None:
         return join_tokens.parse(found[0]), found[0], packed[found.end() :]
     if not packed:
-        raise _invalid_token_error("the token is empty")
+        raise _invalid_join_token_error("the token is empty")
     if re.match("nc[tcs]_", packed):
-        raise _invalid_token_error("expected a join token, got an API token")
+        raise _invalid_join_token_error("expected a join token, got an API token")
     if "ncj_" in packed:
-        raise _invalid_token_error("the token is truncated or corrupt")
-    raise _invalid_token_error("the token does not have the form ncj_<id>_<secret>_<authority>")
+        raise _invalid_join_token_error("the token is truncated or corrupt")
+    raise _invalid_join_token_error(
+        "the token does not have the form ncj_<id>_<secret>_<authority>"
+    )
 
 
-def _checksum(join_token: str, fields: bytes) -> bytes:
+def _join_token_crc32(join_token: str, fields: bytes) -> bytes:
     return zlib.crc32(join_token.encode() + fields).to_bytes(_CHECKSUM_BYTES)
 
 
-def _invalid_token_error(why: str, remedy: str = _REMEDY) -> JoinTokenError:
+def _invalid_join_token_error(why: str, remedy: str = _REMEDY) -> JoinTokenError:
     return JoinTokenError("cannot use the join token", why=why, remedy=remedy)

@@ -14,12 +14,12 @@ from novacron.network import Network
 from novacron.record import Record
 from novacron.security import Security
 from novacron.security.errors import JoinConflictError, JoinTokenSharedError, NotAuthorityError
-from novacron.security.pki.issuer import Grant, Issuer
+from novacron.security.pki.issuer import CertificateGrant, CertificateIssuer
 from novacron.security.pki.names import LOOPBACK, canonical_name
 from novacron.security.pki.requests import Csr, check_csr
 
 if TYPE_CHECKING:
-    from novacron.cluster.trust.authority_records import RecordExchange
+    from novacron.cluster.trust.authority_records import CaRecordSync
 
 PROBE_TIMEOUT_SECONDS: Final = 3.0
 
@@ -34,7 +34,7 @@ class NewJoinToken(Record):
     """Whether the token is published, so that every voter accepts it."""
 
 
-class Admission:
+class NodeAdmission:
     """Admits nodes and revokes their certificates; *issuers* are peers with the CA key."""
 
     def __init__(
@@ -42,14 +42,14 @@ class Admission:
         security: Security,
         network: Network,
         issuers: set[str],
-        records: RecordExchange | None,
+        records: CaRecordSync | None,
     ) -> None:
         self._security = security
         self._network = network
         self._issuers = issuers
         self._records = records
 
-    async def _synced_issuer(self) -> Issuer:
+    async def _synced_issuer(self) -> CertificateIssuer:
         """Return the issuer after merging the other voters' records, or raise NotAuthorityError."""
         if not self._security.certificates.holds_authority_key:
             names = sorted(holders.display_name(self._network, node) for node in self._issuers)
@@ -64,7 +64,7 @@ class Admission:
             await self._records.merge()
         return await trio.to_thread.run_sync(self._security.issuer)
 
-    async def _publish_records(self) -> None:
+    async def _publish_ca_records(self) -> None:
         if self._records is not None:
             await self._records.try_publish()
 
@@ -73,19 +73,19 @@ class Admission:
         issuer = await self._synced_issuer()
         for node_id in self._ids_by_name(node_name):
             if await self._is_up(node_id):
-                raise _name_in_use_error(node_name, node_id)
+                raise _node_name_in_use_error(node_name, node_id)
         tokens = issuer.tokens
         id, secret = await trio.to_thread.run_sync(tokens.create_blocking, "", ttl, None, node_name)
-        await self._publish_records()
+        await self._publish_ca_records()
         if self._records is not None:
             await self._records.merge()  # marks the token as published
-        token, authority = tokens.find(id), self._security.certificates.authority_hashes()[0]
+        token, authority = tokens.find_by_id(id), self._security.certificates.authority_hashes()[0]
         assert token is not None
         any_voter = token.published == "active"
         return NewJoinToken(id, f"{secret}_{authority}", authority, token.expires, any_voter)
 
     async def revoke(self, target: str, reason: str) -> list[str]:
-        """Revoke certificates like :meth:`Issuer.revoke`, also accepting a node name."""
+        """Revoke certificates like :meth:`CertificateIssuer.revoke`, also accepting a node name."""
         issuer = await self._synced_issuer()
         named = self._ids_by_name(target)
         if len(named) > 1:
@@ -97,14 +97,14 @@ class Admission:
         serials = await trio.to_thread.run_sync(
             issuer.revoke, named[0] if named else target, reason
         )
-        await self._publish_records()
+        await self._publish_ca_records()
         return serials
 
-    async def join(self, token_id: str, request: bytes) -> tuple[Grant, list[str]]:
+    async def join(self, token_id: str, request: bytes) -> tuple[CertificateGrant, list[str]]:
         """Issue a joining node's certificate; return the grant and notes for its operator."""
         issuer = await self._synced_issuer()
         csr = await trio.to_thread.run_sync(check_csr, request)
-        token = issuer.tokens.find(token_id)
+        token = issuer.tokens.find_by_id(token_id)
         if token is not None:
             issuer.tokens.mark_used(token, csr.node_id, csr.key_hash)
         others = await trio.to_thread.run_sync(_certified_names, issuer, csr.node_id)
@@ -117,7 +117,7 @@ class Admission:
                 raise
             await self._records.claim_token(token_id, csr.node_id, csr.key_hash)
             grant = await trio.to_thread.run_sync(issuer.join, token_id, request, superseded)
-        await self._publish_records()
+        await self._publish_ca_records()
         notes = []
         for node_id in superseded:
             await self._security.record(
@@ -142,14 +142,14 @@ class Admission:
         called += [
             node
             for node, names in others.items()
-            if not _ip_addresses(names).isdisjoint(csr.names)
+            if not _filter_ip_addresses(names).isdisjoint(csr.names)
             and self._network.members.name_of(node).lower() == node_name.lower()
         ]
         earlier = [node for node, names in others.items() if name in names or node in called]
         for node_id in earlier:
             if await self._is_up(node_id):
-                raise _name_in_use_error(node_name, node_id)
-            addresses = _ip_addresses(others[node_id])
+                raise _node_name_in_use_error(node_name, node_id)
+            addresses = _filter_ip_addresses(others[node_id])
             if addresses and addresses.isdisjoint(csr.names):
                 raise JoinConflictError(
                     f"node {node_name} already exists",
@@ -158,7 +158,9 @@ class Admission:
                 )
         return earlier
 
-    async def _name_conflict_notes(self, grant: Grant, others: dict[str, set[str]]) -> list[str]:
+    async def _name_conflict_notes(
+        self, grant: CertificateGrant, others: dict[str, set[str]]
+    ) -> list[str]:
         """Return advice on names omitted from the certificate because a dead node owns them."""
         notes = []
         owners = [node for node, names in others.items() if names.intersection(grant.left_out)]
@@ -183,7 +185,7 @@ class Admission:
         return bool(await self._network.find_witnesses(node_id))
 
 
-def _certified_names(issuer: Issuer, applicant: str) -> dict[str, set[str]]:
+def _certified_names(issuer: CertificateIssuer, applicant: str) -> dict[str, set[str]]:
     """Return the other nodes' certified host names and addresses, by node id. Blocks."""
     names: dict[str, set[str]] = defaultdict(set)
     for entry in (*issuer.ledger.read(), issuer.own_entry()):
@@ -192,7 +194,7 @@ def _certified_names(issuer: Issuer, applicant: str) -> dict[str, set[str]]:
     return dict(names)
 
 
-def _ip_addresses(names: Iterable[str]) -> set[str]:
+def _filter_ip_addresses(names: Iterable[str]) -> set[str]:
     found = set()
     for name in names:
         try:
@@ -203,7 +205,7 @@ def _ip_addresses(names: Iterable[str]) -> set[str]:
     return found
 
 
-def _name_in_use_error(node_name: str, node_id: str) -> JoinConflictError:
+def _node_name_in_use_error(node_name: str, node_id: str) -> JoinConflictError:
     return JoinConflictError(
         f"node {node_name} already exists",
         why=f"node {node_id} has that name and is up",

@@ -67,8 +67,11 @@ def request_join(
       JoinResponseError: the response is invalid.
     """
     address = join_address(host, port)
-    with _connect(host, port, address) as connection, _total_deadline(connection, address):
-        tls = _start_tls(connection, address)
+    with (
+        _connect_to_ca_node(host, port, address) as connection,
+        _abort_after_total_timeout(connection, address),
+    ):
+        tls = _start_unverified_tls(connection, address)
         with tls:
             presented = _peer_chain(tls)
             authority = check_presented(presented, token.authority, address, now())
@@ -83,7 +86,7 @@ def request_join(
             return _post_join_request(tls, address, path_prefix, token, request), authority
 
 
-def _connect(host: str, port: int, address: str) -> socket.socket:
+def _connect_to_ca_node(host: str, port: int, address: str) -> socket.socket:
     try:
         return socket.create_connection((host, port), CONNECT_TIMEOUT_SECONDS)
     except (OSError, UnicodeError) as exc:
@@ -104,7 +107,7 @@ def _connect(host: str, port: int, address: str) -> socket.socket:
 
 
 @contextlib.contextmanager
-def _total_deadline(connection: socket.socket, address: str) -> Iterator[None]:
+def _abort_after_total_timeout(connection: socket.socket, address: str) -> Iterator[None]:
     late = threading.Event()
     # Duplicate the socket: TLS takes ownership of the original.
     ending = connection.dup()
@@ -133,7 +136,7 @@ def _total_deadline(connection: socket.socket, address: str) -> Iterator[None]:
         ending.close()
 
 
-def _start_tls(connection: socket.socket, address: str) -> ssl.SSLSocket:
+def _start_unverified_tls(connection: socket.socket, address: str) -> ssl.SSLSocket:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     # check_presented verifies instead: the ssl module cannot pin a fingerprint.
@@ -280,11 +283,11 @@ def _post_join_request(
             remedy="check that both nodes run the same version",
         )
     if status >= 400:
-        raise _rejection_error(address, status, found)
+        raise _join_rejection_error(address, status, found)
     return found
 
 
-def _rejection_error(address: str, status: int, problem: dict[str, Any]) -> NovaCronError:
+def _join_rejection_error(address: str, status: int, problem: dict[str, Any]) -> NovaCronError:
     why = str(problem.get("detail") or problem.get("title") or f"status {status}")
     remedy, key = str(problem.get("remedy") or ""), str(problem.get("key") or "")
     if status == 404:

@@ -31,7 +31,7 @@ async def connect_to_nodes(
     """Connect to the nodes and return the sessions of those that are reachable."""
     targets = list(dict.fromkeys(node_ids))[:MAX_QUERIED_NODES]
 
-    async def dial(node_id: str) -> None:
+    async def try_connect_to_node(node_id: str) -> None:
         try:
             await network.reach(node_id)
         except NovaCronError:
@@ -41,7 +41,7 @@ async def connect_to_nodes(
         async with trio.open_nursery() as nursery:
             for node_id in targets:
                 if network.session(node_id) is None:
-                    nursery.start_soon(dial, node_id)
+                    nursery.start_soon(try_connect_to_node, node_id)
     return [session for node_id in targets if (session := network.session(node_id)) is not None]
 
 
@@ -49,21 +49,21 @@ async def query_holders(
     sessions: Iterable[PeerSession], seconds: float = QUERY_TIMEOUT_SECONDS
 ) -> dict[str, Holder | None]:
     """Ask peers which CA keys they hold; an older release yields None, a silent peer nothing."""
-    answers: dict[str, Holder | None] = {}
+    responses: dict[str, Holder | None] = {}
 
-    async def query_peer(session: PeerSession) -> None:
+    async def ask_peer_for_held_keys(session: PeerSession) -> None:
         try:
             body = await session.request(HOLDER, b"", within=seconds + 1.0)
-            answers[session.node_id] = unpack(Holder, body)
+            responses[session.node_id] = unpack(Holder, body)
         except NovaCronError:
             if session.outcome is None:
-                answers[session.node_id] = None
+                responses[session.node_id] = None
 
     with trio.move_on_after(seconds):
         async with trio.open_nursery() as nursery:
             for session in sessions:
-                nursery.start_soon(query_peer, session)
-    return answers
+                nursery.start_soon(ask_peer_for_held_keys, session)
+    return responses
 
 
 async def holder_status(
@@ -74,13 +74,13 @@ async def holder_status(
     if certificates.joined is None and not certificates.is_first_node:
         return {"holders": [], "warning": ""}  # The operator's own CA issues the certificates.
     issuing = certificates.authority_hashes()[0]
-    answers = await query_holders(
+    responses = await query_holders(
         await connect_to_nodes(network, issuers), seconds=CONNECT_TIMEOUT_SECONDS
     )
     in_hsm = {
-        node_id: answer is not None and answer.in_hsm
-        for node_id, answer in answers.items()
-        if answer is None or issuing in answer.keys
+        node_id: response is not None and response.in_hsm
+        for node_id, response in responses.items()
+        if response is None or issuing in response.keys
     }
     if certificates.holds_authority_key:
         in_hsm[certificates.material.node_id] = security.master_key_in_hsm

@@ -14,18 +14,18 @@ import trio
 
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.trust import authority_holders as holders
-from novacron.cluster.trust.messages import KEY, Holder, Keys, pack, unpack
+from novacron.cluster.trust.messages import KEY, Holder, Keys, encode_trust_message, unpack
 from novacron.errors import NovaCronError
 from novacron.network import Network
 from novacron.network.session import PeerSession
 from novacron.security import Security
 from novacron.security.errors import NotAuthorityError
 from novacron.security.pki import inspection, key_files
-from novacron.security.pki.authority_copy import AuthorityCopy
+from novacron.security.pki.authority_copy import VoterAuthority
 
 if TYPE_CHECKING:
-    from novacron.cluster.state.service import Service
-    from novacron.cluster.trust.authority_records import RecordExchange
+    from novacron.cluster.state.service import ClusterStateService
+    from novacron.cluster.trust.authority_records import CaRecordSync
 
 logger = logging.getLogger("novacron.trust")
 
@@ -37,7 +37,7 @@ UNREACHABLE_GRACE_SECONDS: Final = 10.0
 """Avoids a false alarm while a holder restarts or this node boots."""
 
 
-class KeyExchange:
+class CaKeyExchange:
     """Sends the CA key to voters, and fetches or deletes this node's copy.
 
     *issuers* are the peers that last reported holding it; *renew* renews this node's certificate.
@@ -47,8 +47,8 @@ class KeyExchange:
         self,
         security: Security,
         network: Network,
-        service: Service,
-        records: RecordExchange,
+        service: ClusterStateService,
+        records: CaRecordSync,
         issuers: set[str],
         renew: Callable[[], Awaitable[None]],
     ) -> None:
@@ -78,7 +78,9 @@ class KeyExchange:
         """Handle ``trust.holder``: report which CA keys this node holds and would release."""
         held = self._certificates.held_ca_keys()
         would_release = bool(held) and not await self._reason_to_withhold_key(session.node_id)
-        return pack(Holder(list(held), self._security.master_key_in_hsm, would_release))
+        return encode_trust_message(
+            Holder(list(held), self._security.master_key_in_hsm, would_release)
+        )
 
     async def handle_key_request(self, session: PeerSession) -> bytes:
         """Handle ``trust.key``: send the CA keys to a voter."""
@@ -90,7 +92,9 @@ class KeyExchange:
             raise NotAuthorityError(
                 "refusing to send the CA key: the requester's certificate is revoked"
             )
-        return pack(Keys(await trio.to_thread.run_sync(self._export_keys)))
+        return encode_trust_message(
+            Keys(await trio.to_thread.run_sync(self._export_private_ca_keys))
+        )
 
     async def _reason_to_withhold_key(self, node_id: str) -> str:
         if not self._certificates.holds_authority_key:
@@ -102,7 +106,7 @@ class KeyExchange:
         with trio.move_on_after(holders.QUERY_TIMEOUT_SECONDS):
             try:
                 # Without a leader, the member list may predate the node's removal.
-                if (await self._service.voter.member.get_status()).leader != 0:
+                if (await self._service.voter.member.get_etcd_status()).leader != 0:
                     seats = await self._service.voter.member.seats()
                     voters = {seat.name for seat in seats if not seat.learner}
                     return (
@@ -114,12 +118,12 @@ class KeyExchange:
                 logger.debug("cannot list etcd members: %s", exc)
         return "this node's etcd has no quorum"
 
-    def _export_keys(self) -> list[bytes]:
+    def _export_private_ca_keys(self) -> list[bytes]:
         from cryptography.hazmat.primitives.serialization import Encoding
 
         authority = self._security.issuer().authority
         keys = map(authority.load_key, self._certificates.held_ca_keys())
-        return [inspection.private_bytes(key, Encoding.DER) for key in keys]
+        return [inspection.serialize_private_key(key, Encoding.DER) for key in keys]
 
     def wake(self) -> None:
         """Wake the loop that fetches or deletes this node's CA key."""
@@ -135,7 +139,7 @@ class KeyExchange:
             if situation != seen:
                 seen, due, delay = situation, 0.0, POLL_SECONDS
             if trio.current_time() >= due:
-                settled = await self._try_reconcile()
+                settled = await self._try_sync_key_with_role()
                 due = trio.current_time() + (RECONCILE_INTERVAL_SECONDS if settled else delay)
                 delay = min(delay * 2, MAX_RETRY_SECONDS)
             with trio.move_on_after(POLL_SECONDS):
@@ -148,13 +152,13 @@ class KeyExchange:
             self._service.voter.running,
             self._certificates.material.digest,
             self._certificates.held_ca_keys(),
-            self._connected_holders(),
+            self._connected_ca_key_holders(),
         )
 
-    def _connected_holders(self) -> set[str]:
+    def _connected_ca_key_holders(self) -> set[str]:
         return {node for node in self._issuers if self._network.session(node) is not None}
 
-    async def _try_reconcile(self) -> bool:
+    async def _try_sync_key_with_role(self) -> bool:
         try:
             settled = await self._reconcile()
         except Exception as exc:
@@ -172,7 +176,7 @@ class KeyExchange:
         if certificates.joined is None:
             return True
         votes = not self._service.external and self._service.is_voter(self._service.node_id)
-        if certificates.holds_authority_key or self._connected_holders():
+        if certificates.holds_authority_key or self._connected_ca_key_holders():
             self._unreachable_since = None
         else:
             self._unreachable_since = self._unreachable_since or trio.current_time()
@@ -183,18 +187,18 @@ class KeyExchange:
             await holders.connect_to_nodes(self._network, [*self._issuers, *voters, *others])
             return False
         if votes:
-            settled = await self._fetch_keys()
+            settled = await self._fetch_missing_ca_keys()
         else:
             settled = not certificates.held_ca_keys() or await self._delete_keys()
         # A joining host sends its token only to a node whose certificate marks it as a holder.
-        marked = await trio.to_thread.run_sync(self._is_marked_as_holder)
+        marked = await trio.to_thread.run_sync(self._certificate_marks_ca_holder)
         if marked != certificates.holds_authority_key:
             await self._renew()
         if certificates.holds_authority_key:
             await trio.to_thread.run_sync(self._renew_authority)
         return settled
 
-    async def _fetch_keys(self) -> bool:
+    async def _fetch_missing_ca_keys(self) -> bool:
         certificates = self._certificates
         missing = set(certificates.authority_hashes()) - set(certificates.held_ca_keys())
         if not missing:
@@ -202,10 +206,10 @@ class KeyExchange:
         voters = self._service.voter_list.current.nodes if self._service.voter_list.current else ()
         others = [node for node in (*self._issuers, *voters) if node != self._service.node_id]
         sessions = await holders.connect_to_nodes(self._network, others)
-        answers = await holders.query_holders(sessions)
+        responses = await holders.query_holders(sessions)
         for session in sessions:
-            answer = answers.get(session.node_id)
-            if answer is None or not answer.would_release or not missing & set(answer.keys):
+            response = responses.get(session.node_id)
+            if response is None or not response.would_release or not missing & set(response.keys):
                 continue
             try:
                 keys = unpack(
@@ -214,7 +218,7 @@ class KeyExchange:
             except NovaCronError as exc:
                 logger.debug("node %s did not send the CA key: %s", session.node_id, exc)
                 continue
-            stored = await trio.to_thread.run_sync(self._store_keys, keys)
+            stored = await trio.to_thread.run_sync(self._store_received_ca_keys, keys)
             for hash in missing.intersection(stored):
                 logger.info("received a copy of the CA key", extra={"peer": session.node_id})
                 target = f"authority:{hash[:16]}"
@@ -224,9 +228,9 @@ class KeyExchange:
                 break
         return not missing
 
-    def _store_keys(self, keys: list[bytes]) -> list[str]:
+    def _store_received_ca_keys(self, keys: list[bytes]) -> list[str]:
         authority = self._security.issuer().authority
-        assert isinstance(authority, AuthorityCopy)
+        assert isinstance(authority, VoterAuthority)
         return authority.store_keys(keys)
 
     async def _delete_keys(self) -> bool:
@@ -235,15 +239,19 @@ class KeyExchange:
             return False
         issuing = self._certificates.authority_hashes()[0]
         voters = [node for node in self._issuers if self._service.is_voter(node)]
-        answers = await holders.query_holders(await holders.connect_to_nodes(self._network, voters))
-        if not any(answer is not None and issuing in answer.keys for answer in answers.values()):
+        responses = await holders.query_holders(
+            await holders.connect_to_nodes(self._network, voters)
+        )
+        if not any(
+            response is not None and issuing in response.keys for response in responses.values()
+        ):
             return False
         await trio.to_thread.run_sync(key_files.remove_copies, self._service.directory)
         logger.info("deleted the local copy of the CA key: this node is no longer a voter")
         await self._security.record("authority.delete_copy", f"authority:{issuing[:16]}")
         return True
 
-    def _is_marked_as_holder(self) -> bool:
+    def _certificate_marks_ca_holder(self) -> bool:
         own = inspection.load_certificates(self._certificates.material.trusted[1], "node.pem")[0]
         return inspection.is_ca_holder(own)
 

@@ -22,7 +22,7 @@ from novacron.cluster.members import CERTIFICATES, CertificateRecord
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.tokens.lookups import LookupLimit
 from novacron.cluster.trust import authority_holders as holders
-from novacron.cluster.trust.messages import ISSUED, IssuedRecord, pack, unpack
+from novacron.cluster.trust.messages import ISSUED, IssuedRecord, encode_trust_message, unpack
 from novacron.errors import NetworkError, NovaCronError
 from novacron.network import Network
 from novacron.record import Record
@@ -30,20 +30,20 @@ from novacron.security import Security
 from novacron.security.errors import NotAuthorityError
 from novacron.security.pki import inspection
 from novacron.security.pki.join_tokens import JoinToken, parse_id
-from novacron.security.pki.ledger import Issued, key_holders
+from novacron.security.pki.ledger import IssuedCertificate, key_holders
 from novacron.security.pki.record_merge import (
     AuthorityRecords,
     merge_certificate,
     merge_into_files,
     merge_ledger,
 )
-from novacron.security.pki.revocations import Revoked
+from novacron.security.pki.revocations import Revocation
 from novacron.security.pki.rotation_status import NodeReport
 from novacron.security.storage import read_record
 
 if TYPE_CHECKING:
     from novacron.cluster.collections.service import Collections
-    from novacron.cluster.state.service import Service
+    from novacron.cluster.state.service import ClusterStateService
 
 logger = logging.getLogger("novacron.trust")
 
@@ -98,7 +98,7 @@ S = TypeVar("S", bound=SharedRecord)
 R = TypeVar("R", bound=Record)
 
 
-def _to_local_record(kind: type[R], record: SharedRecord) -> R:
+def _shared_to_local_record(kind: type[R], record: SharedRecord) -> R:
     fields = record.model_dump()
     if kind is JoinToken:
         fields["hash"] = bytes.fromhex(fields["hash"])
@@ -114,11 +114,11 @@ def _to_shared_record(kind: type[S], local: Record, old: S | None) -> S:
     return kind.model_validate({**(old.model_dump() if old is not None else {}), **fields})
 
 
-class RecordExchange:
+class CaRecordSync:
     """Syncs the CA's local records with the cluster state; *issuers* are peers with the CA key."""
 
     def __init__(
-        self, security: Security, network: Network, service: Service, issuers: set[str]
+        self, security: Security, network: Network, service: ClusterStateService, issuers: set[str]
     ) -> None:
         self._security = security
         self._certificates = security.certificates
@@ -135,15 +135,15 @@ class RecordExchange:
         """Sync the CA's records with the cluster state whenever either changes."""
         seen: object = None
         collections = self._service.collections
-        collections.subscribe_reload(self._wake)
+        collections.subscribe_reload(self._wake_sync_loop)
         for collection in _ALL:
-            collections.subscribe(collection, self._wake)
+            collections.subscribe(collection, self._wake_sync_loop)
         try:
             while True:
                 situation = self._change_marker()
                 if situation is not None and (self._woken.is_set() or situation != seen):
                     seen, self._woken = situation, trio.Event()
-                    if not await self._try_sync(self.publish):
+                    if not await self._sync_and_log_failure(self.publish):
                         seen = None
                         await trio.sleep(RETRY_SECONDS)
                 elif situation is None:
@@ -151,14 +151,14 @@ class RecordExchange:
                 with trio.move_on_after(POLL_SECONDS):
                     await self._woken.wait()
         finally:
-            collections.unsubscribe(self._wake)
+            collections.unsubscribe(self._wake_sync_loop)
 
-    def _wake(self, key: str = "") -> None:
+    def _wake_sync_loop(self, key: str = "") -> None:
         self._woken.set()
 
     def _change_marker(self) -> object:
         """Return a value that changes when there may be records to publish; None if not sharing."""
-        if not self._is_sharing():
+        if not self._shares_records_with_voters():
             return None
         pki = self._service.directory.pki
         files = (self._security.join_tokens.path, pki / "issued.json", pki / "rotation.json")
@@ -170,17 +170,17 @@ class RecordExchange:
             *map(documents.file_stamp, files),
         )
 
-    def _is_sharing(self) -> bool:
-        keepers = self._service.voter_list.current
+    def _shares_records_with_voters(self) -> bool:
+        voter_set = self._service.voter_list.current
         return (
             not self._service.external
-            and keepers is not None
+            and voter_set is not None
             # After `cluster recover` or a restore, the records are in one node's file.
-            and (keepers.engine == "etcd" or bool(self._service.collections.view(CERTIFICATES)))
+            and (voter_set.engine == "etcd" or bool(self._service.collections.view(CERTIFICATES)))
             and self._certificates.holds_authority_key
         )
 
-    async def _try_sync(self, work: Callable[[], Any]) -> bool:
+    async def _sync_and_log_failure(self, work: Callable[[], Any]) -> bool:
         try:
             await work()
         except (StateError, NetworkError) as exc:
@@ -198,25 +198,27 @@ class RecordExchange:
     async def try_publish(self) -> bool:
         """Publish the CA records and return whether that succeeded in time; retried otherwise."""
         with trio.move_on_after(QUORUM_SECONDS):
-            return await self._try_sync(self.publish)
+            return await self._sync_and_log_failure(self.publish)
         return False
 
     async def merge(self) -> AuthorityRecords | None:
         """Merge the replicated CA records into the local files; return None if not sharing."""
-        if not self._is_sharing():
+        if not self._shares_records_with_voters():
             return None
         collections = self._service.collections
         async with self._merging:
             views = [dict(collections.view(collection)) for collection in _ALL]
             return await trio.to_thread.run_sync(
-                self._merge_blocking, views, collections.is_voter()
+                self._merge_records_into_files, views, collections.is_voter()
             )
 
-    def _merge_blocking(self, views: list[dict[str, Any]], is_voter: bool) -> AuthorityRecords:
-        kinds: tuple[Any, ...] = (JoinToken, Issued, Revoked, NodeReport)
+    def _merge_records_into_files(
+        self, views: list[dict[str, Any]], is_voter: bool
+    ) -> AuthorityRecords:
+        kinds: tuple[Any, ...] = (JoinToken, IssuedCertificate, Revocation, NodeReport)
         shared = AuthorityRecords(
             *(
-                {key: _to_local_record(kind, record) for key, record in view.items()}
+                {key: _shared_to_local_record(kind, record) for key, record in view.items()}
                 for kind, view in zip(kinds, views, strict=True)
             )
         )
@@ -239,7 +241,11 @@ class RecordExchange:
     async def fetch_token(self, secret: str, source: str) -> None:
         """Fetch an unknown join token from the cluster state, rate-limited by *source* address."""
         id = parse_id(secret)
-        if id is None or not self._is_sharing() or self._security.join_tokens.find(id):
+        if (
+            id is None
+            or not self._shares_records_with_voters()
+            or self._security.join_tokens.find_by_id(id)
+        ):
             return
         collections = self._service.collections
         try:
@@ -258,17 +264,17 @@ class RecordExchange:
           AuthorityUnreachableError: there is no quorum.
         """
         tokens = self._security.join_tokens
-        known = tokens.find(id)
+        known = tokens.find_by_id(id)
         if known is None or self._service.external or not self._service.collections.is_voter():
             return
 
-        def claim(old: JoinTokenRecord | None) -> JoinTokenRecord:
-            token = known if old is None else _to_local_record(JoinToken, old).merged(known)
+        def mark_join_token_used(old: JoinTokenRecord | None) -> JoinTokenRecord:
+            token = known if old is None else _shared_to_local_record(JoinToken, old).merged(known)
             return _to_shared_record(JoinTokenRecord, tokens.mark_used(token, node_id, key), old)
 
         try:
             record = await self._service.collections.update(
-                JOIN_TOKENS, id, claim, within=QUORUM_SECONDS
+                JOIN_TOKENS, id, mark_join_token_used, within=QUORUM_SECONDS
             )
         except StateError as exc:
             raise AuthorityUnreachableError(
@@ -277,7 +283,9 @@ class RecordExchange:
                 remedy="retry when the cluster has a quorum, or create a new token on this node",
             ) from exc
         assert record is not None
-        await trio.to_thread.run_sync(tokens.merge_blocking, [_to_local_record(JoinToken, record)])
+        await trio.to_thread.run_sync(
+            tokens.merge_blocking, [_shared_to_local_record(JoinToken, record)]
+        )
 
     async def publish(self, *, tokens: bool = True) -> None:
         """Sync the CA records in both directions; raise StateError without a quorum."""
@@ -290,20 +298,20 @@ class RecordExchange:
             return
         issuing = self._certificates.authority_hashes()[0]
 
-        def newer_report(known: NodeReport | None, own: NodeReport) -> NodeReport:
+        def newer_rotation_report(known: NodeReport | None, own: NodeReport) -> NodeReport:
             return own if known is None or own.supersedes(known, issuing) else known
 
-        put = partial(self._put_all, collections)
+        put = partial(self._publish_changed_records, collections)
         await put(CERTIFICATES, CertificateRecord, local.certificates, merge_certificate)
         await put(REVOCATIONS, RevocationRecord, local.revocations, lambda known, own: known or own)
-        await put(ROTATION_REPORTS, RotationReportRecord, local.reports, newer_report)
+        await put(ROTATION_REPORTS, RotationReportRecord, local.reports, newer_rotation_report)
         await self._prune(collections, local)
         # Using a published token needs a quorum, so publish only if another node could accept it.
         others = key_holders(list(local.certificates.values()), self._security.now())
         if tokens and others - {self._certificates.material.node_id}:
-            await self._put_tokens(collections, local.tokens)
+            await self._publish_join_tokens(collections, local.tokens)
 
-    async def _put_all(
+    async def _publish_changed_records(
         self,
         collections: Collections,
         collection: Collection[S],
@@ -311,18 +319,22 @@ class RecordExchange:
         records: Mapping[str, R],
         merge: Callable[[R | None, R], R],
     ) -> None:
-        def change(own: R, old: S | None) -> S:
+        def merge_into_shared_record(own: R, old: S | None) -> S:
             return _to_shared_record(
-                kind, merge(None if old is None else _to_local_record(type(own), old), own), old
+                kind,
+                merge(None if old is None else _shared_to_local_record(type(own), old), own),
+                old,
             )
 
         for key, own in records.items():
             await trio.lowlevel.checkpoint()
             known = collections.view(collection).get(key)
-            if change(own, known) != known:
-                await collections.update(collection, key, partial(change, own))
+            if merge_into_shared_record(own, known) != known:
+                await collections.update(collection, key, partial(merge_into_shared_record, own))
 
-    async def _put_tokens(self, collections: Collections, tokens: Mapping[str, JoinToken]) -> None:
+    async def _publish_join_tokens(
+        self, collections: Collections, tokens: Mapping[str, JoinToken]
+    ) -> None:
         files, changed = self._security.join_tokens, {}
         for id, token in tokens.items():
             if not token.published:
@@ -330,8 +342,8 @@ class RecordExchange:
                 await collections.read(JOIN_TOKENS, id, within=QUORUM_SECONDS)
                 await trio.to_thread.run_sync(files.begin_publishing_blocking, id)
             # The token may have been used on this node in the meantime.
-            changed[id] = files.find(id) or token
-        await self._put_all(
+            changed[id] = files.find_by_id(id) or token
+        await self._publish_changed_records(
             collections,
             JOIN_TOKENS,
             JoinTokenRecord,
@@ -364,7 +376,7 @@ class RecordExchange:
             await collections.commit([], [collection.delete(key)])
 
     async def _forward_to_voter(
-        self, collections: Collections, entries: Mapping[str, Issued]
+        self, collections: Collections, entries: Mapping[str, IssuedCertificate]
     ) -> None:
         """Send certificates issued by this non-voter to a voter, so that they can be revoked."""
         view = collections.view(CERTIFICATES)
@@ -381,21 +393,21 @@ class RecordExchange:
         if not voters:
             raise AuthorityUnreachableError("no voter with the CA key is reachable")
         for entry in unknown:
-            body = await trio.to_thread.run_sync(self._sign_entry, entry)
+            body = await trio.to_thread.run_sync(self._sign_ledger_entry, entry)
             await voters[0].request(ISSUED, body, within=QUORUM_SECONDS)
 
-    def _sign_entry(self, entry: Issued) -> bytes:
+    def _sign_ledger_entry(self, entry: IssuedCertificate) -> bytes:
         authority = self._security.issuer().authority
         message = IssuedRecord(json.dumps(entry._asdict()).encode(), b"")
         proof = inspection.sign(authority.load_key(authority.hashes()[0]), message.signed_text())
-        return pack(message._replace(proof=proof))
+        return encode_trust_message(message._replace(proof=proof))
 
     async def handle_issued(self, body: bytes) -> bytes:
         """Handle ``trust.issued``: record a certificate issued by a non-voting CA node."""
         if not self._certificates.holds_authority_key:
             raise NotAuthorityError("this node does not hold the CA key")
         await trio.to_thread.run_sync(self._import_ledger_entry, unpack(IssuedRecord, body))
-        self._wake()
+        self._wake_sync_loop()
         return b""
 
     def _import_ledger_entry(self, message: IssuedRecord) -> None:
@@ -403,4 +415,4 @@ class RecordExchange:
         root = issuer.authority.certificate()
         if not inspection.is_valid_signature(root, message.signed_text(), message.proof):
             raise TrustMessageError("rejected a certificate ledger entry not signed by the CA key")
-        merge_ledger(issuer, [read_record(Issued, json.loads(message.entry))])
+        merge_ledger(issuer, [read_record(IssuedCertificate, json.loads(message.entry))])

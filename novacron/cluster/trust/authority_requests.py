@@ -16,7 +16,15 @@ import trio
 
 from novacron import documents
 from novacron.cluster.errors import RenewalError
-from novacron.cluster.trust.messages import REPORT, SIGN, Report, Sign, Signed, pack, unpack
+from novacron.cluster.trust.messages import (
+    REPORT,
+    SIGN,
+    Report,
+    Sign,
+    Signed,
+    encode_trust_message,
+    unpack,
+)
 from novacron.component import Health, HealthState
 from novacron.errors import NetworkError, NovaCronError
 from novacron.network import Network
@@ -92,7 +100,9 @@ class AuthorityRequests:
             if material.serial != serial:
                 serial, spread = material.serial, random()
                 backoff = Backoff(RETRY, random)
-            met = self._woken  # Read first, so that a wake-up during a failing renewal is not lost.
+            woken = (
+                self._woken
+            )  # Read first, so that a wake-up during a failing renewal is not lost.
             due = joined.renewal_time(material)
             if due > 0:
                 due += spread * JITTER_FRACTION * max(0.0, material.not_after - due)
@@ -107,7 +117,7 @@ class AuthorityRequests:
                 else:
                     continue
             with trio.move_on_after(wait):
-                await met.wait()
+                await woken.wait()
 
     async def renew(self) -> None:
         """Obtain a new node certificate from a peer and install it.
@@ -125,41 +135,41 @@ class AuthorityRequests:
                 )
             self.attempts += 1
             try:
-                await self._renew(joined)
+                await self._obtain_new_certificate(joined)
             except NovaCronError as exc:
                 self.failure = str(exc)
                 raise
             self.failure, self._key = "", b""
 
-    async def _renew(self, joined: JoinedMaterial) -> None:
+    async def _obtain_new_certificate(self, joined: JoinedMaterial) -> None:
         if self._security.certificates.holds_authority_key:
             await trio.to_thread.run_sync(lambda: joined.renew_with(self._security.issuer()))
             await self._security.renew_certificate(force=False)
             return
         sign, self._key = await trio.to_thread.run_sync(_build_renewal_request, joined, self._key)
-        body = pack(sign)
-        answers: list[str] = []
-        for session in self._candidate_sessions():
+        body = encode_trust_message(sign)
+        failures: list[str] = []
+        for session in self._sessions_ca_holders_first():
             try:
-                answer = unpack(
+                response = unpack(
                     Signed, await session.request(SIGN, body, within=RESPONSE_TIMEOUT_SECONDS)
                 )
-                await trio.to_thread.run_sync(joined.install, self._key, answer.certificate)
+                await trio.to_thread.run_sync(joined.install, self._key, response.certificate)
             except NovaCronError as exc:
-                answers.append(f"{session.node_id}: {exc.why or exc.what}")
+                failures.append(f"{session.node_id}: {exc.why or exc.what}")
                 continue
-            if tuple(answer.left_out) != joined.joined.left_out:
-                await trio.to_thread.run_sync(joined.save_omitted_names, answer.left_out)
+            if tuple(response.left_out) != joined.joined.left_out:
+                await trio.to_thread.run_sync(joined.save_omitted_names, response.left_out)
             await self._security.renew_certificate(force=False)
             return
         raise RenewalError(
             "cannot renew the node certificate",
-            why="; ".join(answers) if answers else "no peer is connected",
+            why="; ".join(failures) if failures else "no peer is connected",
             remedy="check that a node with the CA key is running and reachable through network.seeds; if the certificate expires, this node must join again",
             key="network.seeds",
         )
 
-    def _candidate_sessions(self) -> Sequence[PeerSession]:
+    def _sessions_ca_holders_first(self) -> Sequence[PeerSession]:
         sessions = self._network.sessions()
         sessions.sort(key=lambda session: session.node_id not in self._issuers)
         return sessions[:MAX_PEERS_PER_ATTEMPT]
@@ -197,7 +207,7 @@ class AuthorityRequests:
                     while unsettled():
                         await self._network.wait_sessions_changed()
             await self._wait_until_ready()
-            if await self._send_report(material.certificate, bundle.number):
+            if await self._send_rotation_report(material.certificate, bundle.number):
                 backoff, reported = Backoff(REPORT_RETRY, random), news
             else:
                 with trio.move_on_after(backoff.next_delay(trio.current_time())):
@@ -218,16 +228,18 @@ class AuthorityRequests:
             while self._etcd_lags():  # noqa: ASYNC110
                 await trio.sleep(0.1)
 
-    async def _send_report(self, path: Path, number: int) -> bool:
+    async def _send_rotation_report(self, path: Path, number: int) -> bool:
         # Holders exchange reports through the cluster state.
         here = self._security.certificates.holds_authority_key
-        for session in [None] if here else self._candidate_sessions():
+        for session in [None] if here else self._sessions_ca_holders_first():
             try:
                 report = await trio.to_thread.run_sync(lambda: _sign_message(Report, number, path))
                 if session is None:
-                    await trio.to_thread.run_sync(self._record_report, report)
+                    await trio.to_thread.run_sync(self._save_rotation_report, report)
                 else:
-                    await session.request(REPORT, pack(report), within=RESPONSE_TIMEOUT_SECONDS)
+                    await session.request(
+                        REPORT, encode_trust_message(report), within=RESPONSE_TIMEOUT_SECONDS
+                    )
                 return True
             except NovaCronError as exc:
                 logger.debug("cannot report the CA rotation status yet: %s", exc)
@@ -238,14 +250,14 @@ class AuthorityRequests:
         message = unpack(Sign, body) if method == SIGN else unpack(Report, body)
         if self._security.certificates.holds_authority_key:
             if isinstance(message, Sign):
-                return await trio.to_thread.run_sync(self._issue_certificate, message)
-            return await trio.to_thread.run_sync(self._record_report, message)
+                return await trio.to_thread.run_sync(self._issue_renewed_certificate, message)
+            return await trio.to_thread.run_sync(self._save_rotation_report, message)
         why = "this node does not hold the CA key"
         if message.passed_on:
             raise NotAuthorityError(why)
         why += " and is not connected to a node that does"
-        body = pack(message._replace(passed_on=True))
-        for session in self._candidate_sessions():
+        body = encode_trust_message(message._replace(passed_on=True))
+        for session in self._sessions_ca_holders_first():
             if session.node_id in self._issuers and session.node_id != source.node_id:
                 try:
                     return await session.request(method, body, within=FORWARD_TIMEOUT_SECONDS)
@@ -267,16 +279,16 @@ class AuthorityRequests:
             )
         return peer
 
-    def _issue_certificate(self, sign: Sign) -> bytes:
+    def _issue_renewed_certificate(self, sign: Sign) -> bytes:
         try:
             peer = self._verify_sender(sign)
             grant = self._security.issuer().renew(peer.node_id, peer.serial, sign.request)
         except NovaCronError as exc:
             # A session transmits only an error's `what`.
             raise RequestRefusedError(exc.why or exc.what) from exc
-        return pack(Signed(grant.certificate.encode(), list(grant.left_out)))
+        return encode_trust_message(Signed(grant.certificate.encode(), list(grant.left_out)))
 
-    def _record_report(self, report: Report) -> bytes:
+    def _save_rotation_report(self, report: Report) -> bytes:
         from novacron.security.pki.rotation_status import NodeReport, RotationStatus
 
         peer, issuer = self._verify_sender(report), self._security.issuer()
@@ -305,11 +317,15 @@ def _sign_message(kind: type[Proven], content: Any, path: Path) -> Proven:
 
 def _build_renewal_request(joined: JoinedMaterial, key: bytes) -> tuple[Sign, bytes]:
     """Build a signed CSR for a new key, or for *key* if the last response was lost."""
-    from novacron.security.pki.inspection import load_private_key, new_key, private_bytes
+    from novacron.security.pki.inspection import (
+        generate_p256_key,
+        load_private_key,
+        serialize_private_key,
+    )
     from novacron.security.pki.requests import create_csr
 
     if not key:
-        register(key := private_bytes(new_key()))
+        register(key := serialize_private_key(generate_p256_key()))
     fresh = load_private_key(key, "the new key", "")
     request = create_csr(fresh, joined.node_id, joined.required_names)  # type: ignore[arg-type]
     return _sign_message(Sign, request, joined.path), key

@@ -39,7 +39,7 @@ _BUNDLES_OFFERED = Counter(
 )
 
 
-class BundleExchange:
+class CaBundleExchange:
     """Keeps the trusted CA bundle current; calls *changed* when it or this node's issuer changes."""
 
     def __init__(self, security: Security, network: Network, changed: Callable[[], None]) -> None:
@@ -56,7 +56,7 @@ class BundleExchange:
         """The sequence number of the trusted CA bundle in use."""
         return self._security.certificates.material.roots_number
 
-    def open(self) -> None:
+    def record_initial_bundle(self) -> None:
         material = self._security.certificates.material
         self._stamp = documents.file_stamp(material.authority)
         self._in_use, self._issuer = self.number, material.issuer
@@ -127,10 +127,11 @@ class BundleExchange:
             return
         self._in_use = bundle.number
         _BUNDLE_NUMBER.set(bundle.number)
-        about = {"stage": bundle.stage, "authorities": list(certificates.authority_hashes())}
+        details = {"stage": bundle.stage, "authorities": list(certificates.authority_hashes())}
         origin = source.node_id if source is not None else "this node"
         logger.info(
-            "activated a new CA bundle", extra={"number": bundle.number, **about, "source": origin}
+            "activated a new CA bundle",
+            extra={"number": bundle.number, **details, "source": origin},
         )
         expelled = self._network.expel_revoked()
         self._changed()
@@ -140,7 +141,7 @@ class BundleExchange:
             # The CRL is signed by the dropped CA; the same peer sends the new one next.
             logger.debug("the current CRL was signed by a retired CA")
         target = f"authorities:{bundle.number}"
-        await audit_trust_change(self._security, "authority.trust", target, expelled, **about)
+        await audit_trust_change(self._security, "authority.trust", target, expelled, **details)
 
     @property
     def _issuing_ca_hash(self) -> str:
@@ -166,7 +167,7 @@ class BundleExchange:
             and trio.current_time() - last >= REDIAL_INTERVAL_SECONDS
         )
 
-    async def redial_session(self, session: PeerSession) -> None:
+    async def reconnect_under_new_ca(self, session: PeerSession) -> None:
         now = trio.current_time()
         self._redialled = {
             key: at for key, at in self._redialled.items() if now - at < REDIAL_INTERVAL_SECONDS

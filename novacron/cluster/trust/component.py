@@ -17,14 +17,14 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 import trio
 
 from novacron import documents
-from novacron.cluster.state.component import State as SharedState
+from novacron.cluster.state.component import StateComponent as SharedState
 from novacron.cluster.trust import messages
 from novacron.cluster.trust.bundle_exchange import (
     REQUEST_TIMEOUT_SECONDS,
-    BundleExchange,
+    CaBundleExchange,
     audit_trust_change,
 )
-from novacron.cluster.trust.messages import State, pack, unpack
+from novacron.cluster.trust.messages import State, encode_trust_message, unpack
 from novacron.component import (
     HEALTHY,
     Criticality,
@@ -43,10 +43,10 @@ from novacron.security import Security
 from novacron.security.errors import NotAuthorityError, RevocationListError
 
 if TYPE_CHECKING:
-    from novacron.cluster.state.service import Service
-    from novacron.cluster.trust.authority_admission import Admission
-    from novacron.cluster.trust.authority_keys import KeyExchange
-    from novacron.cluster.trust.authority_records import RecordExchange
+    from novacron.cluster.state.service import ClusterStateService
+    from novacron.cluster.trust.authority_admission import NodeAdmission
+    from novacron.cluster.trust.authority_keys import CaKeyExchange
+    from novacron.cluster.trust.authority_records import CaRecordSync
     from novacron.cluster.trust.authority_requests import AuthorityRequests
 
 logger = logging.getLogger("novacron.trust")
@@ -66,7 +66,7 @@ _EXPELLED = Counter(
 )
 
 
-class Trust(ObservableComponent):
+class ClusterTrust(ObservableComponent):
     """Admits nodes, renews certificates and distributes revocations."""
 
     name: ClassVar[str] = "trust"
@@ -77,15 +77,15 @@ class Trust(ObservableComponent):
         self, security: Security, network: Network, state: SharedState | None = None
     ) -> None:
         self._shared_state = state
-        self._keys: KeyExchange | None = None
-        self._records: RecordExchange | None = None
+        self._keys: CaKeyExchange | None = None
+        self._records: CaRecordSync | None = None
         """Both are None until the node has had a peer."""
         self._renewing = False
         self._security = security
         self._network = network
         self._issuers: set[str] = set()
         self._requests: AuthorityRequests | None = None
-        self._bundles = BundleExchange(security, network, self._bundle_changed)
+        self._bundles = CaBundleExchange(security, network, self._on_ca_bundle_changed)
         self._fetch_lock = trio.Lock()
         self._latest: dict[PeerSession, State] = {}
         self._compared: dict[PeerSession, tuple[int, trio.Event]] = {}
@@ -102,12 +102,12 @@ class Trust(ObservableComponent):
         self._keys = self._records = None
         self._renewing = False
         self._applied_number = self._security.certificates.revocations.current.number
-        self._bundles.open()
-        await nursery.start(self._run_tasks)
-        for method, handler in self._handlers().items():
+        self._bundles.record_initial_bundle()
+        await nursery.start(self._run_background_tasks)
+        for method, handler in self._peer_request_handlers().items():
             self._network.register_handler(method, handler)
 
-    async def _run_tasks(
+    async def _run_background_tasks(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
         # A nested nursery, so that no task outlives its dependencies.
@@ -115,17 +115,17 @@ class Trust(ObservableComponent):
             self._nursery.start_soon(self._announce_to_new_peers)
             self._nursery.start_soon(self._poll_files)
             if self._shared_state is not None:
-                self._nursery.start_soon(self._run_ca_exchanges, self._shared_state)
-            self._start_renewing()
+                self._nursery.start_soon(self._sync_ca_keys_and_records, self._shared_state)
+            self._start_renewals_if_joined()
             task_status.started()
 
-    def _start_renewing(self) -> None:
+    def _start_renewals_if_joined(self) -> None:
         joined = self._security.certificates.joined is not None
         if joined and not self._renewing and self._nursery is not None:
             self._renewing = True
             self._nursery.start_soon(self._start_renewal_tasks, self._nursery)
 
-    async def _run_ca_exchanges(self, state: SharedState) -> None:
+    async def _sync_ca_keys_and_records(self, state: SharedState) -> None:
         await state.wait_started()
         while True:
             service = state.started_service
@@ -140,38 +140,40 @@ class Trust(ObservableComponent):
                 self._keys = self._records = None
                 nursery.cancel_scope.cancel()
 
-    def _create_exchanges(self, service: Service) -> tuple[KeyExchange, RecordExchange]:
+    def _create_exchanges(self, service: ClusterStateService) -> tuple[CaKeyExchange, CaRecordSync]:
         """Create the CA key and record exchanges; run in a thread because of the imports."""
-        from novacron.cluster.trust.authority_keys import KeyExchange
-        from novacron.cluster.trust.authority_records import RecordExchange
+        from novacron.cluster.trust.authority_keys import CaKeyExchange
+        from novacron.cluster.trust.authority_records import CaRecordSync
 
         security, network = self._security, self._network
-        records = RecordExchange(security, network, service, self._issuers)
-        keys = KeyExchange(security, network, service, records, self._issuers, self.renew)
+        records = CaRecordSync(security, network, service, self._issuers)
+        keys = CaKeyExchange(security, network, service, records, self._issuers, self.renew)
         return keys, records
 
     async def shutdown(self) -> None:
         """Remove the peer request handlers and cancel the background tasks."""
-        for method in self._handlers():
+        for method in self._peer_request_handlers():
             self._network.remove_handler(method)
         nursery, self._nursery = self._nursery, None
         if nursery is not None:
             nursery.cancel_scope.cancel()
 
-    def _handlers(self) -> Mapping[str, Any]:
+    def _peer_request_handlers(self) -> Mapping[str, Any]:
         return {
             messages.STATE: self._handle_trust_state,
             messages.REVOKED: self._handle_crl_request,
             messages.AUTHORITY: self._handle_ca_certificate_request,
             messages.ROOTS: self._bundles.handle_bundle_request,
-            messages.SIGN: partial(self._handle_ca_request, messages.SIGN),
-            messages.REPORT: partial(self._handle_ca_request, messages.REPORT),
-            messages.HOLDER: partial(self._handle_voter_request, messages.HOLDER),
-            messages.KEY: partial(self._handle_voter_request, messages.KEY),
-            messages.ISSUED: partial(self._handle_voter_request, messages.ISSUED),
+            messages.SIGN: partial(self._handle_renewal_or_report, messages.SIGN),
+            messages.REPORT: partial(self._handle_renewal_or_report, messages.REPORT),
+            messages.HOLDER: partial(self._handle_ca_sharing_request, messages.HOLDER),
+            messages.KEY: partial(self._handle_ca_sharing_request, messages.KEY),
+            messages.ISSUED: partial(self._handle_ca_sharing_request, messages.ISSUED),
         }
 
-    async def _handle_voter_request(self, method: str, session: PeerSession, body: bytes) -> bytes:
+    async def _handle_ca_sharing_request(
+        self, method: str, session: PeerSession, body: bytes
+    ) -> bytes:
         if self._keys is None or self._records is None:
             raise NotAuthorityError("this node has not started its cluster state service")
         if method == messages.ISSUED:
@@ -180,15 +182,15 @@ class Trust(ObservableComponent):
             return await self._keys.handle_key_request(session)
         return await self._keys.handle_holder_query(session)
 
-    async def admission(self) -> Admission:
+    async def admission(self) -> NodeAdmission:
         """Return the service that handles join tokens, joins and revocations."""
 
-        def create_admission() -> Admission:
-            from novacron.cluster.trust.authority_admission import Admission
+        def create_admission_service() -> NodeAdmission:
+            from novacron.cluster.trust.authority_admission import NodeAdmission
 
-            return Admission(self._security, self._network, self._issuers, self._records)
+            return NodeAdmission(self._security, self._network, self._issuers, self._records)
 
-        return await trio.to_thread.run_sync(create_admission)
+        return await trio.to_thread.run_sync(create_admission_service)
 
     async def revoke(self, target: str, reason: str = "unspecified") -> list[str]:
         """Revoke a node's certificates; see :meth:`NodeAdmission.revoke`."""
@@ -213,10 +215,10 @@ class Trust(ObservableComponent):
         if self._requests is None:
             from novacron.cluster.trust.authority_requests import AuthorityRequests
 
-            made = AuthorityRequests(
+            created = AuthorityRequests(
                 self._security, self._network, self._issuers, self._etcd_lacks_new_ca
             )
-            self._requests = self._requests or made  # another thread may have been first
+            self._requests = self._requests or created  # another thread may have been first
         return self._requests
 
     def _etcd_lacks_new_ca(self) -> bool:
@@ -228,7 +230,9 @@ class Trust(ObservableComponent):
         nursery.start_soon(requests.run_renewals)
         nursery.start_soon(requests.run_rotation_reports, self._bundles.has_old_ca_sessions)
 
-    async def _handle_ca_request(self, method: str, session: PeerSession, body: bytes) -> bytes:
+    async def _handle_renewal_or_report(
+        self, method: str, session: PeerSession, body: bytes
+    ) -> bytes:
         response = await self._get_requests().handle_request(method, session, body)
         if self._records is not None and method == messages.SIGN:
             # Before the node has its certificate, so that any voter can revoke it.
@@ -301,24 +305,26 @@ class Trust(ObservableComponent):
         while True:
             present = set(self._network.sessions())
             for session in present - greeted:
-                self._announce_to(session)
+                self._send_trust_state_to(session)
             greeted = present
             self._compared = {s: e for s, e in self._compared.items() if s in present}
             await self._network.wait_sessions_changed()
 
-    def _announce_to(self, session: PeerSession) -> None:
+    def _send_trust_state_to(self, session: PeerSession) -> None:
         if self._nursery is not None:
             self._nursery.start_soon(self._exchange_trust_state, session)
 
-    def _announce_to_all(self, exclude: PeerSession | None = None) -> None:
+    def _broadcast_trust_state(self, exclude: PeerSession | None = None) -> None:
         for session in self._network.sessions():
             if session is not exclude:
-                self._announce_to(session)
+                self._send_trust_state_to(session)
 
     async def _exchange_trust_state(self, session: PeerSession) -> None:
         try:
             body = await session.request(
-                messages.STATE, pack(self._own_trust_state()), within=REQUEST_TIMEOUT_SECONDS
+                messages.STATE,
+                encode_trust_message(self._own_trust_state()),
+                within=REQUEST_TIMEOUT_SECONDS,
             )
             state = unpack(State, body)
         except NovaCronError as exc:
@@ -329,30 +335,30 @@ class Trust(ObservableComponent):
 
     async def _handle_trust_state(self, session: PeerSession, body: bytes) -> bytes:
         self._queue_peer_state(session, unpack(State, body))
-        return pack(self._own_trust_state())
+        return encode_trust_message(self._own_trust_state())
 
     def _queue_peer_state(self, session: PeerSession, state: State) -> None:
         """Process a peer's latest trust state in one task per session, so none can hog the node."""
         considering = session in self._latest
         self._latest[session] = state
         if not considering and self._nursery is not None:
-            self._nursery.start_soon(self._process_latest_state, session)
+            self._nursery.start_soon(self._drain_peer_trust_states, session)
 
-    async def _process_latest_state(self, session: PeerSession) -> None:
+    async def _drain_peer_trust_states(self, session: PeerSession) -> None:
         try:
             state = None
             while state is not self._latest[session]:
                 state = self._latest[session]
-                await self._process_peer_state(session, state)
+                await self._fetch_newer_trust_data(session, state)
         finally:
             del self._latest[session]
 
-    async def _process_peer_state(self, session: PeerSession, state: State) -> None:
+    async def _fetch_newer_trust_data(self, session: PeerSession, state: State) -> None:
         if state.issues:
             self._issuers.add(session.node_id)
         else:
             self._issuers.discard(session.node_id)
-        self._wake()
+        self._wake_renewal_and_key_sync()
         try:
             # The bundle comes first, since its CAs sign the rest.
             if state.roots > self._bundles.number:
@@ -362,7 +368,7 @@ class Trust(ObservableComponent):
                     )
             mine = self._own_trust_state()
             if self._bundles.should_redial(session, state) and self._nursery is not None:
-                self._nursery.start_soon(self._bundles.redial_session, session)
+                self._nursery.start_soon(self._bundles.reconnect_under_new_ca, session)
             if state.number > mine.number:
                 await self._fetch_crl(session, state.number)
             if state.authority_ends > mine.authority_ends:
@@ -380,16 +386,16 @@ class Trust(ObservableComponent):
             # One peer must not be able to end the component.
             logger.exception("cannot read a node's trust state", extra={"peer": session.node_id})
 
-    def _wake(self) -> None:
+    def _wake_renewal_and_key_sync(self) -> None:
         if self._requests is not None:
             self._requests.wake()
         if self._keys is not None:
             self._keys.wake()
 
-    def _bundle_changed(self) -> None:
-        self._start_renewing()
-        self._wake()
-        self._announce_to_all()
+    def _on_ca_bundle_changed(self) -> None:
+        self._start_renewals_if_joined()
+        self._wake_renewal_and_key_sync()
+        self._broadcast_trust_state()
 
     async def _fetch_crl(self, session: PeerSession, number: int) -> None:
         revocations = self._security.certificates.revocations
@@ -469,7 +475,7 @@ class Trust(ObservableComponent):
                 present.authority_ends > previous.authority_ends
                 or present.issues != previous.issues
             ):
-                self._announce_to_all()
+                self._broadcast_trust_state()
             previous = present
             try:
                 await self._bundles.poll_files()
@@ -509,7 +515,7 @@ class Trust(ObservableComponent):
         )
         expelled = self._network.expel_revoked()
         _EXPELLED.inc(by=len(expelled))
-        self._announce_to_all(exclude=source)
+        self._broadcast_trust_state(exclude=source)
         target = f"revocation-list:{current.number}"
         await audit_trust_change(self._security, "certificate.revocations", target, expelled)
 
@@ -522,9 +528,9 @@ class Trust(ObservableComponent):
             newer = await trio.to_thread.run_sync(joined.install_authority, data)
         if newer:
             # A renewal may have failed because the previous CA certificate had expired.
-            self._wake()
+            self._wake_renewal_and_key_sync()
             await self._security.renew_certificate(force=False)
-            self._announce_to_all(exclude=session)
+            self._broadcast_trust_state(exclude=session)
 
     async def _handle_ca_certificate_request(self, session: PeerSession, body: bytes) -> bytes:
         return self._security.certificates.material.trusted[0]

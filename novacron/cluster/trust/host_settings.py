@@ -31,7 +31,7 @@ def choose_settings(
     elif port:
         advertised = join_address(host, port)
     else:
-        raise _conflict_error(configured, [("network.port", "a fixed port")])
+        raise _settings_conflict_error(configured, [("network.port", "a fixed port")])
     # A single-host test cluster opens no port to the network.
     local = is_loopback(host)
     listen = host if local else "::" if ":" in host else "0.0.0.0"
@@ -46,37 +46,37 @@ def choose_settings(
     conflicts = [
         (key, str(value))
         for key, value in {"api.tls": "on", **values}.items()
-        if is_set(configured, key)
+        if is_explicitly_configured(configured, key)
         and not _is_compatible_setting(key, configured.value(key), value, local)
     ]
     if conflicts:
-        raise _conflict_error(configured, conflicts)
+        raise _settings_conflict_error(configured, conflicts)
     return values
 
 
-def is_set(configured: LoadedConfiguration, key: str) -> bool:
+def is_explicitly_configured(configured: LoadedConfiguration, key: str) -> bool:
     return configured.source(key).layer != "default"
 
 
-def _is_compatible_setting(key: str, given: Any, required: Any, local: bool) -> bool:
+def _is_compatible_setting(key: str, actual: Any, required: Any, local: bool) -> bool:
     if key.endswith(".listen_address"):
-        return local or not is_loopback(given)
+        return local or not is_loopback(actual)
     if key == "api.tls":
-        return bool(given == "on" or (given == "auto" and not local))
+        return bool(actual == "on" or (actual == "auto" and not local))
     if key == "network.seeds":
-        return bool(given)
-    return bool(given == required)
+        return bool(actual)
+    return bool(actual == required)
 
 
-def _conflict_error(
+def _settings_conflict_error(
     configured: LoadedConfiguration, conflicts: Sequence[tuple[str, str]]
 ) -> HostSettingsError:
     return HostSettingsError(
         "the configuration conflicts with the cluster's settings",
         why="; ".join(
             f"{configured.source(key)} sets {key} to {configured.value(key)!r}, and the cluster "
-            f"needs {wanted}"
-            for key, wanted in conflicts
+            f"needs {required}"
+            for key, required in conflicts
         ),
         remedy="remove the conflicting settings and run the command again; nothing was changed",
         key=conflicts[0][0],
@@ -92,7 +92,7 @@ def parse_local_address(text: str) -> str:
     else:
         why = "other hosts cannot connect to that address"
         if not (address.is_unspecified or address.is_multicast or "%" in text):
-            why = _bind_failure(str(address), 0) and "the address is not assigned to this host"
+            why = _why_cannot_bind(str(address), 0) and "the address is not assigned to this host"
     if why:
         raise HostSettingsError(
             f"cannot use the address {text[:80]!r}",
@@ -126,7 +126,7 @@ def check_ports_free(configured: LoadedConfiguration) -> None:
     """Raise HostSettingsError if the API or peer port is in use, since a join is irreversible."""
     for section in ("api", "network"):
         host, port = (configured.value(f"{section}.{key}") for key in ("listen_address", "port"))
-        if why := _bind_failure(host, port):
+        if why := _why_cannot_bind(host, port):
             raise HostSettingsError(
                 f"cannot listen on {f'port {port}' if is_wildcard(host) else join_address(host, port)}",
                 why=why,
@@ -135,7 +135,7 @@ def check_ports_free(configured: LoadedConfiguration) -> None:
             )
 
 
-def _bind_failure(host: str, port: int) -> str:
+def _why_cannot_bind(host: str, port: int) -> str:
     try:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

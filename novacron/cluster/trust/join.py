@@ -26,7 +26,7 @@ from novacron.lock import DataDirectoryLock
 from novacron.record import Record
 from novacron.security.errors import CertificateError, RequestRefusedError
 from novacron.security.pki import inspection, join_journal, trust_bundle
-from novacron.security.pki.join_journal import Asked, Granted
+from novacron.security.pki.join_journal import GrantedJoin, PendingJoin
 from novacron.security.pki.join_tokens import JoinTokenText
 from novacron.security.pki.joined_material import check_granted, read_joined
 from novacron.security.pki.ledger import Ledger, key_holders
@@ -130,28 +130,28 @@ def join(
         done = previous_join(directory, token, now())
         if done is not None:
             return done._replace(set_aside=had_authority)
-        _check_no_dependents(directory, token.authority, force, now())
+        _refuse_if_ca_has_dependents(directory, token.authority, force, now())
         node_id = ensure_node_id(directory, settings.system.node_id, now())
-        wanted = certificate_names(
+        configured_names = certificate_names(
             settings.network.listen_address,
             settings.network.advertise_address,
             settings.api.listen_address,
         )
         more = tuple(map(canonical_name, names))
-        every = _validate_names((*wanted, *more))
-        asked = _journal_request(directory, node_id, token)
+        every = _validate_certificate_names((*configured_names, *more))
+        journaled = _journal_request(directory, node_id, token)
         key = inspection.load_private_key(
-            asked.key.encode(), str(join_journal.journal_path(directory)), ""
+            journaled.key.encode(), str(join_journal.join_journal_path(directory)), ""
         )
         request = create_csr(key, node_id, every)  # type: ignore[arg-type]
 
-        def confirm_cluster(presented: Sequence[Any]) -> None:
+        def refuse_other_cluster(presented: Sequence[Any]) -> None:
             _check_same_cluster(directory, token.authority, presented, force, now())
 
         response, authority = request_join(
-            *address, token, request, now=now, confirm=confirm_cluster, path_prefix=path_prefix
+            *address, token, request, now=now, confirm=refuse_other_cluster, path_prefix=path_prefix
         )
-        granted = _verify_grant(asked, response, authority, address, more, now())
+        granted = _verify_grant(journaled, response, authority, address, more, now())
         join_journal.write_granted(directory, granted)
         join_journal.finish(directory)
         done = previous_join(directory, token, now())
@@ -227,7 +227,9 @@ def _check_same_cluster(
     )
 
 
-def _check_no_dependents(directory: DataDirectory, authority: str, force: bool, now: float) -> None:
+def _refuse_if_ca_has_dependents(
+    directory: DataDirectory, authority: str, force: bool, now: float
+) -> None:
     if not (directory.pki / "ca.key").exists():
         return
     entries = Ledger(directory).read()
@@ -278,7 +280,7 @@ def ensure_node_id(directory: DataDirectory, configured: str | None, now: float)
     return stored
 
 
-def _validate_names(names: Sequence[str]) -> tuple[str, ...]:
+def _validate_certificate_names(names: Sequence[str]) -> tuple[str, ...]:
     every = tuple(dict.fromkeys(names))
     bad = next((name for name in every if not is_usable(name)), None)
     if bad is not None or len(every) > MAX_NAMES:
@@ -292,27 +294,27 @@ def _validate_names(names: Sequence[str]) -> tuple[str, ...]:
     return every
 
 
-def _journal_request(directory: DataDirectory, node_id: str, token: JoinTokenText) -> Asked:
+def _journal_request(directory: DataDirectory, node_id: str, token: JoinTokenText) -> PendingJoin:
     """Save the join request's key before use, reusing that of an interrupted attempt."""
     found = join_journal.read_request(directory)
     if found is not None and (found.node_id, found.authority) == (node_id, token.authority):
         key = found.key
     else:
-        key = inspection.private_bytes(inspection.new_key()).decode()
-    asked = Asked(node_id, token.authority, key, token.id)
-    if asked != found:
-        join_journal.write_request(directory, asked)
-    return asked
+        key = inspection.serialize_private_key(inspection.generate_p256_key()).decode()
+    request = PendingJoin(node_id, token.authority, key, token.id)
+    if request != found:
+        join_journal.write_request(directory, request)
+    return request
 
 
 def _verify_grant(
-    asked: Asked,
+    request: PendingJoin,
     response: dict[str, Any],
     authority: Any,
     address: tuple[str, int],
     names: tuple[str, ...],
     now: float,
-) -> Granted:
+) -> GrantedJoin:
     """Verify the join response against the token and the key, and return the grant."""
     where = join_address(*address)
     try:
@@ -335,10 +337,10 @@ def _verify_grant(
         for root in inspection.load_certificates(
             offered.encode(), f"the CA certificate from {where}"
         )
-        if bundle is not None or inspection.key_hash(root.public_key()) == asked.authority
+        if bundle is not None or inspection.key_hash(root.public_key()) == request.authority
     ] or [authority]
     issued = f"the certificate issued by {where}"
-    check_granted(certificate.encode(), asked.key.encode(), roots, asked.node_id, issued, now)
+    check_granted(certificate.encode(), request.key.encode(), roots, request.node_id, issued, now)
     if revocations:
         verify_crl(revocations.encode(), roots)
     pem = offered if bundle is not None else b"".join(map(inspection.as_pem, roots)).decode()
@@ -347,8 +349,8 @@ def _verify_grant(
         # A node on a wildcard address sends only its port; use the host just contacted.
         peer = join_address(address[0], None) + peer
     node_name = str(response.get("node_name") or "")
-    return Granted(
-        asked, certificate, pem, revocations, where, now, left_out, names, peer, node_name
+    return GrantedJoin(
+        request, certificate, pem, revocations, where, now, left_out, names, peer, node_name
     )
 
 

@@ -128,7 +128,7 @@ _FIELD_VALIDATORS: Final[dict[str, Callable[[Any], bool]]] = {
 """Type and limits of a field, by its annotation."""
 
 
-def pack(message: Record) -> bytes:
+def encode_trust_message(message: Record) -> bytes:
     return encode_payload(message._asdict())
 
 

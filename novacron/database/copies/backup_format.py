@@ -56,7 +56,7 @@ _OWNERS: Final = ("node", "cluster")
 _ENGINES: Final = ("sqlite", "postgresql")
 
 
-class Header(Record):
+class BackupHeader(Record):
     version: str
     """The release that wrote the backup."""
     revision: str
@@ -67,11 +67,11 @@ class Header(Record):
     tables: tuple[Table, ...]
 
     @property
-    def rows(self) -> int:
+    def total_rows(self) -> int:
         return sum(table.rows for table in self.tables)
 
 
-def encode_header(header: Header) -> bytes:
+def encode_header(header: BackupHeader) -> bytes:
     """Encode the prefix and header with which a backup file starts."""
     document = {
         "novacron": header.version,
@@ -88,7 +88,7 @@ def encode_header(header: Header) -> bytes:
     return PREFIX.pack(MAGIC, VERSION, 0, len(packed)) + packed
 
 
-def decode_header(packed: bytes) -> Header:
+def decode_header(packed: bytes) -> BackupHeader:
     """Decode and validate a backup header. Raises ValueError with a reason for the user."""
     try:
         document = msgpack.unpackb(packed, max_array_len=MAX_ITEMS, max_map_len=32, max_ext_len=0)
@@ -96,33 +96,33 @@ def decode_header(packed: bytes) -> Header:
         raise ValueError("the header cannot be decoded") from error
     if not isinstance(document, dict):
         raise ValueError("the header is not a map")
-    revision = _parse_text(document, "revision")
+    revision = _parse_header_string(document, "revision")
     if not _DIGITS.fullmatch(revision):
         raise ValueError("the header has no valid revision")
-    engine = _parse_text(document, "engine")
+    engine = _parse_header_string(document, "engine")
     if engine not in _ENGINES:
         raise ValueError("the header names an unknown engine")
     created = document.get("created")
     if not isinstance(created, float) or not 0 <= created < 1e11:
         raise ValueError("the header has no valid creation time")
-    return Header(
-        _parse_text(document, "novacron"),
+    return BackupHeader(
+        _parse_header_string(document, "novacron"),
         revision,
         engine,
-        _parse_owner(document.get("owner")),
+        _parse_backup_owner(document.get("owner")),
         created,
-        _parse_tables(document.get("tables")),
+        _parse_backup_table_list(document.get("tables")),
     )
 
 
-def _parse_text(document: dict[Any, Any], name: str) -> str:
+def _parse_header_string(document: dict[Any, Any], name: str) -> str:
     value = document.get(name)
     if not isinstance(value, str) or len(value) > 200:
         raise ValueError(f"the header has no valid “{name}”")
     return value
 
 
-def _parse_owner(value: Any) -> Owner | None:
+def _parse_backup_owner(value: Any) -> Owner | None:
     match value:
         case None:
             return None
@@ -131,7 +131,7 @@ def _parse_owner(value: Any) -> Owner | None:
     raise ValueError("the header has an invalid owner")
 
 
-def _parse_tables(value: Any) -> tuple[Table, ...]:
+def _parse_backup_table_list(value: Any) -> tuple[Table, ...]:
     if not isinstance(value, list):
         raise ValueError("the header has no table list")
     tables = []
@@ -140,7 +140,7 @@ def _parse_tables(value: Any) -> tuple[Table, ...]:
             case [str(name), list(columns), int(rows)] if (
                 _NAME.fullmatch(name) and type(rows) is int and rows >= 0 and columns
             ):
-                tables.append(Table(name, tuple(map(_parse_column, columns)), rows))
+                tables.append(Table(name, tuple(map(_parse_column_definition, columns)), rows))
             case _:
                 raise ValueError("the header has an invalid table")
     names = [table.name for table in tables]
@@ -153,7 +153,7 @@ def _parse_tables(value: Any) -> tuple[Table, ...]:
     return tuple(tables)
 
 
-def _parse_column(value: Any) -> Column:
+def _parse_column_definition(value: Any) -> Column:
     match value:
         case [str(name), str(kind)] if _NAME.fullmatch(name) and kind in KINDS:
             return Column(name, kind)

@@ -6,11 +6,11 @@ from collections.abc import Iterator
 
 from novacron.database.copies.tables import (
     BackupInvalidError,
-    Destination,
+    DatabaseSnapshot,
     Report,
+    RestoreTarget,
     Row,
     RowChecksum,
-    Snapshot,
     Table,
 )
 from novacron.database.schema import revisions
@@ -27,7 +27,7 @@ class LoadedTable(Record):
     """Independent of row order; see :class:`~novacron.database.copies.tables.RowChecksum`."""
 
 
-def check_revision(snapshot: Snapshot) -> None:
+def check_revision(snapshot: DatabaseSnapshot) -> None:
     """Raise DatabaseSchemaError if *snapshot* has a schema newer than this release supports."""
     known = revisions()
     if snapshot.revision not in known:
@@ -38,55 +38,61 @@ def check_revision(snapshot: Snapshot) -> None:
         )
 
 
-def load(snapshot: Snapshot, destination: Destination, report: Report) -> list[LoadedTable]:
+def load(
+    snapshot: DatabaseSnapshot, destination: RestoreTarget, report: Report
+) -> list[LoadedTable]:
     """Copy *snapshot* into *destination* and verify it by reading it back. Does not commit.
 
     Raises BackupInvalidError on a schema mismatch, DatabaseCorruptError if the read-back differs.
     """
     total = sum(table.rows for table in snapshot.tables)
     report("creating tables", 0, total)
-    theirs = {table.name: table for table in destination.prepare()}
+    destination_tables = {table.name: table for table in destination.prepare()}
     for table in snapshot.tables:
-        _check_table_fits(snapshot, table, theirs.get(table.name))
+        _check_table_matches_schema(snapshot, table, destination_tables.get(table.name))
     done = 0
 
-    def new_sum(table: Table) -> RowChecksum:
+    def new_row_checksum(table: Table) -> RowChecksum:
         # The kinds are the destination's, so that both sides are read in the same way.
-        kinds = {column.name: column.kind for column in theirs[table.name].columns}
+        kinds = {column.name: column.kind for column in destination_tables[table.name].columns}
         return RowChecksum([kinds[column.name] for column in table.columns])
 
-    def summed(rows: Iterator[Row], into: RowChecksum, step: str) -> Iterator[Row]:
+    def checksum_rows(rows: Iterator[Row], into: RowChecksum, step: str) -> Iterator[Row]:
         nonlocal done
         for row in rows:
-            into.add(row)
+            into.add_row(row)
             done += 1
             if done % _ROWS_PER_REPORT == 0:
                 report(step, done, 2 * total)
             yield row
         report(step, done, 2 * total)
 
-    sums = [(table, new_sum(table)) for table in snapshot.tables]
+    sums = [(table, new_row_checksum(table)) for table in snapshot.tables]
     for table, written in sums:
-        destination.load(table, summed(snapshot.rows(table), written, f"loading {table.name}"))
+        destination.load(
+            table, checksum_rows(snapshot.rows(table), written, f"loading {table.name}")
+        )
     for table, written in sums:
-        back = new_sum(table)
-        for _row in summed(destination.rows(table), back, f"verifying {table.name}"):
+        back = new_row_checksum(table)
+        for _row in checksum_rows(destination.rows(table), back, f"verifying {table.name}"):
             pass
         if (back.rows, back.value) != (written.rows, written.value):
             raise DatabaseCorruptError(
                 f"data read back from {destination.place} differs from what was written",
-                why=f"{written.rows} rows with checksum {written.text} were written to {table.name}, but it has {back.rows} with {back.text}",
+                why=f"{written.rows} rows with checksum {written.hexdigest} were written to {table.name}, but it has {back.rows} with {back.hexdigest}",
                 remedy="nothing was changed; check the database host's disk and memory",
             )
-    return [LoadedTable(table.name, found.rows, found.text) for table, found in sums]
+    return [LoadedTable(table.name, found.rows, found.hexdigest) for table, found in sums]
 
 
-def _check_table_fits(snapshot: Snapshot, table: Table, theirs: Table | None) -> None:
-    if theirs is None:
+def _check_table_matches_schema(
+    snapshot: DatabaseSnapshot, table: Table, schema_table: Table | None
+) -> None:
+    if schema_table is None:
         why = f"table {table.name} is not part of NovaCron's schema"
         remedy = "move that table to a separate database, and create the backup again"
     else:
-        names = {column.name for column in theirs.columns}
+        names = {column.name for column in schema_table.columns}
         unknown = [column.name for column in table.columns if column.name not in names]
         if not unknown:
             return

@@ -14,7 +14,7 @@ from typing import Any
 from novacron.config.schema import DatabaseSettings
 from novacron.data_directory import DataDirectory
 from novacron.database.copies.loader import LoadedTable
-from novacron.database.copies.tables import Owner, Report, Snapshot, describe
+from novacron.database.copies.tables import DatabaseSnapshot, Owner, Report, describe
 from novacron.database.schema import SQLITE_SNAPSHOT, migrations_after, revisions
 from novacron.database.store import DatabaseSchemaError
 from novacron.errors import NovaCronError
@@ -59,7 +59,7 @@ class RestoreResult(Record):
     revision: str
 
 
-class Operations(ABC):
+class DatabaseAdmin(ABC):
     """Administrative operations on a database. All methods block and raise DatabaseError.
 
     *authorities* returns the cluster's id, then its current and former CAs; it is called only for
@@ -81,10 +81,10 @@ class Operations(ABC):
         self._data = data
         self._node_id = node_id
         self._authorities = authorities
-        self.place, self.backups = self._locate()
+        self.place, self.backups = self._name_and_backup_directory()
 
     @abstractmethod
-    def _locate(self) -> tuple[str, Path]:
+    def _name_and_backup_directory(self) -> tuple[str, Path]:
         """Return the database's display name and the default backup directory."""
 
     @property
@@ -101,33 +101,33 @@ class Operations(ABC):
         """Check the database without changing it. *full* also checks indexes against tables."""
 
     @abstractmethod
-    def revision(self) -> str | None:
+    def schema_revision(self) -> str | None:
         """Return the database's schema revision; None if it has no schema."""
 
     @abstractmethod
-    def migrate(self, report: Report) -> MigrationResult:
+    def migrate_schema(self, report: Report) -> MigrationResult:
         """Migrate the database to the newest schema revision."""
 
     @abstractmethod
-    def open_snapshot(self) -> Snapshot: ...
+    def open_read_snapshot(self) -> DatabaseSnapshot: ...
 
     @abstractmethod
     def exclusive_access(self, what: str, *, force: bool) -> AbstractContextManager[None]:
         """Ensure that no node uses the database while the operation *what* runs."""
 
     @abstractmethod
-    def existing_content(self) -> ExistingContent | None:
+    def describe_existing_data(self) -> ExistingContent | None:
         """Describe the content that a restore would replace, even if corrupt; None if empty."""
 
     @abstractmethod
-    def restore(self, snapshot: Snapshot, report: Report, *, keep: bool) -> RestoreResult:
+    def restore(self, snapshot: DatabaseSnapshot, report: Report, *, keep: bool) -> RestoreResult:
         """Replace the database with *snapshot*, under :meth:`exclusive_access`. *keep*: back up."""
 
     def owns(self, owner: Owner) -> bool:
         """Return whether *owner* is this node or its cluster."""
         return owner.id in ((self._node_id,) if owner.kind == "node" else self._authorities())
 
-    def check_snapshot_owner(self, snapshot: Snapshot) -> None:
+    def check_snapshot_owner(self, snapshot: DatabaseSnapshot) -> None:
         """Raise DatabaseSchemaError if *snapshot* belongs to another node or cluster."""
         owner = snapshot.owner
         if owner is None or self.owns(owner):
@@ -150,7 +150,9 @@ class Operations(ABC):
             key=self.key,
         )
 
-    def _status(self, found: Snapshot | NovaCronError | None, **more: Any) -> dict[str, Any]:
+    def _status(
+        self, found: DatabaseSnapshot | NovaCronError | None, **more: Any
+    ) -> dict[str, Any]:
         """Build the status document of a database that is readable, unreadable or missing."""
         document: dict[str, Any] = {
             "engine": self.engine,
@@ -193,12 +195,12 @@ def _list_backups(directory: Path) -> list[dict[str, Any]]:
     except FileNotFoundError:
         return []
     return [
-        {"file": path, "made": format_timestamp(made), "size": size}
+        {"file": path, "made": format_utc_timestamp(made), "size": size}
         for made, path, size in sorted(found, reverse=True)[:10]
     ]
 
 
-def format_timestamp(seconds: float) -> str:
+def format_utc_timestamp(seconds: float) -> str:
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(seconds))
 
 
@@ -208,21 +210,21 @@ def schema_findings(
     """Return how the schema *found* differs from the newest, as SQLite (same migrations) has it."""
     with closing(sqlite3.connect(":memory:")) as model:
         model.executescript(SQLITE_SNAPSHOT.read_text(encoding="utf-8"))
-        wanted = definitions(model)
-    faults = [f"the schema lacks {name}" for name in sorted(wanted.keys() - found.keys())]
+        expected = definitions(model)
+    faults = [f"the schema lacks {name}" for name in sorted(expected.keys() - found.keys())]
     faults += [
-        f"the schema has an unexpected {name}" for name in sorted(found.keys() - wanted.keys())
+        f"the schema has an unexpected {name}" for name in sorted(found.keys() - expected.keys())
     ]
     faults += [
-        differs.format(name=name, found=found[name], wanted=wanted[name])
-        for name in sorted(wanted.keys() & found.keys())
-        if wanted[name] != found[name]
+        differs.format(name=name, found=found[name], wanted=expected[name])
+        for name in sorted(expected.keys() & found.keys())
+        if expected[name] != found[name]
     ]
     remedy = "restore a backup, or undo the manual schema changes"
     return [Finding(what, remedy) for what in faults]
 
 
-def broken_reference(table: str, parent: str) -> Finding:
+def foreign_key_finding(table: str, parent: str) -> Finding:
     return Finding(
         f"a row of {table} refers to a missing row of {parent}",
         "restore a backup, or repair the row by hand",

@@ -12,9 +12,9 @@ from typing import Any
 from novacron import __version__
 from novacron.database.copies.loader import check_revision, load
 from novacron.database.copies.operations import (
+    DatabaseAdmin,
     ExistingContent,
     MigrationResult,
-    Operations,
     RestoreResult,
     Verification,
 )
@@ -24,19 +24,25 @@ from novacron.database.copies.postgresql_tables import (
     PostgresqlDestination,
     PostgresqlSnapshot,
     postgresql_tables,
-    require_revision,
+    require_schema_revision,
 )
-from novacron.database.copies.tables import DatabaseInUseError, Owner, Report, Snapshot, quoted
+from novacron.database.copies.tables import (
+    DatabaseInUseError,
+    DatabaseSnapshot,
+    Owner,
+    Report,
+    quoted,
+)
 from novacron.database.copies.writer import unused_name, write_backup
 from novacron.database.postgresql.migrate import SchemaChange, migrate_database
 from novacron.database.postgresql.schema import (
+    list_table_names,
     read_authority,
     read_revision,
     refuse_foreign,
-    table_names,
 )
-from novacron.database.postgresql.session import Session, open_session
-from novacron.database.postgresql.target import Target
+from novacron.database.postgresql.session import PgSession, open_session
+from novacron.database.postgresql.target import PgTarget
 from novacron.database.schema import revisions
 from novacron.database.store import DatabaseLimitError, closed_on_error
 from novacron.errors import DatabaseError, NovaCronError
@@ -44,13 +50,13 @@ from novacron.errors import DatabaseError, NovaCronError
 _MAX_LISTED_NODES = 5
 
 
-class PostgresqlOperations(Operations):
+class PostgresqlAdmin(DatabaseAdmin):
     engine = "postgresql"
     key = "database.postgresql.name"
 
-    def _locate(self) -> tuple[str, Path]:
+    def _name_and_backup_directory(self) -> tuple[str, Path]:
         settings = self._settings
-        self._target = Target(settings.postgresql, query_timeout=settings.query_timeout)
+        self._target = PgTarget(settings.postgresql, query_timeout=settings.query_timeout)
         place = f"PostgreSQL database {settings.postgresql.name} at {self._target.addresses}"
         return place, self._data.database / "backups"
 
@@ -63,64 +69,64 @@ class PostgresqlOperations(Operations):
         """Return the database's schema state, size, server details and running nodes."""
         more: dict[str, Any] = {"size": None}
         try:
-            with self._open(changing=False) as session:
+            with self._open_session(writable=False) as session:
                 more = {
                     "nodes": None,
-                    "size": _size_bytes(session),
-                    "server": _server_info(session),
+                    "size": _database_size_bytes(session),
+                    "server": _query_server_info(session),
                 }
                 session.begin(SNAPSHOT_MODE)
-                if read_revision(session.row, self.place) is None:
+                if read_revision(session.fetch_row, self.place) is None:
                     return self._status(None, **more)
                 snapshot = PostgresqlSnapshot(session, self.place)
-                more["nodes"] = len(_running_nodes(session))
+                more["nodes"] = len(_query_running_nodes(session))
                 return self._status(snapshot, **more)
         except NovaCronError as error:
             # Report a status even if a secret cannot be read.
             return self._status(error, **more)
 
     def verify(self, *, full: bool) -> Verification:
-        with self._open(changing=False) as session:
+        with self._open_session(writable=False) as session:
             return verify_postgresql(session, self.place, self.owns, full=full)
 
-    def revision(self) -> str | None:
-        with self._open(changing=False) as session:
-            return read_revision(session.row, self.place)
+    def schema_revision(self) -> str | None:
+        with self._open_session(writable=False) as session:
+            return read_revision(session.fetch_row, self.place)
 
-    def migrate(self, report: Report) -> MigrationResult:
+    def migrate_schema(self, report: Report) -> MigrationResult:
         seconds = self._settings.postgresql.migrate_timeout
-        with self._open(changing=True) as session:
+        with self._open_session(writable=True) as session:
             before = migrate_database(session, self._authorities(), report, seconds)
         return MigrationResult(before, revisions()[-1], None)
 
-    def open_snapshot(self) -> Snapshot:
-        with closed_on_error(self._open(changing=False)) as session:
+    def open_read_snapshot(self) -> DatabaseSnapshot:
+        with closed_on_error(self._open_session(writable=False)) as session:
             session.begin(SNAPSHOT_MODE)
             return PostgresqlSnapshot(session, self.place)
 
     @contextmanager
     def exclusive_access(self, what: str, *, force: bool) -> Iterator[None]:
         """Open a writable session; unless *force*, refuse while nodes use the database."""
-        with self._open(changing=True) as session:
+        with self._open_session(writable=True) as session:
             self._session, self._force = session, force
             if not force:
                 _check_no_nodes_running(session, what)
             yield
 
-    def existing_content(self) -> ExistingContent | None:
+    def describe_existing_data(self) -> ExistingContent | None:
         session = self._session
-        if not table_names(session.row):
+        if not list_table_names(session.fetch_row):
             return None
         revision, owner, rows, fault = None, None, 0, ""
         try:
-            revision = require_revision(session, self.place)
+            revision = require_schema_revision(session, self.place)
             rows = sum(table.rows for table in postgresql_tables(session))
-            owner = read_authority(session.row, self.place)
+            owner = read_authority(session.fetch_row, self.place)
         except DatabaseError as error:
             fault = error.why or error.what
-        return ExistingContent(revision, owner, rows, _size_bytes(session), fault)
+        return ExistingContent(revision, owner, rows, _database_size_bytes(session), fault)
 
-    def restore(self, snapshot: Snapshot, report: Report, *, keep: bool) -> RestoreResult:
+    def restore(self, snapshot: DatabaseSnapshot, report: Report, *, keep: bool) -> RestoreResult:
         """Restore *snapshot* in one transaction, which includes backing up the old content.
 
         After any error except DatabaseOutcomeUnknownError, nothing has changed.
@@ -131,15 +137,15 @@ class PostgresqlOperations(Operations):
         report("waiting for locks")
         change = SchemaChange(session, report)
         session.limit_lock_waits(seconds)
-        refuse_foreign(session.row, self.place)
-        kept = None
-        if names := table_names(session.row):
+        refuse_foreign(session.fetch_row, self.place)
+        backup = None
+        if names := list_table_names(session.fetch_row):
             _lock_tables(session, names, seconds)
             if not self._force:
                 # Check again, now that no node can register.
                 _check_no_nodes_running(session, "restore")
             if keep:
-                kept = self._back_up_existing(unused_name(self.backups, "replaced"), report)
+                backup = self._back_up_before_restore(unused_name(self.backups, "replaced"), report)
         destination = PostgresqlDestination(change, self.place, snapshot.revision)
         tables = load(snapshot, destination, report)
         destination.finish(authority)
@@ -148,9 +154,9 @@ class PostgresqlOperations(Operations):
         # Without statistics the server plans as for empty tables. The restore is done either way.
         with contextlib.suppress(DatabaseError):
             session.execute("ANALYZE")
-        return RestoreResult(tables, kept, revisions()[-1])
+        return RestoreResult(tables, backup, revisions()[-1])
 
-    def _back_up_existing(self, path: Path, report: Report) -> Path | None:
+    def _back_up_before_restore(self, path: Path, report: Report) -> Path | None:
         try:
             snapshot = PostgresqlSnapshot(self._session, self.place)
             if not any(table.rows for table in snapshot.tables):
@@ -163,15 +169,15 @@ class PostgresqlOperations(Operations):
                 remedy="nothing was changed; add --discard to replace the content without saving it",
             ) from error
 
-    def _open(self, *, changing: bool) -> Session:
-        return open_session(self._target, self._settings.query_timeout, writable=changing)
+    def _open_session(self, *, writable: bool) -> PgSession:
+        return open_session(self._target, self._settings.query_timeout, writable=writable)
 
 
-def _size_bytes(session: Session) -> int:
+def _database_size_bytes(session: PgSession) -> int:
     return int(session.fetch_value("SELECT pg_database_size(current_database())"))
 
 
-def _server_info(session: Session) -> dict[str, Any]:
+def _query_server_info(session: PgSession) -> dict[str, Any]:
     connections = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()"
     tls = "SELECT version || ', ' || cipher FROM pg_stat_ssl WHERE pid = pg_backend_pid() AND ssl"
     return {
@@ -186,20 +192,20 @@ def _server_info(session: Session) -> dict[str, Any]:
     }
 
 
-def _running_nodes(session: Session) -> list[tuple[str]]:
-    if "node_registration" not in table_names(session.row):
+def _query_running_nodes(session: PgSession) -> list[tuple[str]]:
+    if "node_registration" not in list_table_names(session.fetch_row):
         return []
     return session.fetch("SELECT node_id FROM node_registration WHERE stopped IS NULL ORDER BY 1")
 
 
-def _check_no_nodes_running(session: Session, what: str) -> None:
+def _check_no_nodes_running(session: PgSession, what: str) -> None:
     """Raise DatabaseInUseError while nodes are registered as running."""
-    running = _running_nodes(session)
+    running = _query_running_nodes(session)
     if not running:
         return
     # No join: a corrupt database may have only one of the two tables.
     beats: dict[str, float] = {}
-    if "node_heartbeat" in table_names(session.row):
+    if "node_heartbeat" in list_table_names(session.fetch_row):
         beats = dict(session.fetch("SELECT node_id, beat FROM node_heartbeat"))
     now = time.time()
     names = [
@@ -218,7 +224,7 @@ def _check_no_nodes_running(session: Session, what: str) -> None:
     )
 
 
-def _lock_tables(session: Session, names: list[str], seconds: float) -> None:
+def _lock_tables(session: PgSession, names: list[str], seconds: float) -> None:
     try:
         session.execute(f"LOCK TABLE {', '.join(map(quoted, names))} IN ACCESS EXCLUSIVE MODE")
     except DatabaseLimitError as error:

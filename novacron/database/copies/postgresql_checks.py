@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from novacron.database.copies.operations import (
     Finding,
     Verification,
-    broken_reference,
+    foreign_key_finding,
     schema_findings,
 )
 from novacron.database.copies.postgresql_tables import (
@@ -17,28 +17,28 @@ from novacron.database.copies.postgresql_tables import (
     copy_out,
     foreign_keys,
     postgresql_tables,
-    require_revision,
+    require_schema_revision,
 )
 from novacron.database.copies.sqlite_tables import affinity
 from novacron.database.copies.tables import STAMP_TABLE, Owner, quoted
 from novacron.database.postgresql.schema import read_authority
-from novacron.database.postgresql.session import Session
+from novacron.database.postgresql.session import PgSession
 from novacron.database.schema import revisions
 from novacron.database.store import DatabaseCorruptError, DatabaseUnavailableError
 
 
 def verify_postgresql(
-    session: Session, place: str, owns: Callable[[Owner], bool], *, full: bool
+    session: PgSession, place: str, owns: Callable[[Owner], bool], *, full: bool
 ) -> Verification:
     """Check the database; *full* also reads every row and runs amcheck. Raises DatabaseError."""
     findings: list[Finding] = []
     notes: list[str] = []
     for check in (
-        _owner_findings(session, place, owns),
-        _schema_findings(session, place),
+        _check_database_owner(session, place, owns),
+        _find_schema_mismatches(session, place),
         _catalogue_findings(session),
         _reference_findings(session),
-        _index_findings(session, full, notes),
+        _find_corrupt_indexes(session, full, notes),
         _row_findings(session) if full else (),
     ):
         try:
@@ -52,11 +52,11 @@ def verify_postgresql(
     return Verification(findings, notes)
 
 
-def _owner_findings(
-    session: Session, place: str, owns: Callable[[Owner], bool]
+def _check_database_owner(
+    session: PgSession, place: str, owns: Callable[[Owner], bool]
 ) -> Iterator[Finding]:
-    require_revision(session, place)
-    authority = read_authority(session.row, place)
+    require_schema_revision(session, place)
+    authority = read_authority(session.fetch_row, place)
     if authority is not None and not owns(Owner("cluster", authority)):
         yield Finding(
             f"the database belongs to another cluster, whose CA is {authority}",
@@ -64,13 +64,13 @@ def _owner_findings(
         )
 
 
-def _schema_findings(session: Session, place: str) -> Iterator[Finding]:
-    if require_revision(session, place) == revisions()[-1]:
+def _find_schema_mismatches(session: PgSession, place: str) -> Iterator[Finding]:
+    if require_schema_revision(session, place) == revisions()[-1]:
         differs = "{name} is {found}, but the migrations define it as {wanted}"
-        yield from schema_findings(_definitions(session), _expected_definitions, differs)
+        yield from schema_findings(_read_actual_schema(session), _read_expected_schema, differs)
 
 
-def _expected_definitions(raw: sqlite3.Connection) -> dict[str, str]:
+def _read_expected_schema(raw: sqlite3.Connection) -> dict[str, str]:
     found = {}
     for (table,) in raw.execute("SELECT name FROM sqlite_schema WHERE type = 'table'").fetchall():
         if table == STAMP_TABLE or table.startswith("sqlite_"):
@@ -79,7 +79,7 @@ def _expected_definitions(raw: sqlite3.Connection) -> dict[str, str]:
         for _cid, name, declared, notnull, _default, pk in raw.execute(
             f"PRAGMA table_info({quoted(table)})"
         ):
-            found[f"column {table}.{name}"] = _describe_column(
+            found[f"column {table}.{name}"] = _describe_column_type(
                 affinity(declared), bool(notnull or pk)
             )
             if pk:
@@ -90,7 +90,7 @@ def _expected_definitions(raw: sqlite3.Connection) -> dict[str, str]:
         ).fetchall():
             columns = [row[2] for row in raw.execute(f"PRAGMA index_info({quoted(index)})")]
             if origin == "c":
-                found[f"index {index}"] = _describe_index(bool(unique), columns)
+                found[f"index {index}"] = _describe_index_columns(bool(unique), columns)
             elif origin == "u":
                 found[f"uniqueness of {table} ({', '.join(columns)})"] = "kept"
         keys: dict[int, list[tuple[str, str, str]]] = {}
@@ -106,11 +106,11 @@ def _expected_definitions(raw: sqlite3.Connection) -> dict[str, str]:
     return found
 
 
-def _definitions(session: Session) -> dict[str, str]:
+def _read_actual_schema(session: PgSession) -> dict[str, str]:
     found = {}
     for table, name, kind, notnull, _generated in catalogue_columns(session):
         if table != STAMP_TABLE:
-            found[f"column {table}.{name}"] = _describe_column(
+            found[f"column {table}.{name}"] = _describe_column_type(
                 KINDS_OF_TYPES.get(kind, kind), notnull
             )
     for table, index, unique, primary, columns, constrained in session.fetch(
@@ -126,7 +126,7 @@ def _definitions(session: Session) -> dict[str, str]:
         if primary:
             found[f"key of {table}"] = ", ".join(columns)
         elif not constrained:
-            found[f"index {index}"] = _describe_index(unique, columns)
+            found[f"index {index}"] = _describe_index_columns(unique, columns)
         elif unique:
             found[f"uniqueness of {table} ({', '.join(columns)})"] = "kept"
     for table, parent, columns, others in foreign_keys(session):
@@ -138,15 +138,15 @@ def _describe_foreign_key(table: str, columns: list[str], parent: str, others: l
     return f"reference from {table} ({', '.join(columns)}) to {parent} ({', '.join(others)})"
 
 
-def _describe_column(kind: str, notnull: bool) -> str:
+def _describe_column_type(kind: str, notnull: bool) -> str:
     return f"{kind}, {'not null' if notnull else 'null'}"
 
 
-def _describe_index(unique: bool, columns: list[str]) -> str:
+def _describe_index_columns(unique: bool, columns: list[str]) -> str:
     return f"{'unique, ' if unique else ''}on {', '.join(columns)}"
 
 
-def _catalogue_findings(session: Session) -> Iterator[Finding]:
+def _catalogue_findings(session: PgSession) -> Iterator[Finding]:
     """Report constraints and indexes that exist but are marked invalid."""
     for kind, name, table in session.fetch(
         "SELECT 'constraint', conname, conrelid::regclass::text FROM pg_constraint"
@@ -162,22 +162,22 @@ def _catalogue_findings(session: Session) -> Iterator[Finding]:
         )
 
 
-def _reference_findings(session: Session) -> Iterator[Finding]:
+def _reference_findings(session: PgSession) -> Iterator[Finding]:
     """Report foreign key violations, which disabled triggers or corruption can cause."""
     for table, parent, columns, others in foreign_keys(session):
-        fits = " AND ".join(
+        join_condition = " AND ".join(
             f"p.{quoted(other)} = c.{quoted(column)}"
             for column, other in zip(columns, others, strict=True)
         )
-        given = " AND ".join(f"c.{quoted(column)} IS NOT NULL" for column in columns)
+        not_null = " AND ".join(f"c.{quoted(column)} IS NOT NULL" for column in columns)
         if session.fetch(
-            f"SELECT 1 FROM {quoted(table)} c WHERE {given} AND NOT EXISTS"
-            f" (SELECT 1 FROM {quoted(parent)} p WHERE {fits}) LIMIT 1"
+            f"SELECT 1 FROM {quoted(table)} c WHERE {not_null} AND NOT EXISTS"
+            f" (SELECT 1 FROM {quoted(parent)} p WHERE {join_condition}) LIMIT 1"
         ):
-            yield broken_reference(table, parent)
+            yield foreign_key_finding(table, parent)
 
 
-def _index_findings(session: Session, full: bool, notes: list[str]) -> Iterator[Finding]:
+def _find_corrupt_indexes(session: PgSession, full: bool, notes: list[str]) -> Iterator[Finding]:
     schema = session.fetch_value(
         "SELECT extnamespace::regnamespace::text FROM pg_extension WHERE extname = 'amcheck'"
     )
@@ -203,7 +203,7 @@ def _index_findings(session: Session, full: bool, notes: list[str]) -> Iterator[
             return
 
 
-def _row_findings(session: Session) -> Iterator[Finding]:
+def _row_findings(session: PgSession) -> Iterator[Finding]:
     """Read every row as a backup would, and report the tables that are unreadable."""
     for table in postgresql_tables(session, count=False):
         try:

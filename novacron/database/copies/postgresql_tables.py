@@ -15,13 +15,13 @@ from novacron.database.copies.tables import (
     Owner,
     Row,
     Table,
-    column_list,
     quoted,
     sort_by_dependency,
+    sql_column_list,
 )
 from novacron.database.postgresql.migrate import SchemaChange
-from novacron.database.postgresql.schema import read_authority, read_revision, table_names
-from novacron.database.postgresql.session import Session
+from novacron.database.postgresql.schema import list_table_names, read_authority, read_revision
+from novacron.database.postgresql.session import PgSession
 from novacron.database.store import DatabaseInvalidError, DatabaseSchemaError
 from novacron.errors import DatabaseError
 
@@ -49,11 +49,11 @@ class PostgresqlSnapshot:
 
     engine = "postgresql"
 
-    def __init__(self, session: Session, place: str) -> None:
+    def __init__(self, session: PgSession, place: str) -> None:
         self.place = place
         self._session = session
-        self.revision = require_revision(session, place)
-        authority = read_authority(session.row, place)
+        self.revision = require_schema_revision(session, place)
+        authority = read_authority(session.fetch_row, place)
         self.owner = None if authority is None else Owner("cluster", authority)
         self.tables = postgresql_tables(session)
 
@@ -75,7 +75,7 @@ class PostgresqlDestination:
 
     def prepare(self) -> tuple[Table, ...]:
         """Drop the old tables, then create and return the empty ones of the snapshot's revision."""
-        existing = ", ".join(map(quoted, table_names(self._session.row)))
+        existing = ", ".join(map(quoted, list_table_names(self._session.fetch_row)))
         if existing:
             # No CASCADE: objects that others built on these tables are not ours to drop.
             try:
@@ -96,7 +96,7 @@ class PostgresqlDestination:
 
     def load(self, table: Table, rows: Iterable[Row]) -> None:
         """Insert *rows* into *table*. Raises BackupInvalidError, which aborts the transaction."""
-        statement = f"COPY {quoted(table.name)} ({column_list(table)}) FROM STDIN"
+        statement = f"COPY {quoted(table.name)} ({sql_column_list(table)}) FROM STDIN"
         number = 0
         try:
             with (
@@ -140,12 +140,10 @@ class PostgresqlDestination:
         self._change.claim(authority)
 
 
-def copy_out(session: Session, table: Table) -> Iterator[Row]:
+def copy_out(session: PgSession, table: Table) -> Iterator[Row]:
     """Stream all rows of *table*, one at a time."""
     types = {name: kind for of, name, kind, *_ in catalogue_columns(session) if of == table.name}
-    statement = (
-        f"COPY (SELECT {column_list(table)} FROM {quoted(table.name)}) TO STDOUT (FORMAT BINARY)"
-    )
+    statement = f"COPY (SELECT {sql_column_list(table)} FROM {quoted(table.name)}) TO STDOUT (FORMAT BINARY)"
     with (
         session.guarded() as watch,
         session.raw.cursor() as cursor,
@@ -158,11 +156,11 @@ def copy_out(session: Session, table: Table) -> Iterator[Row]:
             watch.note_activity()
 
 
-def postgresql_tables(session: Session, *, count: bool = True) -> tuple[Table, ...]:
+def postgresql_tables(session: PgSession, *, count: bool = True) -> tuple[Table, ...]:
     """Return the tables to copy. Raises DatabaseSchemaError for an unsupported column type."""
     names = [
         name
-        for name in table_names(session.row)
+        for name in list_table_names(session.fetch_row)
         if name != STAMP_TABLE and name not in OWNER_TABLES
     ]
     columns: dict[str, list[Column]] = {name: [] for name in names}
@@ -186,7 +184,7 @@ def postgresql_tables(session: Session, *, count: bool = True) -> tuple[Table, .
     return sort_by_dependency(tables, refers)
 
 
-def catalogue_columns(session: Session) -> list[tuple[str, str, str, bool, bool]]:
+def catalogue_columns(session: PgSession) -> list[tuple[str, str, str, bool, bool]]:
     """Return (table, name, type, not null, generated) for every column, in order."""
     return session.fetch(
         "SELECT c.relname, a.attname, format_type(a.atttypid, NULL), a.attnotnull,"
@@ -196,7 +194,7 @@ def catalogue_columns(session: Session) -> list[tuple[str, str, str, bool, bool]
     )
 
 
-def foreign_keys(session: Session) -> list[tuple[str, str, list[str], list[str]]]:
+def foreign_keys(session: PgSession) -> list[tuple[str, str, list[str], list[str]]]:
     """Return (table, referenced table, columns, referenced columns) for every foreign key."""
     return session.fetch(
         "SELECT t.relname, p.relname,"
@@ -210,8 +208,8 @@ def foreign_keys(session: Session) -> list[tuple[str, str, list[str], list[str]]
     )
 
 
-def require_revision(session: Session, place: str) -> str:
-    revision = read_revision(session.row, place)
+def require_schema_revision(session: PgSession, place: str) -> str:
+    revision = read_revision(session.fetch_row, place)
     if revision is None:
         raise DatabaseSchemaError(
             f"{place} has no NovaCron schema",

@@ -20,7 +20,7 @@ from novacron.database.copies.backup_format import (
     MAX_ITEMS,
     PREFIX,
     VERSION,
-    Header,
+    BackupHeader,
     decode_header,
 )
 from novacron.database.copies.sqlite_tables import SqliteSnapshot
@@ -68,7 +68,7 @@ class BackupFile:
         done = 0
         for _index, rows in self._checked_frames():
             done += len(rows)
-            report("checking the backup", done, self.header.rows, self._file.tell())
+            report("checking the backup", done, self.header.total_rows, self._file.tell())
 
     def rows(self, table: Table) -> Iterator[Row]:
         """Yield the rows of *table*, validating them again; the last table checks the checksum."""
@@ -85,10 +85,10 @@ class BackupFile:
             self._held = None
             yield from held[1]
 
-    def _read_header(self) -> Header:
+    def _read_header(self) -> BackupHeader:
         prefix = self._file.read(PREFIX.size)
         if not prefix.startswith(MAGIC):
-            raise self._invalid_error("the file does not start with a backup signature")
+            raise self._invalid_backup_error("the file does not start with a backup signature")
         prefix += self._read_exactly(PREFIX.size - len(prefix))
         _magic, version, reserved, length = PREFIX.unpack(prefix)
         if version != VERSION:
@@ -98,12 +98,12 @@ class BackupFile:
                 remedy="use the NovaCron release that wrote it, or a later one",
             )
         if reserved or length > MAX_HEADER_BYTES:
-            raise self._invalid_error("the file prefix is corrupt")
+            raise self._invalid_backup_error("the file prefix is corrupt")
         packed = self._read_exactly(length)
         try:
             header = decode_header(packed)
         except ValueError as error:
-            raise self._invalid_error(str(error)) from error
+            raise self._invalid_backup_error(str(error)) from error
         self._hash.update(prefix + packed)
         self._start = self._file.tell()
         return header
@@ -111,9 +111,9 @@ class BackupFile:
     def _checked_frames(self) -> Iterator[tuple[int, list[Row]]]:
         """Yield (table index, rows) for each frame, then validate the end of the file."""
         with read_errors(self.path):
-            yield from self._read_frames()
+            yield from self._read_and_verify_frames()
 
-    def _read_frames(self) -> Iterator[tuple[int, list[Row]]]:
+    def _read_and_verify_frames(self) -> Iterator[tuple[int, list[Row]]]:
         import zstandard
 
         decompress = zstandard.ZstdDecompressor(max_window_size=MAX_FRAME_BYTES)
@@ -128,72 +128,72 @@ class BackupFile:
             if length == 0:
                 break
             if length > MAX_FRAME_BYTES:
-                raise self._invalid_error("a frame exceeds the maximum size")
+                raise self._invalid_backup_error("a frame exceeds the maximum size")
             frame = self._read_exactly(length)
             hashed.update(frame)
             try:
                 # Check the size before allocating anything.
                 size = zstandard.get_frame_parameters(frame).content_size
                 if not 0 < size <= MAX_FRAME_BYTES:
-                    raise self._invalid_error("a frame declares an invalid size")
+                    raise self._invalid_backup_error("a frame declares an invalid size")
                 content = decompress.decompress(frame, allow_extra_data=False)
             except zstandard.ZstdError as error:
-                raise self._invalid_error("a frame cannot be decompressed") from error
-            index, rows = self._decode(content)
+                raise self._invalid_backup_error("a frame cannot be decompressed") from error
+            index, rows = self._decode_frame_rows(content)
             if index < last:
-                raise self._invalid_error("the tables are out of order")
+                raise self._invalid_backup_error("the tables are out of order")
             last = index
             counts[index] += len(rows)
             yield index, rows
         digest = self._read_exactly(DIGEST_BYTES)
         if digest != hashed.digest():
-            raise self._invalid_error("checksum mismatch: the file was modified")
+            raise self._invalid_backup_error("checksum mismatch: the file was modified")
         if self._file.read(1):
-            raise self._invalid_error("unexpected data after the end of the backup")
+            raise self._invalid_backup_error("unexpected data after the end of the backup")
         for table, count in zip(self.tables, counts, strict=True):
             if count != table.rows:
-                raise self._invalid_error(
+                raise self._invalid_backup_error(
                     f"the file has {count} of the {table.rows} rows of {table.name}"
                 )
         if self.sha256 not in ("", hashed.hexdigest()):
-            raise self._invalid_error("the file changed while it was being read")
+            raise self._invalid_backup_error("the file changed while it was being read")
         self.sha256 = hashed.hexdigest()
 
-    def _decode(self, content: bytes) -> tuple[int, list[Row]]:
+    def _decode_frame_rows(self, content: bytes) -> tuple[int, list[Row]]:
         try:
             found: Any = msgpack.unpackb(
                 content, max_array_len=MAX_ITEMS, max_map_len=0, max_ext_len=0
             )
         except (ValueError, msgpack.UnpackException) as error:
-            raise self._invalid_error("a frame cannot be decoded") from error
+            raise self._invalid_backup_error("a frame cannot be decoded") from error
         match found:
             case [int(index), list(rows)] if type(index) is int and rows:
                 if not 0 <= index < len(self.tables):
-                    raise self._invalid_error("a frame refers to an unknown table")
+                    raise self._invalid_backup_error("a frame refers to an unknown table")
             case _:
-                raise self._invalid_error("a frame holds no rows")
+                raise self._invalid_backup_error("a frame holds no rows")
         width = len(self.tables[index].columns)
         for row in rows:
             if not isinstance(row, list) or len(row) != width:
-                raise self._invalid_error(
+                raise self._invalid_backup_error(
                     f"a row of {self.tables[index].name} has the wrong number of columns"
                 )
             for value in row:
                 kind = type(value)
                 if kind is int:
                     if value not in _INTEGERS:
-                        raise self._invalid_error("an integer exceeds 64 bits")
+                        raise self._invalid_backup_error("an integer exceeds 64 bits")
                 elif value is not None and kind not in (str, float, bytes):
-                    raise self._invalid_error("a value has an unknown type")
+                    raise self._invalid_backup_error("a value has an unknown type")
         return index, rows
 
     def _read_exactly(self, count: int) -> bytes:
         data = self._file.read(count)
         if len(data) < count:
-            raise self._invalid_error("the file is truncated")
+            raise self._invalid_backup_error("the file is truncated")
         return data
 
-    def _invalid_error(self, why: str) -> BackupInvalidError:
+    def _invalid_backup_error(self, why: str) -> BackupInvalidError:
         return BackupInvalidError(
             f"the backup {self.path} cannot be used",
             why=why,

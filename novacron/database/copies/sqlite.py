@@ -11,18 +11,18 @@ from typing import Any
 
 from novacron.data_directory import DataDirectory
 from novacron.database.copies.operations import (
+    DatabaseAdmin,
     ExistingContent,
     Finding,
     MigrationResult,
-    Operations,
     RestoreResult,
     Verification,
-    broken_reference,
+    foreign_key_finding,
     schema_findings,
 )
 from novacron.database.copies.sqlite_restore import lock_out_node, restore_file
 from novacron.database.copies.sqlite_tables import SqliteSnapshot, sqlite_tables
-from novacron.database.copies.tables import Owner, Report, Snapshot, read_errors
+from novacron.database.copies.tables import DatabaseSnapshot, Owner, Report, read_errors
 from novacron.database.schema import revisions
 from novacron.database.sqlite.backup import backup_directory, create_backup, prune_backups
 from novacron.database.sqlite.connection import open_reader
@@ -39,11 +39,11 @@ from novacron.database.store import (
 from novacron.errors import DatabaseError
 
 
-class SqliteOperations(Operations):
+class SqliteAdmin(DatabaseAdmin):
     engine = "sqlite"
     key = "database.path"
 
-    def _locate(self) -> tuple[str, Path]:
+    def _name_and_backup_directory(self) -> tuple[str, Path]:
         self._path = Path(self._settings.path or self._data.database / "novacron.db")
         return str(self._path), backup_directory(self._path)
 
@@ -59,58 +59,58 @@ class SqliteOperations(Operations):
             return self._status(None, node=node, size=None)
         size = total_size_bytes(self._path)
         try:
-            with closing(self.open_snapshot()) as snapshot:
+            with closing(self.open_read_snapshot()) as snapshot:
                 return self._status(snapshot, node=node, size=size)
         except DatabaseError as error:
             return self._status(error, node=node, size=size)
 
     def verify(self, *, full: bool) -> Verification:
-        self._check_exists()
-        path, done = self._path, Verification([], [])
+        self._check_file_exists()
+        path, result = self._path, Verification([], [])
 
         @contextmanager
-        def step() -> Iterator[None]:
+        def record_errors_as_findings() -> Iterator[None]:
             try:
                 with read_errors(path), errors_as_corruption(path):
                     yield
             except (DatabaseCorruptError, DatabaseSchemaError) as error:
-                done.findings.append(Finding(error.why or error.what, error.remedy))
+                result.findings.append(Finding(error.why or error.what, error.remedy))
 
-        with step():
+        with record_errors_as_findings():
             check_header(path)
             with closing(open_reader(path)) as raw:
                 raw.execute(
                     f"PRAGMA busy_timeout={int(self._settings.busy_timeout * 1000)}"
                 ).close()
-                with step():
+                with record_errors_as_findings():
                     check_pages(raw, path, full=full)
-                with step():
+                with record_errors_as_findings():
                     check_owner(read_state(raw, path), path, self._node_id)
-                with step():
-                    done.findings.extend(_schema_findings(raw))
-                with step():
+                with record_errors_as_findings():
+                    result.findings.extend(_find_schema_mismatches(raw))
+                with record_errors_as_findings():
                     for table, _, parent, _ in raw.execute("PRAGMA foreign_key_check").fetchmany(3):
-                        done.findings.append(broken_reference(table, parent))
-                self._verify_wal(done)
-        return done
+                        result.findings.append(foreign_key_finding(table, parent))
+                self._verify_wal(result)
+        return result
 
-    def _verify_wal(self, done: Verification) -> None:
+    def _verify_wal(self, result: Verification) -> None:
         if running_node(self._data):
-            done.notes.append(
+            result.notes.append(
                 "the write-ahead log was not checked: a running node is writing to it"
             )
         # Check again: a node may have started and written in between.
         elif (lost := count_lost_commits(self._path)) and not running_node(self._data):
             what = f"the write-ahead log is corrupt: the last {lost} changes are lost"
             remedy = "start the node, which preserves the database file and its log in quarantine"
-            done.findings.append(Finding(what, remedy))
+            result.findings.append(Finding(what, remedy))
 
-    def revision(self) -> str:
-        with closing(self.open_snapshot()) as snapshot:
+    def schema_revision(self) -> str:
+        with closing(self.open_read_snapshot()) as snapshot:
             return snapshot.revision
 
-    def migrate(self, report: Report) -> MigrationResult:
-        self._check_exists()
+    def migrate_schema(self, report: Report) -> MigrationResult:
+        self._check_file_exists()
         path, newest = self._path, revisions()[-1]
         with lock_out_node(self._data, "migrate"), file_errors(path):
             with errors_as_corruption(path), closing(open_reader(path)) as raw:
@@ -127,15 +127,15 @@ class SqliteOperations(Operations):
             prune_backups(path, max(1, self._settings.backups))
         return MigrationResult(state.revision, newest, backup)
 
-    def open_snapshot(self) -> Snapshot:
-        self._check_exists()
+    def open_read_snapshot(self) -> DatabaseSnapshot:
+        self._check_file_exists()
         return SqliteSnapshot(self._path, busy_timeout=self._settings.busy_timeout)
 
     def exclusive_access(self, what: str, *, force: bool) -> AbstractContextManager[None]:
         """Lock out the node, even with *force*: it would keep writing to the replaced file."""
         return lock_out_node(self._data, what)
 
-    def existing_content(self) -> ExistingContent | None:
+    def describe_existing_data(self) -> ExistingContent | None:
         path = self._path
         if not path.exists():
             return None
@@ -150,13 +150,13 @@ class SqliteOperations(Operations):
             fault = error.why or error.what
         return ExistingContent(revision, owner, rows, total_size_bytes(path), fault)
 
-    def restore(self, snapshot: Snapshot, report: Report, *, keep: bool) -> RestoreResult:
+    def restore(self, snapshot: DatabaseSnapshot, report: Report, *, keep: bool) -> RestoreResult:
         """Restore *snapshot* into a new file. The old file is always retained."""
         return restore_file(
             snapshot, self._path, self._data, self._node_id, self._settings.busy_timeout, report
         )
 
-    def _check_exists(self) -> None:
+    def _check_file_exists(self) -> None:
         if not self._path.exists():
             raise DatabaseUnavailableError(
                 f"database {self._path} does not exist",
@@ -186,14 +186,14 @@ def running_node(data: DataDirectory) -> str | None:
         return "unknown process"
 
 
-def _schema_findings(raw: sqlite3.Connection) -> list[Finding]:
+def _find_schema_mismatches(raw: sqlite3.Connection) -> list[Finding]:
     if raw.execute("PRAGMA user_version").fetchone() != (int(revisions()[-1]),):
         return []
     differs = "{name} is not defined as the migrations define it"
-    return schema_findings(_definitions(raw), _definitions, differs)
+    return schema_findings(_read_schema_definitions(raw), _read_schema_definitions, differs)
 
 
-def _definitions(raw: sqlite3.Connection) -> dict[str, str]:
+def _read_schema_definitions(raw: sqlite3.Connection) -> dict[str, str]:
     return {
         f"{kind} {name}": " ".join((sql or "").split())
         for kind, name, sql in raw.execute("SELECT type, name, sql FROM sqlite_schema")

@@ -16,7 +16,7 @@ from novacron.data_directory import DataDirectory
 from novacron.database.copies.loader import check_revision, load
 from novacron.database.copies.operations import RestoreResult
 from novacron.database.copies.sqlite_tables import SqliteDestination
-from novacron.database.copies.tables import DatabaseInUseError, Report, Snapshot
+from novacron.database.copies.tables import DatabaseInUseError, DatabaseSnapshot, Report
 from novacron.database.schema import revisions
 from novacron.database.sqlite import integrity
 from novacron.database.sqlite.connection import open_reader, open_writer
@@ -59,7 +59,7 @@ def lock_out_node(data: DataDirectory, what: str) -> Iterator[None]:
 
 
 def restore_file(
-    snapshot: Snapshot,
+    snapshot: DatabaseSnapshot,
     path: Path,
     data: DataDirectory,
     node_id: NodeId,
@@ -83,8 +83,8 @@ def restore_file(
                 destination.finish()
             with closing(open_reader(temporary)) as raw:
                 integrity.check_pages(raw, temporary, full=True)
-            kept = _swap_in(temporary, path, data, busy_timeout)
-    return RestoreResult(tables, kept, revisions()[-1])
+            old_file = _swap_in(temporary, path, data, busy_timeout)
+    return RestoreResult(tables, old_file, revisions()[-1])
 
 
 def _swap_in(ready: Path, path: Path, data: DataDirectory, busy_timeout: float) -> Path | None:
@@ -95,19 +95,19 @@ def _swap_in(ready: Path, path: Path, data: DataDirectory, busy_timeout: float) 
     integrity.quarantine_orphans(path, data)
     if not path.exists():
         rename_durably(ready, path)
-        kept = None
+        old_file = None
     elif _checkpoint_wal(path, busy_timeout):
-        kept = _preserve_old_file(path)
+        old_file = _preserve_old_file(path)
         overwrite(ready, path)
     else:
         # The old file and its log must be preserved together. Between the two renames *path* does
         # not exist, and the next boot moves the replacement there.
         rename_durably(ready, replacement_path(path))
-        kept = integrity.quarantine_database(path, data)
+        old_file = integrity.quarantine_database(path, data)
         rename_durably(replacement_path(path), path)
     # The marker was about the replaced file.
     suspect_marker(path).unlink(missing_ok=True)
-    return kept
+    return old_file
 
 
 def _checkpoint_wal(path: Path, busy_timeout: float) -> bool:
@@ -131,13 +131,13 @@ def _checkpoint_wal(path: Path, busy_timeout: float) -> bool:
 
 def _preserve_old_file(path: Path) -> Path:
     """Hard-link or copy *path* to a timestamped name, so that replacing it loses nothing."""
-    kept = stamped_name(path.parent, f"{path.name}.replaced.")
+    old_file = stamped_name(path.parent, f"{path.name}.replaced.")
     try:
-        os.link(path, kept)
+        os.link(path, old_file)
     except OSError:
         # A file system without hard links.
-        create_private(kept)
-        shutil.copyfile(path, kept)
-        sync_file(kept)
+        create_private(old_file)
+        shutil.copyfile(path, old_file)
+        sync_file(old_file)
     fsync_directory(path.parent)
-    return kept
+    return old_file

@@ -17,10 +17,10 @@ from novacron.database.copies.tables import (
     Report,
     Row,
     Table,
-    column_list,
     quoted,
     read_errors,
     sort_by_dependency,
+    sql_column_list,
 )
 from novacron.database.schema import revisions
 from novacron.database.sqlite.connection import (
@@ -77,7 +77,7 @@ class SqliteSnapshot:
             ) from error
 
     def rows(self, table: Table) -> Iterator[Row]:
-        yield from _rows(self._raw, table, self._path)
+        yield from _read_table_rows(self._raw, table, self._path)
 
     def close(self) -> None:
         self._raw.close()
@@ -109,7 +109,7 @@ class SqliteDestination:
     def load(self, table: Table, rows: Iterable[Row]) -> None:
         """Insert *rows* into *table*. Raises BackupInvalidError if they violate the schema."""
         values = ", ".join("?" * len(table.columns))
-        insert = f"INSERT INTO {quoted(table.name)} ({column_list(table)}) VALUES ({values})"
+        insert = f"INSERT INTO {quoted(table.name)} ({sql_column_list(table)}) VALUES ({values})"
         try:
             self._raw.executemany(insert, rows).close()
         except sqlite3.IntegrityError as error:
@@ -120,7 +120,7 @@ class SqliteDestination:
             ) from error
 
     def rows(self, table: Table) -> Iterator[Row]:
-        return _rows(self._raw, table, self._path)
+        return _read_table_rows(self._raw, table, self._path)
 
     def finish(self) -> None:
         """Commit, migrate to the newest revision, record the owner, and sync to disk."""
@@ -181,8 +181,8 @@ def affinity(declared: str) -> str:
     return "number"
 
 
-def _rows(raw: sqlite3.Connection, table: Table, path: Path) -> Iterator[Row]:
+def _read_table_rows(raw: sqlite3.Connection, table: Table, path: Path) -> Iterator[Row]:
     with errors_as_corruption(path):
-        cursor = raw.execute(f"SELECT {column_list(table)} FROM {quoted(table.name)}")
+        cursor = raw.execute(f"SELECT {sql_column_list(table)} FROM {quoted(table.name)}")
         while batch := cursor.fetchmany(FETCH_BATCH_ROWS):
             yield from batch

@@ -84,7 +84,7 @@ class Report(Protocol):
         """Report that *step* has done *rows* of *total* rows and *size* bytes."""
 
 
-class Snapshot(Protocol):
+class DatabaseSnapshot(Protocol):
     """A point-in-time view of a database. The caller must :meth:`close` it."""
 
     place: str
@@ -101,7 +101,7 @@ class Snapshot(Protocol):
     def close(self) -> None: ...
 
 
-class Destination(Protocol):
+class RestoreTarget(Protocol):
     """A database being loaded. Nothing is visible to others until it is committed."""
 
     place: str
@@ -131,7 +131,7 @@ class RowChecksum:
         self.rows = 0
         self.value = 0
 
-    def add(self, row: Row) -> None:
+    def add_row(self, row: Row) -> None:
         data = self._pack(
             [normalize_value(v, kind) for v, kind in zip(row, self._kinds, strict=True)]
         )
@@ -140,7 +140,7 @@ class RowChecksum:
         self.value = (self.value + int.from_bytes(hashed, "big")) % _MODULUS
 
     @property
-    def text(self) -> str:
+    def hexdigest(self) -> str:
         return f"{self.value:032x}"
 
 
@@ -184,7 +184,7 @@ def quoted(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
-def column_list(table: Table) -> str:
+def sql_column_list(table: Table) -> str:
     return ", ".join(quoted(column.name) for column in table.columns)
 
 
@@ -201,7 +201,7 @@ def read_errors(path: Path) -> Iterator[None]:
         ) from error
 
 
-def describe(snapshot: Snapshot) -> dict[str, Any]:
+def describe(snapshot: DatabaseSnapshot) -> dict[str, Any]:
     """Return the JSON fields that describe a database or a backup in command output."""
     return {
         "engine": snapshot.engine,

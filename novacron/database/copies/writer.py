@@ -20,15 +20,15 @@ from novacron.database.copies.backup_format import (
     LENGTH,
     MAX_FRAME_BYTES,
     MAX_ITEMS,
-    Header,
+    BackupHeader,
     encode_header,
 )
 from novacron.database.copies.tables import (
     BackupExistsError,
     BackupInvalidError,
+    DatabaseSnapshot,
     Report,
     Row,
-    Snapshot,
     Table,
 )
 from novacron.database.sqlite.files import stamped_name
@@ -43,14 +43,14 @@ ZSTD_LEVEL = 3
 
 class Backup(Record):
     path: Path
-    header: Header
+    header: BackupHeader
     size: int
     """Bytes."""
     sha256: str
     """The checksum at the end of the file, over everything before it."""
 
 
-def write_backup(snapshot: Snapshot, path: Path, version: str, report: Report) -> Backup:
+def write_backup(snapshot: DatabaseSnapshot, path: Path, version: str, report: Report) -> Backup:
     """Write *snapshot* atomically and durably to the new file *path* (0600), in bounded memory.
 
     Raises:
@@ -58,7 +58,7 @@ def write_backup(snapshot: Snapshot, path: Path, version: str, report: Report) -
       DatabaseFullError: the file system is full; no partial file remains.
       DatabaseError: the file cannot be written, or *snapshot* cannot be read.
     """
-    header = Header(
+    header = BackupHeader(
         version,
         snapshot.revision,
         snapshot.engine,
@@ -68,36 +68,38 @@ def write_backup(snapshot: Snapshot, path: Path, version: str, report: Report) -
     )
     try:
         with _create_atomically(path) as file:
-            digest = _write(snapshot, header, file, report)
-            report("syncing to disk", header.rows, header.rows, file.tell())
+            digest = _write_backup_contents(snapshot, header, file, report)
+            report("syncing to disk", header.total_rows, header.total_rows, file.tell())
             file.flush()
             os.fsync(file.fileno())
             size = file.tell()
     except OSError as error:
-        raise _write_error(error, path) from error
+        raise _backup_write_error(error, path) from error
     return Backup(path, header, size, digest)
 
 
-def _write(snapshot: Snapshot, header: Header, file: BinaryIO, report: Report) -> str:
+def _write_backup_contents(
+    snapshot: DatabaseSnapshot, header: BackupHeader, file: BinaryIO, report: Report
+) -> str:
     import zstandard
 
     hashed = hashlib.sha256()
     compress = zstandard.ZstdCompressor(level=ZSTD_LEVEL, write_content_size=True).compress
     done = 0
 
-    def put(data: bytes) -> None:
+    def write_and_hash(data: bytes) -> None:
         hashed.update(data)
         file.write(data)
 
-    put(encode_header(header))
+    write_and_hash(encode_header(header))
     for index, table in enumerate(header.tables):
         count = 0
         for content, rows in _batches(index, table, snapshot.rows(table)):
             frame = compress(content)
-            put(LENGTH.pack(len(frame)))
-            put(frame)
+            write_and_hash(LENGTH.pack(len(frame)))
+            write_and_hash(frame)
             count += rows
-            report(f"writing {table.name}", done + count, header.rows, file.tell())
+            report(f"writing {table.name}", done + count, header.total_rows, file.tell())
         if count != table.rows:
             raise BackupInvalidError(
                 f"the backup of {snapshot.place} would not be consistent",
@@ -105,7 +107,7 @@ def _write(snapshot: Snapshot, header: Header, file: BinaryIO, report: Report) -
                 remedy="create the backup again; if this recurs, report it with this message",
             )
         done += count
-    put(LENGTH.pack(0))
+    write_and_hash(LENGTH.pack(0))
     file.write(hashed.digest())
     return hashed.hexdigest()
 
@@ -116,7 +118,7 @@ def _batches(index: int, table: Table, rows: Iterator[Row]) -> Iterator[tuple[by
     parts: list[bytes] = []
     size = 0
 
-    def content() -> bytes:
+    def pack_frame() -> bytes:
         head = packer.pack_array_header(2) + packer.pack(index)
         return bytes(head + packer.pack_array_header(len(parts)) + b"".join(parts))
 
@@ -128,12 +130,12 @@ def _batches(index: int, table: Table, rows: Iterator[Row]) -> Iterator[tuple[by
         if len(packed) > MAX_FRAME_BYTES // 2:
             raise _invalid_row_error(table, f"{len(packed)} bytes, more than the format allows")
         if parts and (size + len(packed) > BATCH_BYTES or len(parts) == MAX_ITEMS):
-            yield content(), len(parts)
+            yield pack_frame(), len(parts)
             parts, size = [], 0
         parts.append(packed)
         size += len(packed)
     if parts:
-        yield content(), len(parts)
+        yield pack_frame(), len(parts)
 
 
 def _invalid_row_error(table: Table, why: str) -> BackupInvalidError:
@@ -149,7 +151,7 @@ def unused_name(directory: Path, stem: str) -> Path:
     try:
         make_directory(directory)
     except OSError as error:
-        raise _write_error(error, directory) from error
+        raise _backup_write_error(error, directory) from error
     return stamped_name(directory, f"{stem}-", ".ncb")
 
 
@@ -157,7 +159,7 @@ def unused_name(directory: Path, stem: str) -> Path:
 def _create_atomically(path: Path) -> Iterator[BinaryIO]:
     """Yield an unnamed file that becomes *path* if the block completes without an error."""
     if os.path.lexists(path):
-        raise _exists_error(path)
+        raise _backup_exists_error(path)
     descriptor, temporary = _open_temporary(path)
     try:
         with os.fdopen(descriptor, "wb", closefd=False) as file:
@@ -171,7 +173,7 @@ def _create_atomically(path: Path) -> Iterator[BinaryIO]:
             else:
                 os.link(temporary, path)
         except FileExistsError as error:
-            raise _exists_error(path) from error
+            raise _backup_exists_error(path) from error
         except OSError as error:
             if temporary is None or error.errno not in (errno.EPERM, errno.EOPNOTSUPP):
                 raise
@@ -197,7 +199,7 @@ def _open_temporary(path: Path) -> tuple[int, Path | None]:
     return os.open(temporary, flags, 0o600), temporary
 
 
-def _exists_error(path: Path) -> BackupExistsError:
+def _backup_exists_error(path: Path) -> BackupExistsError:
     if path.is_dir():
         return BackupExistsError(
             f"cannot write the backup {path}",
@@ -211,7 +213,7 @@ def _exists_error(path: Path) -> BackupExistsError:
     )
 
 
-def _write_error(error: OSError, path: Path) -> DatabaseError:
+def _backup_write_error(error: OSError, path: Path) -> DatabaseError:
     if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
         return DatabaseFullError(
             f"the backup {path} cannot be written",

@@ -30,13 +30,13 @@ from novacron.database.postgresql.exchange import (
     ConnectionLostError,
     DeadlineExceededError,
     Key,
-    Mode,
     PendingResult,
+    PipelineStep,
     Response,
-    Step,
+    SessionMode,
 )
 from novacron.database.postgresql.parameters import CONTEXT, BoundStatement
-from novacron.database.postgresql.target import Endpoint
+from novacron.database.postgresql.target import PgEndpoint
 from novacron.database.postgresql.timeline import Timeline
 from novacron.database.store import DatabaseMisuseError
 
@@ -62,15 +62,15 @@ _CHANGES = (b"INSERT", b"UPDATE", b"DELETE", b"MERGE")
 _FAILURES = (int(pq.ExecStatus.FATAL_ERROR), int(pq.ExecStatus.NONFATAL_ERROR))
 
 
-class Connection:
+class PgConnection:
     """An open PostgreSQL connection, used by one task at a time. The owner must close it."""
 
-    def __init__(self, raw: pq.abc.PGconn, endpoint: Endpoint, pinned: Mapping[str, str]) -> None:
+    def __init__(self, raw: pq.abc.PGconn, endpoint: PgEndpoint, pinned: Mapping[str, str]) -> None:
         """*pinned* holds the settings that the session was started with."""
         self.pinned = pinned
         self.endpoint = endpoint
         self.where = endpoint.address
-        self.mode: Mode | None = None
+        self.mode: SessionMode | None = None
         """The session's mode; None if it is unknown."""
         self.busy_since: float | None = None
         """Trio time of the last server activity while a statement is in progress."""
@@ -88,7 +88,7 @@ class Connection:
         # instead of running another connection's statement.
         self._name_prefix = secrets.token_hex(4).encode()
         self._expected: deque[PendingResult] = deque()
-        self._answer = Response()
+        self._response = Response()
         self._closed = False
         raw.notice_handler = self._on_notice
         raw.nonblocking = 1
@@ -134,7 +134,7 @@ class Connection:
             self._raw.finish()
 
     async def exchange(
-        self, steps: Sequence[Step], deadline: float, mode: Mode | None = None
+        self, steps: Sequence[PipelineStep], deadline: float, mode: SessionMode | None = None
     ) -> Response:
         """Send *steps* in one round trip, after switching to *mode*, and read all results.
 
@@ -149,37 +149,37 @@ class Connection:
         await trio.lowlevel.checkpoint_if_cancelled()
         if deadline <= trio.current_time():
             raise DeadlineExceededError
-        answer = self._answer = Response()
-        self._send(steps, mode)
+        response = self._response = Response()
+        self._send_statements(steps, mode)
         self.busy_since = trio.current_time()
         try:
             with trio.CancelScope(deadline=deadline) as scope:
-                await self._flush()
-                await self._read_results(answer)
+                await self._flush_send_buffer()
+                await self._read_results(response)
         except trio.Cancelled:
             with trio.CancelScope(shield=True):
-                await self._cancel_statement(answer)
-            if answer.error is not None:
+                await self._cancel_statement(response)
+            if response.error is not None:
                 raise
             # The statement finished, and committed at its sync point, before the cancellation
             # arrived. The next checkpoint raises Cancelled.
         if scope.cancelled_caught:
             with trio.CancelScope(shield=True):
-                await self._cancel_statement(answer)
-            if answer.error is not None and sqlstate(answer.error) == CANCELLED:
+                await self._cancel_statement(response)
+            if response.error is not None and sqlstate(response.error) == CANCELLED:
                 raise DeadlineExceededError
-        elif answer.overflow:
+        elif response.overflow:
             with trio.CancelScope(shield=True):
-                await self._cancel_statement(answer)
+                await self._cancel_statement(response)
             # The error was caused by our own cancellation.
-            answer.overflow, answer.error = True, None
+            response.overflow, response.error = True, None
         self.busy_since = None
-        if answer.error is not None:
-            self._handle_server_error(answer)
-        return answer
+        if response.error is not None:
+            self._handle_server_error(response)
+        return response
 
-    def _handle_server_error(self, answer: Response) -> None:
-        error = answer.error
+    def _handle_server_error(self, response: Response) -> None:
+        error = response.error
         assert error is not None
         if is_fatal(error):
             self.close()
@@ -187,34 +187,34 @@ class Connection:
         if sqlstate(error) in STALE_STATEMENT and self._prepared:
             # Prepare again on next use, under new names. Whatever dropped the statements (DISCARD
             # ALL) also reset the session's mode.
-            answer.stale = True
+            response.stale = True
             self._prepared.clear()
             self._uses.clear()
             self.mode = None
 
-    def _send(self, steps: Sequence[Step], mode: Mode | None) -> None:
+    def _send_statements(self, steps: Sequence[PipelineStep], mode: SessionMode | None) -> None:
         raw = self._raw
         try:
             if mode is not None and mode != self.mode:
-                self._send_settings(mode)
+                self._send_session_settings(mode)
             for step in steps:
-                self._send_one(step)
+                self._send_statement(step)
                 raw.pipeline_sync()
                 self._expected.append(PendingResult(-1))
         except DriverError as error:
             self.close()
             raise ConnectionLostError(str(error), sent=False) from error
 
-    def _send_settings(self, mode: Mode) -> None:
+    def _send_session_settings(self, mode: SessionMode) -> None:
         for sql in mode.statements_from(self.mode):
-            self._send_one(Step(BoundStatement(sql)))
+            self._send_statement(PipelineStep(BoundStatement(sql)))
             self._expected[-1].setting = True
             # Sync after each setting: it applies only from the next transaction.
             self._raw.pipeline_sync()
             self._expected.append(PendingResult(-1))
         self.mode = mode
 
-    def _send_one(self, step: Step) -> None:
+    def _send_statement(self, step: PipelineStep) -> None:
         raw, bound = self._raw, step.bound
         expected = PendingResult(step.rows, step.first)
         expected.optional = step.optional
@@ -225,7 +225,7 @@ class Connection:
             if name is None:
                 uses = self._uses.get(key, 0) + 1
                 if uses >= PREPARE_AFTER_USES:
-                    name = self._prepare(key)
+                    name = self._prepare_statement(key)
                 else:
                     self._uses[key] = uses
             if name is not None:
@@ -235,7 +235,7 @@ class Connection:
         raw.send_query_params(bound.sql, bound.values, bound.oids, bound.formats, 0)
         self._expected.append(expected)
 
-    def _prepare(self, key: Key) -> bytes:
+    def _prepare_statement(self, key: Key) -> bytes:
         name = b"n%s_%d" % (self._name_prefix, next(self._names))
         if len(self._prepared) >= MAX_PREPARED_STATEMENTS:
             # Evict the oldest; reusing it costs one more preparation.
@@ -248,7 +248,7 @@ class Connection:
         self._expected.append(PendingResult(0, False, key, name))
         return name
 
-    async def _flush(self) -> None:
+    async def _flush_send_buffer(self) -> None:
         try:
             while self._raw.flush():
                 await self._wait_for_socket()
@@ -256,12 +256,12 @@ class Connection:
                     # The server stops reading if its output is not consumed.
                     self._raw.consume_input()
         except (DriverError, trio.ClosedResourceError) as error:
-            self._raise_lost(str(error), error)
+            self._close_and_raise(str(error), error)
 
     async def _wait_for_socket(self) -> None:
         """Wait until the socket is readable or writable. Used only when the send buffer is full."""
 
-        async def wait(ready: Callable[[int], Awaitable[None]]) -> None:
+        async def wait_for_fd(ready: Callable[[int], Awaitable[None]]) -> None:
             # Once closed, the descriptor may be reused; the next call reports the closure.
             if not self._closed:
                 with contextlib.suppress(trio.ClosedResourceError):
@@ -270,14 +270,14 @@ class Connection:
 
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(wait, trio.lowlevel.wait_readable)
-                await wait(trio.lowlevel.wait_writable)
+                nursery.start_soon(wait_for_fd, trio.lowlevel.wait_readable)
+                await wait_for_fd(trio.lowlevel.wait_writable)
         except BaseExceptionGroup:
             # Raise a cancellation by itself, since callers do not expect it in a group.
             await trio.lowlevel.checkpoint_if_cancelled()
             raise
 
-    async def _read_results(self, answer: Response) -> None:
+    async def _read_results(self, response: Response) -> None:
         """Read all outstanding results. May be cancelled and called again."""
         raw, expected = self._raw, self._expected
         try:
@@ -297,7 +297,7 @@ class Connection:
                 if result is None:
                     # None ends one statement's results. No None follows a sync point.
                     if raw.status == _BAD:
-                        self._raise_lost("the connection is closed")
+                        self._close_and_raise("the connection is closed")
                     if head.rows >= 0:
                         expected.popleft()
                     continue
@@ -305,14 +305,14 @@ class Connection:
                 if status == _SYNC:
                     expected.popleft()
                 else:
-                    self._process_result(head, status, result, answer)
-                    if answer.overflow:
+                    self._add_result_to_response(head, status, result, response)
+                    if response.overflow:
                         return
         except (DriverError, trio.ClosedResourceError, OSError) as error:
-            self._raise_lost(str(error), error)
+            self._close_and_raise(str(error), error)
 
-    def _process_result(
-        self, head: PendingResult, status: int, result: pq.abc.PGresult, answer: Response
+    def _add_result_to_response(
+        self, head: PendingResult, status: int, result: pq.abc.PGresult, response: Response
     ) -> None:
         if head.setting:
             if status != _OK:
@@ -326,21 +326,21 @@ class Connection:
                     self._transformer.set_pgresult(result)
                     rows = self._transformer.load_rows(0, min(count, room), tuple)
                     head.kept += len(rows)
-                    answer.rows += rows
-                answer.overflow = count > room and not head.first
+                    response.rows += rows
+                response.overflow = count > room and not head.first
             if status == _TUPLES:
-                self._count_changes(result, answer)
+                self._count_changed_rows(result, response)
         elif status == _OK:
             if head.key is None:
-                self._count_changes(result, answer)
+                self._count_changed_rows(result, response)
             else:
                 self._prepared[head.key] = head.name
                 self._uses.pop(head.key, None)
         elif head.optional and status in _FAILURES and not is_fatal(result):
-            answer.refused[len(answer.rows)] = result
-            answer.rows.append(())
-        elif status != _ABORTED and answer.error is None:
-            answer.error = result
+            response.refused[len(response.rows)] = result
+            response.rows.append(())
+        elif status != _ABORTED and response.error is None:
+            response.error = result
             if status not in _FAILURES:
                 self.close()
                 raise DatabaseMisuseError(
@@ -352,30 +352,30 @@ class Connection:
     def _on_notice(self, result: pq.abc.PGresult) -> None:
         """Note a libpq warning that a commit was cancelled while it awaited a standby."""
         if is_unreplicated_warning(result):
-            self._answer.unreplicated = True
+            self._response.unreplicated = True
 
-    def _count_changes(self, result: pq.abc.PGresult, answer: Response) -> None:
+    def _count_changed_rows(self, result: pq.abc.PGresult, response: Response) -> None:
         if (result.command_status or b"").startswith(_CHANGES):
-            answer.changed += result.command_tuples or 0
+            response.changed += result.command_tuples or 0
 
-    def _raise_lost(self, why: str, cause: BaseException | None = None) -> None:
+    def _close_and_raise(self, why: str, cause: BaseException | None = None) -> None:
         self._expected.clear()
         self.close()
         raise ConnectionLostError(why) from cause
 
-    async def _cancel_statement(self, answer: Response) -> None:
+    async def _cancel_statement(self, response: Response) -> None:
         """Cancel the running statement and read its outcome, or raise ConnectionLostError."""
         with trio.move_on_after(CANCEL_TIMEOUT_SECONDS):
-            await self._flush()
+            await self._flush_send_buffer()
             await self._send_cancel_request()
-            overflowed, answer.overflow = answer.overflow, False
+            overflowed, response.overflow = response.overflow, False
             while self._expected:
                 # A statement that had already finished is read as usual, up to the row limit.
-                await self._read_results(answer)
-                overflowed, answer.overflow = overflowed or answer.overflow, False
-            answer.overflow = overflowed
+                await self._read_results(response)
+                overflowed, response.overflow = overflowed or response.overflow, False
+            response.overflow = overflowed
             return
-        self._raise_lost("timed out waiting for the server to cancel a statement")
+        self._close_and_raise("timed out waiting for the server to cancel a statement")
 
     async def _send_cancel_request(self) -> None:
         """Send a cancel request on a separate connection, and wait until it is processed."""
@@ -390,7 +390,7 @@ class Connection:
                 elif status == pq.PollingStatus.WRITING:
                     await trio.lowlevel.wait_writable(cancel.socket)
                 else:
-                    self._raise_lost("the cancel request failed")
+                    self._close_and_raise("the cancel request failed")
             cancel.finish()
         except (DriverError, OSError) as error:
-            self._raise_lost(str(error), error)
+            self._close_and_raise(str(error), error)

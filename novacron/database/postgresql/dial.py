@@ -15,23 +15,23 @@ import trio
 from psycopg import Error as DriverError
 from psycopg import pq
 
-from novacron.database.postgresql.connection import Connection
+from novacron.database.postgresql.connection import PgConnection
 from novacron.database.postgresql.errors import (
     INVALID_HOST_NAME,
     map_failed_login,
     map_result,
     pooler_error,
     read_only_error,
-    unavailable_error,
+    server_unavailable_error,
 )
 from novacron.database.postgresql.exchange import (
     ConnectionLostError,
     DeadlineExceededError,
-    Mode,
-    Step,
+    PipelineStep,
+    SessionMode,
 )
 from novacron.database.postgresql.parameters import BoundStatement
-from novacron.database.postgresql.target import Endpoint, Target, conninfo, to_timeout_ms
+from novacron.database.postgresql.target import PgEndpoint, PgTarget, conninfo, to_timeout_ms
 from novacron.database.postgresql.timeline import TIMELINE, read_timeline
 from novacron.database.store import (
     DatabaseReadOnlyError,
@@ -59,8 +59,8 @@ _UNTRUSTED_CA_CODES = frozenset((2, 18, 19, 20, 21))
 
 
 async def dial(
-    target: Target, preferred: Endpoint | None = None, *, verify: bool = True
-) -> Connection:
+    target: PgTarget, preferred: PgEndpoint | None = None, *, verify: bool = True
+) -> PgConnection:
     """Connect to the PostgreSQL primary, trying *preferred* first.
 
     If several servers are writable, the newest timeline wins. With *verify* false, the caller must
@@ -90,14 +90,16 @@ async def dial(
     return await _dial_any(target, [preferred, *others], verify)
 
 
-async def _dial_any(target: Target, endpoints: Sequence[Endpoint], verify: bool) -> Connection:
+async def _dial_any(
+    target: PgTarget, endpoints: Sequence[PgEndpoint], verify: bool
+) -> PgConnection:
     """Connect to all *endpoints* concurrently and return the connection to the primary."""
     if len(endpoints) == 1:
         return await dial_one(target, endpoints[0], verify=verify)
-    found: dict[Endpoint, Connection] = {}
-    failures: dict[Endpoint, NovaCronError] = {}
+    found: dict[PgEndpoint, PgConnection] = {}
+    failures: dict[PgEndpoint, NovaCronError] = {}
 
-    async def try_endpoint(endpoint: Endpoint) -> None:
+    async def try_connect(endpoint: PgEndpoint) -> None:
         try:
             found[endpoint] = await dial_one(target, endpoint, verify=verify)
         except NovaCronError as error:
@@ -108,19 +110,19 @@ async def _dial_any(target: Target, endpoints: Sequence[Endpoint], verify: bool)
     try:
         async with trio.open_nursery() as nursery:
             for endpoint in endpoints:
-                nursery.start_soon(try_endpoint, endpoint)
+                nursery.start_soon(try_connect, endpoint)
         if len(found) > 1:
-            await _keep_newest_timeline(found, target.settings.connect_timeout)
+            await _close_stale_primaries(found, target.settings.connect_timeout)
     except BaseException:
         for connection in found.values():
             connection.close()
         raise
     if found:
         return next(found[endpoint] for endpoint in endpoints if endpoint in found)
-    raise _most_relevant_error([failures[endpoint] for endpoint in endpoints], target)
+    raise _pick_connect_error([failures[endpoint] for endpoint in endpoints], target)
 
 
-async def _keep_newest_timeline(found: dict[Endpoint, Connection], seconds: float) -> None:
+async def _close_stale_primaries(found: dict[PgEndpoint, PgConnection], seconds: float) -> None:
     for endpoint, connection in list(found.items()):
         if connection.timeline is None:
             try:
@@ -136,15 +138,19 @@ async def _keep_newest_timeline(found: dict[Endpoint, Connection], seconds: floa
             found.pop(endpoint).close()
 
 
-def _most_relevant_error(failures: list[NovaCronError], target: Target) -> NovaCronError:
+def _pick_connect_error(failures: list[NovaCronError], target: PgTarget) -> NovaCronError:
     # In order: a superseded primary, a specific server error, a standby, a server that is down.
     less = (DatabaseUnreachableError, DatabaseReadOnlyError)
-    for kinds, wanted in ((DatabaseStaleError, True), (less, False), (DatabaseReadOnlyError, True)):
+    for kinds, expected in (
+        (DatabaseStaleError, True),
+        (less, False),
+        (DatabaseReadOnlyError, True),
+    ):
         for failure in failures:
-            if isinstance(failure, kinds) is wanted:
+            if isinstance(failure, kinds) is expected:
                 return _add_unreachable_errors(failure, failures)
     if all(isinstance(each, DatabaseUnreachableError) for each in failures):
-        return unavailable_error(target.addresses, "; ".join(each.why for each in failures))
+        return server_unavailable_error(target.addresses, "; ".join(each.why for each in failures))
     return failures[0]
 
 
@@ -162,9 +168,9 @@ def _add_unreachable_errors(failure: NovaCronError, failures: list[NovaCronError
     )
 
 
-async def dial_one(target: Target, endpoint: Endpoint, *, verify: bool = True) -> Connection:
+async def dial_one(target: PgTarget, endpoint: PgEndpoint, *, verify: bool = True) -> PgConnection:
     """Connect to one PostgreSQL server. Verifies and raises like :func:`dial`."""
-    connection = await _try_addresses(target, endpoint)
+    connection = await _connect_to_any_address(target, endpoint)
     if verify:
         with closed_on_error(connection):
             await identify(connection, target.settings.connect_timeout)
@@ -172,8 +178,8 @@ async def dial_one(target: Target, endpoint: Endpoint, *, verify: bool = True) -
     return connection
 
 
-async def identify(connection: Connection, seconds: float, *more: str) -> Callable[[str], Row]:
-    """Check the settings of a new session, and set :attr:`Connection.timeline`.
+async def identify(connection: PgConnection, seconds: float, *more: str) -> Callable[[str], Row]:
+    """Check the settings of a new session, and set :attr:`PgConnection.timeline`.
 
     The *more* single-row queries share the round trip. The returned function gives the row of any
     of them, or raises its error.
@@ -183,32 +189,34 @@ async def identify(connection: Connection, seconds: float, *more: str) -> Callab
       DatabaseUnavailableError: a setting did not arrive.
     """
     where = connection.where
-    queries = [TIMELINE, settings_query(connection.pinned), *more]
-    steps = [Step(BoundStatement(sql.encode()), 1, first=True, optional=True) for sql in queries]
+    queries = [TIMELINE, build_settings_query(connection.pinned), *more]
+    steps = [
+        PipelineStep(BoundStatement(sql.encode()), 1, first=True, optional=True) for sql in queries
+    ]
     deadline = trio.current_time() + seconds
     try:
-        answer = await connection.exchange(steps, deadline)
+        response = await connection.exchange(steps, deadline)
         # An interrupted optional step does not raise by itself.
         await trio.lowlevel.checkpoint_if_cancelled()
-        if answer.refused and trio.current_time() >= deadline:
+        if response.refused and trio.current_time() >= deadline:
             raise DeadlineExceededError
     except DeadlineExceededError:
-        raise unavailable_error(where, f"timed out after {seconds:g} s") from None
+        raise server_unavailable_error(where, f"timed out after {seconds:g} s") from None
     except ConnectionLostError as error:
-        raise unavailable_error(where, error.why) from error
+        raise server_unavailable_error(where, error.why) from error
 
-    def get_row(sql: str) -> Row:
+    def get_query_row(sql: str) -> Row:
         index = queries.index(sql)
-        if index in answer.refused:
-            raise map_result(answer.refused[index], where, reading=True, within=seconds)
-        return answer.rows[index]
+        if index in response.refused:
+            raise map_result(response.refused[index], where, reading=True, timeout_seconds=seconds)
+        return response.rows[index]
 
-    check_settings(connection.pinned, get_row, where)
-    connection.timeline = read_timeline(answer.rows[0])
-    return get_row
+    check_settings(connection.pinned, get_query_row, where)
+    connection.timeline = read_timeline(response.rows[0])
+    return get_query_row
 
 
-def settings_query(pinned: Mapping[str, str]) -> str:
+def build_settings_query(pinned: Mapping[str, str]) -> str:
     return "SELECT " + ", ".join(f"current_setting('{name}')" for name in pinned)
 
 
@@ -217,24 +225,28 @@ def check_settings(pinned: Mapping[str, str], row: Callable[[str], Row], where: 
 
     They must be queried: PgBouncer passes on exactly the ones that the server reports itself.
     """
-    for (name, wanted), value in zip(pinned.items(), row(settings_query(pinned)), strict=True):
-        if value != wanted:
+    for (name, expected), value in zip(
+        pinned.items(), row(build_settings_query(pinned)), strict=True
+    ):
+        if value != expected:
             raise pooler_error(
                 where,
-                f"the connection's startup settings were dropped: {name} is {value}, not {wanted}",
+                f"the connection's startup settings were dropped: {name} is {value}, not {expected}",
             )
 
 
-async def _try_addresses(target: Target, endpoint: Endpoint) -> Connection:
+async def _connect_to_any_address(target: PgTarget, endpoint: PgEndpoint) -> PgConnection:
     timeout = target.settings.connect_timeout
-    failure: DatabaseError = unavailable_error(endpoint.address, f"timed out after {timeout:g} s")
+    failure: DatabaseError = server_unavailable_error(
+        endpoint.address, f"timed out after {timeout:g} s"
+    )
     with trio.move_on_after(timeout) as whole:
-        addresses = await _resolve_endpoint(endpoint)
+        addresses = await _resolve_host_addresses(endpoint)
         for left, address in zip(range(len(addresses), 0, -1), addresses, strict=True):
             try:
                 # Split the time, so that a silent address does not starve the others.
                 with trio.move_on_after((whole.deadline - trio.current_time()) / left):
-                    return await _connect(target, endpoint, address)
+                    return await _connect_and_log_in(target, endpoint, address)
             except (DatabaseUnreachableError, DatabaseReadOnlyError) as error:
                 # A name may resolve to several servers; a standby's error is the more useful.
                 if not isinstance(failure, DatabaseReadOnlyError):
@@ -242,23 +254,25 @@ async def _try_addresses(target: Target, endpoint: Endpoint) -> Connection:
     raise failure
 
 
-async def _resolve_endpoint(endpoint: Endpoint) -> list[str | None]:
-    if endpoint.is_socket:
+async def _resolve_host_addresses(endpoint: PgEndpoint) -> list[str | None]:
+    if endpoint.is_unix_socket:
         return [None]
     try:
         found = await trio.socket.getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
     except OSError as error:
-        raise unavailable_error(
+        raise server_unavailable_error(
             endpoint.address, f"cannot resolve the host name: {error.strerror}"
         ) from error
     except UnicodeError as error:
         # An invalid host name, such as one with two dots in a row.
-        raise unavailable_error(endpoint.address, INVALID_HOST_NAME) from error
+        raise server_unavailable_error(endpoint.address, INVALID_HOST_NAME) from error
     return [str(entry[4][0]) for entry in found]
 
 
-async def _connect(target: Target, endpoint: Endpoint, address: str | None) -> Connection:
-    if target.has_secrets:
+async def _connect_and_log_in(
+    target: PgTarget, endpoint: PgEndpoint, address: str | None
+) -> PgConnection:
+    if target.has_password_or_key:
         parameters = await trio.to_thread.run_sync(target.parameters, endpoint, address)
     else:
         parameters = target.parameters(endpoint, address)
@@ -279,20 +293,20 @@ async def _connect(target: Target, endpoint: Endpoint, address: str | None) -> C
                     await trio.lowlevel.wait_writable(descriptor)
                 status = pq.PollingStatus(raw.connect_poll())
         except (DriverError, OSError) as error:
-            raise unavailable_error(endpoint.address, str(error)) from error
-        connection = Connection(raw, endpoint, target.pinned)
-        connection.mode = Mode(True, to_timeout_ms(target.query_timeout))
+            raise server_unavailable_error(endpoint.address, str(error)) from error
+        connection = PgConnection(raw, endpoint, target.pinned)
+        connection.mode = SessionMode(True, to_timeout_ms(target.query_timeout))
     except BaseException:
         if descriptor >= 0:
             trio.lowlevel.notify_closing(descriptor)
         raw.finish()
         raise
     with closed_on_error(connection):
-        _check_server(connection, target)
+        _check_version_and_writable(connection, target)
     return connection
 
 
-def _check_server(connection: Connection, target: Target) -> None:
+def _check_version_and_writable(connection: PgConnection, target: PgTarget) -> None:
     where = connection.where
     if connection.version < MIN_SERVER_VERSION:
         raise DatabaseUnavailableError(
@@ -306,7 +320,7 @@ def _check_server(connection: Connection, target: Target) -> None:
         raise read_only_error(where, "default_transaction_read_only is on")
 
 
-def check_primary(parameter: Callable[[str], str | None], where: str, target: Target) -> None:
+def check_primary(parameter: Callable[[str], str | None], where: str, target: PgTarget) -> None:
     """Reject a standby server, or a database whose encoding cannot store all text."""
     encoding = parameter("server_encoding")
     if encoding not in ("UTF8", "SQL_ASCII"):
@@ -321,7 +335,7 @@ def check_primary(parameter: Callable[[str], str | None], where: str, target: Ta
 
 
 async def _connect_error(
-    target: Target, endpoint: Endpoint, address: str | None, raw: pq.abc.PGconn
+    target: PgTarget, endpoint: PgEndpoint, address: str | None, raw: pq.abc.PGconn
 ) -> DatabaseError:
     """Return the error for a failed connection attempt. libpq reports every certificate problem as
     “certificate verify failed”, so TLS is retried with ``ssl`` for the details."""
@@ -340,7 +354,7 @@ async def _connect_error(
     return error
 
 
-async def _diagnose_tls(target: Target, endpoint: Endpoint, address: str) -> str:
+async def _diagnose_tls(target: PgTarget, endpoint: PgEndpoint, address: str) -> str:
     """Return what is wrong with the server's certificate, or "" if nothing is found."""
     settings = target.settings
     try:
@@ -360,7 +374,7 @@ async def _diagnose_tls(target: Target, endpoint: Endpoint, address: str) -> str
     return ""
 
 
-def _describe_certificate_error(error: ssl.SSLCertVerificationError, endpoint: Endpoint) -> str:
+def _describe_certificate_error(error: ssl.SSLCertVerificationError, endpoint: PgEndpoint) -> str:
     if error.verify_code == 10:
         return "the server's certificate has expired"
     if error.verify_code == 9:

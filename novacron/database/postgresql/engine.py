@@ -16,14 +16,14 @@ from typing import Any
 import trio
 
 from novacron.component import HEALTHY, Health, HealthDepth, HealthState
-from novacron.database.engine import HEARTBEAT, Dependencies, Engine
-from novacron.database.postgresql.connection import Connection
+from novacron.database.engine import HEARTBEAT, DatabaseEngine, EngineDependencies
+from novacron.database.postgresql.connection import PgConnection
 from novacron.database.postgresql.dial import dial, identify
-from novacron.database.postgresql.errors import unavailable_error
+from novacron.database.postgresql.errors import server_unavailable_error
 from novacron.database.postgresql.schema import BOOT_QUERIES, check_authority, is_ready
 from novacron.database.postgresql.store import PostgresqlStore
 from novacron.database.postgresql.supervisor import reconnect_delays
-from novacron.database.postgresql.target import Endpoint, Target
+from novacron.database.postgresql.target import PgEndpoint, PgTarget
 from novacron.database.postgresql.timeline import TimelineGuard
 from novacron.database.schema import revisions
 from novacron.database.store import DatabaseCorruptError, DatabaseSchemaError, closed_on_error
@@ -43,15 +43,15 @@ _HEARTBEAT_SQL = (
 )
 
 
-class PostgresqlEngine(Engine[PostgresqlStore]):
-    def __init__(self, dependencies: Dependencies) -> None:
+class PostgresqlEngine(DatabaseEngine[PostgresqlStore]):
+    def __init__(self, dependencies: EngineDependencies) -> None:
         super().__init__(dependencies)
         self._authorities: tuple[str, ...] = ()
         self._timelines = TimelineGuard()
 
     async def open(self, nursery: trio.Nursery) -> PostgresqlStore:
         """Open the store; if the server is unavailable, keep connecting in the background."""
-        target = Target(
+        target = PgTarget(
             self._settings.postgresql,
             query_timeout=self._settings.query_timeout,
             timelines=self._timelines,
@@ -73,7 +73,7 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
     async def _wait_for_server(self, store: PostgresqlStore) -> None:
         """Reconnect until the server is back; raise DatabaseError if its database is unusable."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._report_outage, store)
+            nursery.start_soon(self._report_outage_periodically, store)
             for pause in reconnect_delays():
                 await trio.sleep(pause)
                 try:
@@ -88,25 +88,29 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
         self.complete.set()
         await store.supervise()
 
-    async def _report_outage(self, store: PostgresqlStore) -> None:
+    async def _report_outage_periodically(self, store: PostgresqlStore) -> None:
         while store.pool.outage is not None:
-            self._report_progress(
+            self._report_boot_progress(
                 f"waiting: {store.pool.outage.describe()}", REPORT_INTERVAL_SECONDS
             )
             await trio.sleep(REPORT_INTERVAL_SECONDS)
 
-    async def _open_connection(self, target: Target, within: float = math.inf) -> Connection:
+    async def _open_connection(
+        self, target: PgTarget, timeout_seconds: float = math.inf
+    ) -> PgConnection:
         """Connect in time, verify the database's cluster, and migrate the schema if needed."""
-        with trio.move_on_after(within) as scope:
+        with trio.move_on_after(timeout_seconds) as scope:
             with closed_on_error(await dial(target, verify=False)) as connection:
-                if await self._is_ready(connection):
+                if await self._is_schema_current(connection):
                     return connection
         if scope.cancelled_caught:
-            raise unavailable_error(target.addresses, f"timed out after {within:g} s")
+            raise server_unavailable_error(
+                target.addresses, f"timed out after {timeout_seconds:g} s"
+            )
         with closed_on_error(connection):
-            self._report_progress("preparing to migrate the database")
+            self._report_boot_progress("preparing to migrate the database")
             before = await trio.to_thread.run_sync(self._migrate, target, connection.endpoint)
-            if not await self._is_ready(connection):
+            if not await self._is_schema_current(connection):
                 raise DatabaseCorruptError(
                     f"the database at {connection.where} was not migrated",
                     why=f"the schema is still at version {before}",
@@ -118,26 +122,26 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
         )
         return connection
 
-    async def _is_ready(self, connection: Connection) -> bool:
+    async def _is_schema_current(self, connection: PgConnection) -> bool:
         query = await identify(connection, self._settings.query_timeout, *BOOT_QUERIES)
         ready = is_ready(query, self._authorities, connection.where)
         self._timelines.check(connection.timeline, connection.where)
         return ready
 
-    def _migrate(self, target: Target, endpoint: Endpoint) -> str | None:
+    def _migrate(self, target: PgTarget, endpoint: PgEndpoint) -> str | None:
         """Migrate the schema on a blocking connection, as SQLAlchemy requires. Runs in a thread."""
         from novacron.database.postgresql.migrate import migrate_database
-        from novacron.database.postgresql.session import Session
+        from novacron.database.postgresql.session import PgSession
 
-        with Session(target, endpoint, target.settings.connect_timeout) as session:
+        with PgSession(target, endpoint, target.settings.connect_timeout) as session:
             return migrate_database(
-                session, self._authorities, self._report_from_thread, LOCK_TIMEOUT_SECONDS
+                session, self._authorities, self._report_thread_progress, LOCK_TIMEOUT_SECONDS
             )
 
-    def _report_from_thread(self, message: str) -> None:
+    def _report_thread_progress(self, message: str) -> None:
         # This also ends a wait for another node if the boot is cancelled.
         trio.from_thread.check_cancelled()
-        trio.from_thread.run_sync(self._report_progress, message)
+        trio.from_thread.run_sync(self._report_boot_progress, message)
 
     async def health(self, store: PostgresqlStore, depth: HealthDepth) -> Health:
         """Check the database's health; an unavailable server is only degraded. Unhealthy restarts
@@ -152,7 +156,7 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
         try:
             await self._write_heartbeat(store, seconds)
             if depth is HealthDepth.FULL:
-                findings = await store.check(within=seconds)
+                findings = await store.check(timeout_seconds=seconds)
                 if findings:
                     return Health(HealthState.UNHEALTHY, "; ".join(findings))
         except (DatabaseCorruptError, DatabaseSchemaError) as error:
@@ -176,8 +180,8 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
 
     async def _write_heartbeat(self, store: PostgresqlStore, seconds: float) -> None:
         """Write and read back a heartbeat, and verify the database's cluster, in one round trip."""
-        beat = self._heartbeat_parameters()
-        row = await store.execute_for_row(_HEARTBEAT_SQL, beat, within=seconds)
+        beat = self._heartbeat_sql_parameters()
+        row = await store.execute_for_row(_HEARTBEAT_SQL, beat, timeout_seconds=seconds)
         if row is None or row[0] != beat["boot_id"]:
             raise DatabaseCorruptError(
                 f"the database at {store.pool.server} does not store writes correctly",

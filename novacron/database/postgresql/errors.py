@@ -67,7 +67,7 @@ def is_unreplicated_warning(result: pq.abc.PGresult) -> bool:
     return severity == b"WARNING" and sqlstate(result) == WARNING
 
 
-def schema_changed() -> RetryableError:
+def schema_changed_error() -> RetryableError:
     return RetryableError(
         "the schema changed while a statement ran",
         why="the statement's tables changed after it was prepared",
@@ -83,7 +83,7 @@ def connection_lost_error(where: str, why: str = "") -> RetryableError:
     )
 
 
-def outcome_unknown(where: str, why: str = "") -> DatabaseOutcomeUnknownError:
+def commit_unknown_error(where: str, why: str = "") -> DatabaseOutcomeUnknownError:
     return DatabaseOutcomeUnknownError(
         f"the outcome of a commit to PostgreSQL at {where} is unknown",
         why=(why or "the connection was lost before the commit was acknowledged"),
@@ -91,7 +91,7 @@ def outcome_unknown(where: str, why: str = "") -> DatabaseOutcomeUnknownError:
     )
 
 
-def unreplicated_error(where: str) -> DatabaseOutcomeUnknownError:
+def unreplicated_commit_error(where: str) -> DatabaseOutcomeUnknownError:
     return DatabaseOutcomeUnknownError(
         f"a commit to PostgreSQL at {where} was not replicated to its standby",
         why="no synchronous standby confirmed the change in time (synchronous_standby_names)",
@@ -99,7 +99,7 @@ def unreplicated_error(where: str) -> DatabaseOutcomeUnknownError:
     )
 
 
-def unavailable_error(where: str, why: str) -> DatabaseUnreachableError:
+def server_unavailable_error(where: str, why: str) -> DatabaseUnreachableError:
     return DatabaseUnreachableError(
         f"PostgreSQL at {where} is unavailable",
         why=why,
@@ -118,7 +118,7 @@ def read_only_error(where: str, why: str) -> DatabaseReadOnlyError:
     )
 
 
-def too_many_connections(where: str, why: str) -> DatabaseConnectionsError:
+def connection_limit_error(where: str, why: str) -> DatabaseConnectionsError:
     return DatabaseConnectionsError(
         f"PostgreSQL at {where} has too many connections",
         why=why,
@@ -147,11 +147,11 @@ def statement_timeout_error(seconds: float) -> DatabaseLimitError:
 
 
 def map_result(
-    result: pq.abc.PGresult, where: str, *, reading: bool, within: float
+    result: pq.abc.PGresult, where: str, *, reading: bool, timeout_seconds: float
 ) -> DatabaseError:
     """Convert a failed statement's *result* to a DatabaseError; *reading*: it was read-only."""
     code = sqlstate(result)
-    why = _error_reason(result, code)
+    why = _describe_failed_result(result, code)
     kind = code[:2]
     if code in (SERIALIZATION_FAILURE, DEADLOCK):
         return RetryableError(
@@ -173,19 +173,19 @@ def map_result(
                 why=why,
                 remedy="retry, and check on the server who called pg_cancel_backend",
             )
-        return statement_timeout_error(within)
+        return statement_timeout_error(timeout_seconds)
     if kind == "23":
         error = DatabaseConflictError if code in _CONFLICTS else DatabaseInvalidError
         return error("the database refused a change", why=why)
     if code == "55P03":
         return DatabaseLimitError("timed out waiting for a database lock", why=why)
-    return _map_condition(code, why, where)
+    return _error_for_sqlstate(code, why, where)
 
 
-def _map_condition(code: str, why: str, where: str) -> DatabaseError:
+def _error_for_sqlstate(code: str, why: str, where: str) -> DatabaseError:
     kind = code[:2]
     if code == TOO_MANY_CONNECTIONS:
-        return too_many_connections(where, why)
+        return connection_limit_error(where, why)
     if code == "53200":
         return DatabaseLimitError(
             "PostgreSQL ran out of memory for a statement",
@@ -247,9 +247,9 @@ def map_failed_login(text: str, where: str, *, user: str, used_password: bool) -
         or "connection slots" in lower
         or "too many connections" in lower
     ):
-        return too_many_connections(where, why)
+        return connection_limit_error(where, why)
     if any(sign in lower for sign in _NOT_READY_PHRASES):
-        return unavailable_error(where, why)
+        return server_unavailable_error(where, why)
     if "unsupported startup parameter" in lower:
         return pooler_error(where, why)
     missing = "does not exist" in lower
@@ -285,7 +285,7 @@ def map_failed_login(text: str, where: str, *, user: str, used_password: bool) -
             remedy="give the server a certificate for its name, issued by a CA in database.postgresql.ca_certificate",
             key="database.postgresql.tls",
         )
-    return unavailable_error(where, why)
+    return server_unavailable_error(where, why)
 
 
 INVALID_HOST_NAME = "invalid host name"
@@ -363,7 +363,7 @@ def trim_libpq_message(text: str) -> str:
     return line.strip()[:300]
 
 
-def _error_reason(result: pq.abc.PGresult, code: str) -> str:
+def _describe_failed_result(result: pq.abc.PGresult, code: str) -> str:
     if not code:
         return trim_libpq_message(result.get_error_message())
     if code.startswith(_CLASSES_WITH_DATA) and code not in ("XX001", "XX002"):

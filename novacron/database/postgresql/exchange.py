@@ -26,18 +26,18 @@ class DeadlineExceededError(Exception):
     """The deadline passed, and the statement was cancelled without effect."""
 
 
-class Mode(Record):
+class SessionMode(Record):
     """Settings of a session, sent with the first statement that needs them."""
 
     writing: bool
     statement_timeout_ms: int
 
-    def statements_from(self, present: Mode | None) -> list[bytes]:
-        """Return the SET statements that switch a session from *present* to this mode."""
+    def statements_from(self, current: SessionMode | None) -> list[bytes]:
+        """Return the SET statements that switch a session from *current* to this mode."""
         found = []
-        if present is None or present.writing != self.writing:
+        if current is None or current.writing != self.writing:
             found.append(_WRITING if self.writing else _READING)
-        if present is None or present.statement_timeout_ms != self.statement_timeout_ms:
+        if current is None or current.statement_timeout_ms != self.statement_timeout_ms:
             found.append(b"SET statement_timeout = %d" % self.statement_timeout_ms)
         return found
 
@@ -47,7 +47,7 @@ _READING = b"SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL READ COM
 _WRITING = b"SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL SERIALIZABLE, READ WRITE"
 
 
-class Step:
+class PipelineStep:
     __slots__ = ("bound", "first", "optional", "rows")
 
     def __init__(

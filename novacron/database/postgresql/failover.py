@@ -10,10 +10,10 @@ import random
 
 import trio
 
-from novacron.database.postgresql.connection import Connection
+from novacron.database.postgresql.connection import PgConnection
 from novacron.database.postgresql.dial import dial_one
-from novacron.database.postgresql.pool import Pool
-from novacron.database.postgresql.target import Endpoint
+from novacron.database.postgresql.pool import PgConnectionPool
+from novacron.database.postgresql.target import PgEndpoint
 from novacron.database.postgresql.timeline import Timeline, split_brain_error
 from novacron.database.store import DatabaseStaleError
 from novacron.errors import NovaCronError
@@ -30,7 +30,7 @@ MIN_POLL_INTERVAL_SECONDS = 1.0
 
 
 class FailoverMonitor:
-    def __init__(self, pool: Pool) -> None:
+    def __init__(self, pool: PgConnectionPool) -> None:
         self._pool = pool
         self._target = pool.target
         self._poll_requested = trio.Event()
@@ -48,15 +48,15 @@ class FailoverMonitor:
             with trio.move_on_after(POLL_INTERVAL_SECONDS * random.uniform(0.75, 1.25)):
                 await self._poll_requested.wait()
             self._poll_requested = trio.Event()
-            present = self._pool.in_use()
-            if present is not None:
-                await self._poll_servers(present)
+            current = self._pool.in_use()
+            if current is not None:
+                await self._poll_for_new_primary(current)
 
-    async def _poll_servers(self, present: Endpoint) -> None:
+    async def _poll_for_new_primary(self, current: PgEndpoint) -> None:
         rival: DatabaseStaleError | None = None
         for endpoint in self._target.endpoints:
             used = self._target.timelines.newest
-            if endpoint == present or used is None:
+            if endpoint == current or used is None:
                 continue
             try:
                 connection = await dial_one(self._target, endpoint)
@@ -67,31 +67,31 @@ class FailoverMonitor:
                 continue
             found = connection.timeline
             if found is not None and used.is_older(found) and self._pool.in_use() is not None:
-                self._switch_primary(connection, present)
+                self._switch_to_new_primary(connection, current)
                 rival = None
                 break
             connection.close()
-            if found is not None and await self._is_second_primary(found, present):
+            if found is not None and await self._is_second_primary(found, current):
                 rival = split_brain_error(connection.where, found)
         if rival is not None and self.rival is None:
             logger.warning("a second PostgreSQL server is writable", extra={"why": str(rival)})
         self.rival = rival
 
-    async def _is_second_primary(self, found: Timeline, present: Endpoint) -> bool:
+    async def _is_second_primary(self, found: Timeline, current: PgEndpoint) -> bool:
         """Return whether *found* is a second primary rather than an alias of the one in use.
 
         The server in use is queried again, since it may have restarted.
         """
         try:
-            connection = await dial_one(self._target, present)
+            connection = await dial_one(self._target, current)
         except NovaCronError:
             return False
         connection.close()
         return connection.timeline is not None and connection.timeline.is_rival(found)
 
-    def _switch_primary(self, connection: Connection, present: Endpoint) -> None:
+    def _switch_to_new_primary(self, connection: PgConnection, current: PgEndpoint) -> None:
         logger.warning(
             "switching to a newly promoted PostgreSQL server",
-            extra={"server": connection.where, "was": present.address},
+            extra={"server": connection.where, "was": current.address},
         )
         self._pool.adopt(connection)

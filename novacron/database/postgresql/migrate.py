@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 
 from novacron.database.postgresql.schema import check_authority, read_authority, read_revision
-from novacron.database.postgresql.session import Session
+from novacron.database.postgresql.session import PgSession
 from novacron.database.schema import owner_checksum, revisions
 from novacron.database.store import DatabaseLimitError
 
@@ -27,7 +27,7 @@ class SchemaChange:
     DatabaseLimitError after ``database.postgresql.migrate_timeout``.
     """
 
-    def __init__(self, session: Session, progress: Callable[[str], None]) -> None:
+    def __init__(self, session: PgSession, progress: Callable[[str], None]) -> None:
         from novacron.database.migrate import Migrator
 
         self.session = session
@@ -35,9 +35,9 @@ class SchemaChange:
             self._migrator = Migrator("postgresql+psycopg", session.raw)
         session.begin("ISOLATION LEVEL READ COMMITTED, READ WRITE")
         seconds = session.target.settings.migrate_timeout
-        give_up = time.monotonic() + seconds
+        deadline = time.monotonic() + seconds
         while not session.fetch_value("SELECT pg_try_advisory_xact_lock(%s)", (LOCK_KEY,)):
-            if time.monotonic() > give_up:
+            if time.monotonic() > deadline:
                 raise DatabaseLimitError(
                     f"the schema of the database at {session.where} is locked",
                     why=f"another node or command has held the migration lock for {seconds:g} s",
@@ -63,7 +63,7 @@ class SchemaChange:
 
 
 def migrate_database(
-    session: Session,
+    session: PgSession,
     cluster_hashes: tuple[str, ...],
     progress: Callable[[str], None],
     lock_timeout_seconds: float,
@@ -79,8 +79,8 @@ def migrate_database(
     # A process that freezes here must not hold the lock forever.
     idle = "idle_in_transaction_session_timeout"
     session.execute(f"SET LOCAL {idle} = '{session.target.pinned[idle]}'")
-    before = read_revision(session.row, place)
-    check_authority(read_authority(session.row, place), cluster_hashes, place)
+    before = read_revision(session.fetch_row, place)
+    check_authority(read_authority(session.fetch_row, place), cluster_hashes, place)
     progress(f"migrating the database from version {before or 'none'} to {revisions()[-1]}")
     change.upgrade()
     change.claim(cluster_hashes[0])

@@ -63,14 +63,14 @@ def translate(sql: str) -> tuple[bytes, tuple[str, ...]]:
     """Replace ``:name`` parameters with ``$1``, ``$2``, …; return the SQL and the names in order."""
     numbers: dict[str, int] = {}
 
-    def number(match: re.Match[str]) -> str:
+    def to_positional_parameter(match: re.Match[str]) -> str:
         name = match["name"]
         if name is None:
             return match[0]
         return f"${numbers.setdefault(name, len(numbers) + 1)}"
 
     try:
-        text = _TOKENS.sub(number, sql).encode()
+        text = _TOKENS.sub(to_positional_parameter, sql).encode()
     except UnicodeEncodeError as error:
         raise bad_statement_error("the SQL text is not valid Unicode") from error
     if b"\0" in text:
@@ -84,12 +84,12 @@ def bind(sql: str, parameters: Parameters | None) -> BoundStatement:
     Raises DatabaseInvalidError, without quoting the value, for a missing or unsupported parameter.
     """
     text, names = translate(sql)
-    given = parameters or {}
+    arguments = parameters or {}
     oids: list[int] = []
     values: list[bytes | None] = []
     for name in names:
         try:
-            oid, data = _encode(name, given[name])
+            oid, data = _encode_sql_parameter(name, arguments[name])
         except KeyError:
             raise bad_statement_error(f"the parameter :{name} has no value") from None
         except struct.error:
@@ -103,7 +103,7 @@ def bind(sql: str, parameters: Parameters | None) -> BoundStatement:
     return BoundStatement(text, tuple(oids), tuple(values))
 
 
-def _encode(name: str, value: object) -> tuple[int, bytes | None]:
+def _encode_sql_parameter(name: str, value: object) -> tuple[int, bytes | None]:
     if isinstance(value, int):
         return INT8, _pack_int(value)
     if isinstance(value, str):

@@ -14,26 +14,26 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from novacron.database.metrics import WAITING
-from novacron.database.postgresql.connection import Connection
+from novacron.database.postgresql.connection import PgConnection
 from novacron.database.postgresql.dial import dial
-from novacron.database.postgresql.errors import unavailable_error
-from novacron.database.postgresql.exchange import Mode
-from novacron.database.postgresql.target import Endpoint, Target
+from novacron.database.postgresql.errors import server_unavailable_error
+from novacron.database.postgresql.exchange import SessionMode
+from novacron.database.postgresql.target import PgEndpoint, PgTarget
 from novacron.database.store import (
     MAX_WAITING,
     DatabaseCredentialsError,
     DatabaseLimitError,
     DatabaseStaleError,
     DatabaseUnreachableError,
-    busy_error,
-    closed_error,
+    database_busy_error,
+    database_closed_error,
 )
 from novacron.errors import DatabaseError, NovaCronError
 from novacron.observe import Gauge
 
 logger = logging.getLogger("novacron.database")
 
-AWAY = Gauge("novacron_database_away", "1 while the database server is unavailable, else 0.")
+OUTAGE = Gauge("novacron_database_away", "1 while the database server is unavailable, else 0.")
 CONNECTIONS = Gauge("novacron_database_connections", "Connections to the database server.")
 
 TICK_SECONDS = 0.5
@@ -53,14 +53,14 @@ class Outage:
         return f"PostgreSQL has been unavailable since {stamp}: {self.error}"
 
 
-class Pool:
-    def __init__(self, target: Target) -> None:
+class PgConnectionPool:
+    def __init__(self, target: PgTarget) -> None:
         self.target = target
         self._free = trio.Semaphore(target.settings.pool_max, max_value=target.settings.pool_max)
-        self._idle: list[Connection] = []
-        self.used: set[Connection] = set()
+        self._idle: list[PgConnection] = []
+        self.used: set[PgConnection] = set()
         self._waiters: set[trio.CancelScope] = set()
-        self.preferred: Endpoint | None = None
+        self.preferred: PgEndpoint | None = None
         self.outage: Outage | None = None
         self.lost = trio.Event()
         self._closed = False
@@ -71,10 +71,10 @@ class Pool:
         self.dial_after = 0.0
         """Trio time before which a refused connection is not retried."""
         self.waiting = 0
-        AWAY.set(0.0)
+        OUTAGE.set(0.0)
 
     @property
-    def connections(self) -> int:
+    def connection_count(self) -> int:
         return len(self._idle) + len(self.used)
 
     @property
@@ -82,18 +82,18 @@ class Pool:
         """``host:port`` of the server in use, as far as it is known."""
         return (self.preferred or self.target.endpoints[0]).address
 
-    def in_use(self) -> Endpoint | None:
+    def in_use(self) -> PgEndpoint | None:
         """Return the server in use, or None during an outage."""
         return None if self._closed or self.outage is not None else self.preferred
 
     def check(self) -> None:
         """Raise if the pool is closed or the server is unavailable."""
         if self._closed:
-            raise closed_error()
+            raise database_closed_error()
         if self.outage is not None:
-            raise self._outage_error(self.outage)
+            raise self._error_for_outage(self.outage)
 
-    def adopt(self, connection: Connection) -> None:
+    def adopt(self, connection: PgConnection) -> None:
         """Add a connection that was opened elsewhere to the pool, ending any outage."""
         if self._closed:
             connection.close()
@@ -102,15 +102,15 @@ class Pool:
             self.lost = trio.Event()
             seconds = round(time.time() - self.outage.since, 3)
             self.outage = None
-            AWAY.set(0.0)
+            OUTAGE.set(0.0)
             logger.info(
                 "PostgreSQL is available again",
                 extra={"server": connection.where, "away_seconds": seconds},
             )
         self._prefer_server(connection)
-        self._add_idle(connection)
+        self._add_idle_connection(connection)
 
-    async def acquire(self, mode: Mode | None, deadline: float) -> Connection:
+    async def acquire(self, mode: SessionMode | None, deadline: float) -> PgConnection:
         """Take a live connection from the pool; return it with :meth:`release`.
 
         Raises:
@@ -126,18 +126,20 @@ class Pool:
             await self._wait(self._free.acquire, deadline)
         try:
             self.check()
-            connection = self._take_idle(mode) or await self._open_or_wait(mode, deadline)
+            connection = self._take_idle_connection(mode) or await self._open_or_wait(
+                mode, deadline
+            )
         except BaseException:
             self._free.release()
             raise
         self.used.add(connection)
         return connection
 
-    def release(self, connection: Connection) -> None:
+    def release(self, connection: PgConnection) -> None:
         """Return *connection* to the pool, or close it if it is no longer usable."""
         self.used.discard(connection)
         if connection.usable and not self._closed and self.outage is None:
-            self._add_idle(connection)
+            self._add_idle_connection(connection)
         else:
             connection.close()
             # Callers waiting for this connection may now have to open a new one.
@@ -146,12 +148,12 @@ class Pool:
             self._unused.set()
         self._free.release()
 
-    def _add_idle(self, connection: Connection) -> None:
+    def _add_idle_connection(self, connection: PgConnection) -> None:
         connection.idle_since = trio.current_time()
         self._idle.append(connection)
         self._returned.unpark()
 
-    def _take_idle(self, mode: Mode | None) -> Connection | None:
+    def _take_idle_connection(self, mode: SessionMode | None) -> PgConnection | None:
         idle = self._idle
         while idle:
             # Most recently used first, so that surplus connections age out.
@@ -164,14 +166,14 @@ class Pool:
             connection.close()
         return None
 
-    async def _open_or_wait(self, mode: Mode | None, deadline: float) -> Connection:
+    async def _open_or_wait(self, mode: SessionMode | None, deadline: float) -> PgConnection:
         """Open a connection, or wait for an idle one if the server is full or refuses the login."""
         while True:
             now = trio.current_time()
-            if self.refusal is None or not self.connections or now >= self.dial_after:
+            if self.refusal is None or not self.connection_count or now >= self.dial_after:
                 self.dial_after = now + TICK_SECONDS
                 try:
-                    connection = await self._open(deadline)
+                    connection = await self._open_connection(deadline)
                 except NovaCronError as error:
                     if not self._is_refusal(error):
                         raise
@@ -182,7 +184,7 @@ class Pool:
             with trio.move_on_at(min(deadline, self.dial_after)):
                 await self._wait(self._returned.park, math.inf)
             self.check()
-            idle = self._take_idle(mode)
+            idle = self._take_idle_connection(mode)
             if idle is not None:
                 return idle
             if self.refusal is not None and trio.current_time() >= deadline:
@@ -190,11 +192,11 @@ class Pool:
 
     def _is_refusal(self, error: NovaCronError) -> bool:
         """Return whether *error* only prevents new connections, while open ones still work."""
-        return bool(self.connections) and not isinstance(
+        return bool(self.connection_count) and not isinstance(
             error, DatabaseUnreachableError | DatabaseStaleError | DatabaseLimitError
         )
 
-    async def _open(self, deadline: float) -> Connection:
+    async def _open_connection(self, deadline: float) -> PgConnection:
         with trio.CancelScope(deadline=deadline) as scope:
             try:
                 connection = await dial(self.target, self.preferred)
@@ -211,33 +213,35 @@ class Pool:
             self.refusal = None
             if self._closed:
                 connection.close()
-                raise closed_error()
+                raise database_closed_error()
             return connection
         assert scope.cancelled_caught
-        raise busy_error("timed out opening a connection", "database.query_timeout")
+        raise database_busy_error("timed out opening a connection", "database.query_timeout")
 
     async def _wait(self, acquire: Callable[[], Awaitable[None]], deadline: float) -> None:
         """Wait for *acquire* in a bounded queue. An outage ends the wait at once."""
         key = "database.postgresql.pool_max"
         if self.waiting >= MAX_WAITING:
-            raise busy_error(f"{MAX_WAITING} calls are already waiting for a connection", key)
+            raise database_busy_error(
+                f"{MAX_WAITING} calls are already waiting for a connection", key
+            )
         self.waiting += 1
         WAITING.set(self.waiting)
         seconds = deadline - trio.current_time()
-        given_up = trio.CancelScope(deadline=deadline)
-        self._waiters.add(given_up)
+        wait_scope = trio.CancelScope(deadline=deadline)
+        self._waiters.add(wait_scope)
         try:
-            with given_up:
+            with wait_scope:
                 await acquire()
                 return
         finally:
-            self._waiters.discard(given_up)
+            self._waiters.discard(wait_scope)
             self.waiting -= 1
             WAITING.set(self.waiting)
         self.check()
-        raise busy_error(f"no connection became free within {seconds:.3g} s", key)
+        raise database_busy_error(f"no connection became free within {seconds:.3g} s", key)
 
-    def note_read_only(self, connection: Connection) -> None:
+    def note_read_only(self, connection: PgConnection) -> None:
         """Close *connection* and the idle connections to its server, which has become read-only."""
         if self.preferred == connection.endpoint:
             self.preferred = None
@@ -246,7 +250,7 @@ class Pool:
             self._idle.remove(other)
             other.close()
 
-    def _prefer_server(self, connection: Connection) -> None:
+    def _prefer_server(self, connection: PgConnection) -> None:
         """Prefer the server of *connection*, and close connections to primaries that it supersedes.
 
         Writes to those must not be acknowledged, even if they respond.
@@ -274,7 +278,7 @@ class Pool:
         elif not self._closed:
             self.outage = Outage(error)
             self.refusal = None
-            AWAY.set(1.0)
+            OUTAGE.set(1.0)
             logger.warning(
                 "PostgreSQL is unavailable; reconnecting in the background",
                 extra={"server": self.server, "why": str(error)},
@@ -290,12 +294,12 @@ class Pool:
         for scope in self._waiters:
             scope.cancel()
 
-    def _outage_error(self, outage: Outage) -> NovaCronError:
+    def _error_for_outage(self, outage: Outage) -> NovaCronError:
         error = outage.error
         stamp = time.strftime("%H:%M:%SZ", time.gmtime(outage.since))
         if isinstance(error, DatabaseError):
             return _copy_error(error, f" (since {stamp})")
-        return unavailable_error(self.server, f"{error.what}: {error.why} (since {stamp})")
+        return server_unavailable_error(self.server, f"{error.what}: {error.why} (since {stamp})")
 
     def trim(self) -> None:
         """Close idle connections that are dead, or old and above ``pool_min``."""
@@ -303,8 +307,8 @@ class Pool:
         for connection in [each for each in self._idle if not each.is_alive()]:
             self._idle.remove(connection)
             connection.close()
-        CONNECTIONS.set(float(self.connections))
-        spare = self.connections - self.target.settings.pool_min
+        CONNECTIONS.set(float(self.connection_count))
+        spare = self.connection_count - self.target.settings.pool_min
         for connection in self._idle[: max(spare, 0)]:
             # From the front: the oldest.
             if now - connection.idle_since > IDLE_TIMEOUT_SECONDS:
@@ -321,7 +325,7 @@ class Pool:
                 await self._unused.wait()
         self._abort_all()
         self.target.close()
-        AWAY.remove()
+        OUTAGE.remove()
         CONNECTIONS.remove()
 
 

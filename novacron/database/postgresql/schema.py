@@ -43,13 +43,13 @@ _PROBES = "SELECT " + ", ".join(f"EXISTS ({p.replace('LIMIT 1', 'LIMIT 0')})" fo
 BOOT_QUERIES = (_READ_ONLY, _TABLES, _PRESENT, _REVISION, _OWNER, _PROBES)
 
 
-def table_names(query: Query) -> list[str]:
+def list_table_names(query: Query) -> list[str]:
     return list(query(_TABLES)[0])
 
 
 def refuse_foreign(query: Query, place: str) -> None:
     """Raise DatabaseSchemaError if the database has tables but no Alembic revision table."""
-    names = table_names(query)
+    names = list_table_names(query)
     if names and "alembic_version" not in names:
         raise _foreign_database_error(
             place, "the database contains other tables: " + ", ".join(names[:3])
@@ -67,14 +67,14 @@ def read_revision(query: Query, place: str) -> str | None:
         return None
     count, revision = query(_REVISION)
     if not any(ours):
-        if count or len(table_names(query)) > 1:
+        if count or len(list_table_names(query)) > 1:
             raise _foreign_database_error(
                 place, "the alembic_version table belongs to another program"
             )
         # Alembic created its table and was interrupted before the first migration.
         return None
     if count != 1 or not revision.isascii() or not revision.isdigit():
-        raise _corrupt_error(place, "the schema's version is unreadable")
+        raise _corrupt_database_error(place, "the schema's version is unreadable")
     known = revisions()
     if revision not in known:
         raise DatabaseSchemaError(
@@ -94,7 +94,7 @@ def read_authority(query: Query, place: str) -> str | None:
     if authority is None:
         return None
     if sealed != owner_checksum(authority, *struct.unpack("!d", created)):
-        raise _corrupt_error(place, "the owner record's checksum does not match")
+        raise _corrupt_database_error(place, "the owner record's checksum does not match")
     return str(authority)
 
 
@@ -115,7 +115,9 @@ def is_ready(query: Query, cluster_hashes: tuple[str, ...], where: str) -> bool:
         try:
             query(_PROBES)
         except DatabaseInvalidError as error:
-            raise _corrupt_error(place, "a table is missing or has different columns") from error
+            raise _corrupt_database_error(
+                place, "a table is missing or has different columns"
+            ) from error
     return newest and authority is not None
 
 
@@ -143,7 +145,7 @@ def _foreign_database_error(place: str, why: str) -> DatabaseSchemaError:
     )
 
 
-def _corrupt_error(place: str, why: str) -> DatabaseCorruptError:
+def _corrupt_database_error(place: str, why: str) -> DatabaseCorruptError:
     return DatabaseCorruptError(
         f"{place} is corrupt",
         why=why,

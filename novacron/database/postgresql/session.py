@@ -22,16 +22,16 @@ import trio
 from novacron.database.postgresql.dial import check_primary, check_settings, dial
 from novacron.database.postgresql.errors import (
     INVALID_HOST_NAME,
+    commit_unknown_error,
     connection_lost_error,
     map_failed_login,
     map_result,
-    outcome_unknown,
+    server_unavailable_error,
     trim_libpq_message,
-    unavailable_error,
 )
 from novacron.database.postgresql.target import (
-    Endpoint,
-    Target,
+    PgEndpoint,
+    PgTarget,
     conninfo,
     format_duration,
     format_options,
@@ -51,16 +51,16 @@ MIN_CONNECT_TIMEOUT_SECONDS: Final = 2.0
 """The driver's minimum."""
 
 
-class Session:
+class PgSession:
     """A blocking connection in autocommit mode. Closing it rolls back any open transaction."""
 
-    def __init__(self, target: Target, endpoint: Endpoint, silence_seconds: float) -> None:
+    def __init__(self, target: PgTarget, endpoint: PgEndpoint, silence_seconds: float) -> None:
         """Connect. The server is probed after *silence_seconds* without a response."""
         self.target = target
         self.where = endpoint.address
-        self.raw = _connect(target, endpoint)
-        self._watch = Watchdog(
-            self.raw, lambda: _connect(target, endpoint).close(), silence_seconds
+        self.raw = _open_psycopg_connection(target, endpoint)
+        self._watch = ConnectionWatchdog(
+            self.raw, lambda: _open_psycopg_connection(target, endpoint).close(), silence_seconds
         )
 
     def fetch(self, statement: str, parameters: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:
@@ -68,7 +68,7 @@ class Session:
         with self.guarded():
             return self.raw.execute(statement.encode(), parameters or None).fetchall()
 
-    def row(self, statement: str) -> tuple[Any, ...]:
+    def fetch_row(self, statement: str) -> tuple[Any, ...]:
         return self.fetch(statement)[0]
 
     def fetch_value(self, statement: str, parameters: tuple[Any, ...] = ()) -> Any:
@@ -96,11 +96,11 @@ class Session:
                 self.raw.commit()
         except DatabaseError as error:
             if self.raw.closed or self.raw.broken:
-                raise outcome_unknown(self.where, error.why) from error
+                raise commit_unknown_error(self.where, error.why) from error
             raise
 
     @contextmanager
-    def guarded(self) -> Iterator[Watchdog]:
+    def guarded(self) -> Iterator[ConnectionWatchdog]:
         """Guard direct use of :attr:`raw`: detect a dead server and convert driver errors.
 
         Call :meth:`note_activity` on the yielded watchdog whenever the server responds.
@@ -109,7 +109,7 @@ class Session:
             with self._watch as watch:
                 yield watch
         except psycopg.Error as error:
-            raise self._convert_error(error) from error
+            raise self._convert_driver_error(error) from error
         except OSError as error:
             raise connection_lost_error(self.where, error.strerror or "") from error
 
@@ -123,17 +123,17 @@ class Session:
     def __exit__(self, *exception: object) -> None:
         self.close()
 
-    def _convert_error(self, error: psycopg.Error) -> DatabaseError:
+    def _convert_driver_error(self, error: psycopg.Error) -> DatabaseError:
         if self._watch.failure is not None:
             return self._watch.failure
         if error.pgresult is not None:
-            return map_result(error.pgresult, self.where, reading=False, within=0.0)
+            return map_result(error.pgresult, self.where, reading=False, timeout_seconds=0.0)
         if isinstance(error, psycopg.DataError):
             return DatabaseInvalidError("a value cannot be stored in PostgreSQL", why=str(error))
         return connection_lost_error(self.where, trim_libpq_message(str(error)))
 
 
-class Watchdog:
+class ConnectionWatchdog:
     """A thread that aborts a connection to a dead server by only shutting down its socket."""
 
     def __init__(
@@ -167,7 +167,9 @@ class Watchdog:
         with self._changed:
             self._waiting += 1
             if self._thread is None:
-                self._thread = threading.Thread(target=self._run, name="postgresql-watch")
+                self._thread = threading.Thread(
+                    target=self._abort_if_server_dead, name="postgresql-watch"
+                )
                 self._thread.start()
             self._changed.notify()
         return self
@@ -176,7 +178,7 @@ class Watchdog:
         with self._changed:
             self._waiting -= 1
 
-    def _run(self) -> None:
+    def _abort_if_server_dead(self) -> None:
         while True:
             with self._changed:
                 if self._closed:
@@ -206,26 +208,26 @@ class Watchdog:
                 copy.shutdown(socket.SHUT_RDWR)
 
 
-def open_session(target: Target, silence_seconds: float, *, writable: bool) -> Session:
+def open_session(target: PgTarget, silence_seconds: float, *, writable: bool) -> PgSession:
     """Open a blocking session to the first server that is not a superseded primary.
 
     With *writable*, standbys are skipped, and DatabaseReadOnlyError is raised if no reachable
     server is writable. Raises DatabaseError if none is reachable.
     """
     failures: list[DatabaseError] = []
-    found: list[Session] = []
+    found: list[PgSession] = []
     for endpoint in target.endpoints:
         try:
-            with closed_on_error(Session(target, endpoint, silence_seconds)) as session:
+            with closed_on_error(PgSession(target, endpoint, silence_seconds)) as session:
                 check_settings(
-                    target.pinned | _command_settings(target), session.row, session.where
+                    target.pinned | _command_settings(target), session.fetch_row, session.where
                 )
                 if writable:
                     check_primary(session.raw.info.parameter_status, session.where, target)
             found.append(session)
         except DatabaseError as error:
             failures.append(error)
-    chosen = _first_not_superseded(found)
+    chosen = _pick_newest_primary_session(found)
     for session in found:
         if session is not chosen:
             session.close()
@@ -240,13 +242,13 @@ def open_session(target: Target, silence_seconds: float, *, writable: bool) -> S
     raise failures[0]
 
 
-def _first_not_superseded(sessions: list[Session]) -> Session | None:
+def _pick_newest_primary_session(sessions: list[PgSession]) -> PgSession | None:
     if len(sessions) < 2:
         return sessions[0] if sessions else None
-    timelines: dict[Session, Timeline | None] = {}
+    timelines: dict[PgSession, Timeline | None] = {}
     for session in sessions:
         try:
-            timelines[session] = read_timeline(session.row(TIMELINE))
+            timelines[session] = read_timeline(session.fetch_row(TIMELINE))
         except DatabaseError:
             # The timeline is unavailable; if the server has failed, its first use will show that.
             timelines[session] = None
@@ -256,7 +258,7 @@ def _first_not_superseded(sessions: list[Session]) -> Session | None:
     raise AssertionError("no session has the newest timeline")
 
 
-def _connect(target: Target, endpoint: Endpoint) -> psycopg.Connection[Any]:
+def _open_psycopg_connection(target: PgTarget, endpoint: PgEndpoint) -> psycopg.Connection[Any]:
     timeout = max(MIN_CONNECT_TIMEOUT_SECONDS, target.settings.connect_timeout)
     parameters = target.parameters(endpoint, None) | {"connect_timeout": str(round(timeout))}
     parameters["application_name"] = "novacron database"
@@ -269,10 +271,12 @@ def _connect(target: Target, endpoint: Endpoint) -> psycopg.Connection[Any]:
             prepare_threshold=None,
         )
     except UnicodeError as error:
-        raise unavailable_error(endpoint.address, INVALID_HOST_NAME) from error
+        raise server_unavailable_error(endpoint.address, INVALID_HOST_NAME) from error
     except psycopg.Error as error:
         if isinstance(error, psycopg.errors.ConnectionTimeout):
-            raise unavailable_error(endpoint.address, f"timed out after {timeout:g} s") from None
+            raise server_unavailable_error(
+                endpoint.address, f"timed out after {timeout:g} s"
+            ) from None
         # Not chained: the driver's exception contains the connection string with the password.
         used = error.pgconn is not None and error.pgconn.used_password
         raise map_failed_login(
@@ -280,7 +284,7 @@ def _connect(target: Target, endpoint: Endpoint) -> psycopg.Connection[Any]:
         ) from None
 
 
-def _command_settings(target: Target) -> dict[str, str]:
+def _command_settings(target: PgTarget) -> dict[str, str]:
     """Return the session settings in which a command differs from a node.
 
     The watchdog replaces timeouts, and a standby does not support serializable transactions.
@@ -293,10 +297,10 @@ def _command_settings(target: Target) -> dict[str, str]:
     }
 
 
-def _diagnose_tls(target: Target) -> None:
+def _diagnose_tls(target: PgTarget) -> None:
     """Connect as a node would, to raise a more detailed certificate error."""
 
-    async def connect() -> None:
+    async def connect_and_close() -> None:
         (await dial(target)).close()
 
-    trio.run(connect)
+    trio.run(connect_and_close)

@@ -15,28 +15,28 @@ import time
 import trio
 
 from novacron.database.metrics import StatementCounter
-from novacron.database.postgresql.connection import IDLE, Connection
+from novacron.database.postgresql.connection import IDLE, PgConnection
 from novacron.database.postgresql.errors import (
     RetryableError,
+    commit_unknown_error,
     connection_lost_error,
     map_result,
-    outcome_unknown,
-    schema_changed,
+    schema_changed_error,
     statement_timeout_error,
-    unreplicated_error,
+    unreplicated_commit_error,
 )
 from novacron.database.postgresql.exchange import (
     ConnectionLostError,
     DeadlineExceededError,
-    Mode,
+    PipelineStep,
     Response,
-    Step,
+    SessionMode,
 )
 from novacron.database.postgresql.failover import FailoverMonitor
 from novacron.database.postgresql.parameters import bind
-from novacron.database.postgresql.pool import Pool
+from novacron.database.postgresql.pool import PgConnectionPool
 from novacron.database.postgresql.supervisor import supervise
-from novacron.database.postgresql.target import Target, to_timeout_ms
+from novacron.database.postgresql.target import PgTarget, to_timeout_ms
 from novacron.database.store import (
     CLOSE_GRACE_SECONDS,
     DEFAULT_MAX_ROWS,
@@ -65,14 +65,14 @@ class PostgresqlStore:
 
     engine = "postgresql"
 
-    def __init__(self, target: Target) -> None:
+    def __init__(self, target: PgTarget) -> None:
         self.target = target
-        self.pool = Pool(target)
+        self.pool = PgConnectionPool(target)
         self.failover = FailoverMonitor(self.pool)
-        self._reading = Mode(False, to_timeout_ms(target.query_timeout))
-        self._writing = Mode(True, to_timeout_ms(target.query_timeout))
+        self._reading = SessionMode(False, to_timeout_ms(target.query_timeout))
+        self._writing = SessionMode(True, to_timeout_ms(target.query_timeout))
         self._supervision = trio.CancelScope()
-        self._tally = StatementCounter()
+        self._counter = StatementCounter()
 
     async def supervise(self) -> None:
         """Reconnect after outages and follow promotions, until the store is closed."""
@@ -89,36 +89,56 @@ class PostgresqlStore:
         parameters: Parameters | None = None,
         *,
         limit: int = DEFAULT_MAX_ROWS,
-        within: float | None = None,
+        timeout_seconds: float | None = None,
     ) -> list[Row]:
-        answer = await self._run(self._reading, Step(bind(sql, parameters), limit), within)
-        return answer.rows
+        response = await self._run(
+            self._reading, PipelineStep(bind(sql, parameters), limit), timeout_seconds
+        )
+        return response.rows
 
     async def fetch_one(
-        self, sql: str, parameters: Parameters | None = None, *, within: float | None = None
+        self,
+        sql: str,
+        parameters: Parameters | None = None,
+        *,
+        timeout_seconds: float | None = None,
     ) -> Row | None:
-        answer = await self._run(self._reading, Step(bind(sql, parameters), 1, first=True), within)
-        return answer.rows[0] if answer.rows else None
+        response = await self._run(
+            self._reading, PipelineStep(bind(sql, parameters), 1, first=True), timeout_seconds
+        )
+        return response.rows[0] if response.rows else None
 
     async def execute(
-        self, sql: str, parameters: Parameters | None = None, *, within: float | None = None
+        self,
+        sql: str,
+        parameters: Parameters | None = None,
+        *,
+        timeout_seconds: float | None = None,
     ) -> int:
         """Run one write statement in its own transaction; return the affected row count."""
-        answer = await self._run(self._writing, Step(bind(sql, parameters)), within)
-        return answer.changed
+        response = await self._run(
+            self._writing, PipelineStep(bind(sql, parameters)), timeout_seconds
+        )
+        return response.changed
 
     async def execute_for_row(
-        self, sql: str, parameters: Parameters | None = None, *, within: float | None = None
+        self,
+        sql: str,
+        parameters: Parameters | None = None,
+        *,
+        timeout_seconds: float | None = None,
     ) -> Row | None:
         """Run a write like :meth:`execute`, and return the first row of its result."""
-        answer = await self._run(self._writing, Step(bind(sql, parameters), 1, first=True), within)
-        return answer.rows[0] if answer.rows else None
+        response = await self._run(
+            self._writing, PipelineStep(bind(sql, parameters), 1, first=True), timeout_seconds
+        )
+        return response.rows[0] if response.rows else None
 
-    async def check(self, *, within: float | None = None) -> list[str]:
+    async def check(self, *, timeout_seconds: float | None = None) -> list[str]:
         """Report page checksum failures that the server has seen; a full scan needs pg_amcheck."""
         row = await self.fetch_one(
             "SELECT checksum_failures FROM pg_stat_database WHERE datname = current_database()",
-            within=within,
+            timeout_seconds=timeout_seconds,
         )
         failures = row[0] if row is not None else None
         if failures:
@@ -127,19 +147,21 @@ class PostgresqlStore:
 
     def statistics(self) -> StoreStatistics:
         """Return the counts of reads, writes, errors, waiting calls and connections."""
-        return self._tally.statistics(self.engine, self.pool.waiting, self.pool.connections)
+        return self._counter.statistics(self.engine, self.pool.waiting, self.pool.connection_count)
 
     async def close(self) -> None:
         self._supervision.cancel()
         with trio.CancelScope(shield=True):
             await self.pool.close(CLOSE_GRACE_SECONDS)
 
-    async def _run(self, mode: Mode, step: Step, within: float | None) -> Response:
+    async def _run(
+        self, mode: SessionMode, step: PipelineStep, timeout_seconds: float | None
+    ) -> Response:
         """Run *step*, retrying while that is safe and ``retry_for`` allows."""
         self.pool.check()
-        seconds = self.target.query_timeout if within is None else within
+        seconds = self.target.query_timeout if timeout_seconds is None else timeout_seconds
         if seconds > self.target.query_timeout:
-            mode = Mode(mode.writing, to_timeout_ms(seconds))
+            mode = SessionMode(mode.writing, to_timeout_ms(seconds))
         kind = "write" if mode.writing else "read"
         now = trio.current_time()
         deadline, until = now + seconds, now + min(seconds, self.target.settings.retry_for)
@@ -149,51 +171,58 @@ class PostgresqlStore:
                 connection = await self.pool.acquire(mode, deadline)
                 started = time.perf_counter()
                 try:
-                    answer = await self._exchange(connection, step, mode, deadline, seconds)
+                    response = await self._exchange(connection, step, mode, deadline, seconds)
                 finally:
                     self.pool.release(connection)
-                self._tally.record_success(kind, time.perf_counter() - started)
-                return answer
+                self._counter.record_success(kind, time.perf_counter() - started)
+                return response
             except DatabaseError as error:
                 if (
                     not isinstance(error, RetryableError | DatabaseReadOnlyError)
                     or self.pool.outage is not None
                     or trio.current_time() + pause >= until
                 ):
-                    self._tally.record_error(error)
+                    self._counter.record_error(error)
                     raise
             RETRIES.inc(kind)
             await trio.sleep(pause * random.uniform(0.5, 1.5))
             pause = min(2 * pause, MAX_BACKOFF_SECONDS)
 
     async def _exchange(
-        self, connection: Connection, step: Step, mode: Mode, deadline: float, within: float
+        self,
+        connection: PgConnection,
+        step: PipelineStep,
+        mode: SessionMode,
+        deadline: float,
+        timeout_seconds: float,
     ) -> Response:
         """Run *step* once and convert its failures; the timeout is only for error messages."""
         where = connection.where
         try:
-            answer = await connection.exchange([step], deadline, mode)
+            response = await connection.exchange([step], deadline, mode)
         except DeadlineExceededError:
-            raise statement_timeout_error(within) from None
+            raise statement_timeout_error(timeout_seconds) from None
         except ConnectionLostError as error:
             if mode.writing and error.sent:
-                raise outcome_unknown(where) from error
+                raise commit_unknown_error(where) from error
             await trio.lowlevel.checkpoint_if_cancelled()
             raise connection_lost_error(where, error.why) from error
-        if answer.stale:
-            raise schema_changed()
-        if answer.error is not None:
-            mapped = map_result(answer.error, where, reading=not mode.writing, within=within)
+        if response.stale:
+            raise schema_changed_error()
+        if response.error is not None:
+            mapped = map_result(
+                response.error, where, reading=not mode.writing, timeout_seconds=timeout_seconds
+            )
             if isinstance(mapped, DatabaseReadOnlyError):
                 self.pool.note_read_only(connection)
             raise mapped
-        if mode.writing and answer.unreplicated:
+        if mode.writing and response.unreplicated:
             self.failover.request_poll()
-            raise unreplicated_error(where)
-        if answer.overflow:
+            raise unreplicated_commit_error(where)
+        if response.overflow:
             raise too_many_rows_error(step.rows)
         if connection.status != IDLE:
             # The server rolls back when its connection ends.
             connection.close()
             raise stray_transaction_error()
-        return answer
+        return response

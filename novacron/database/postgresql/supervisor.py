@@ -11,10 +11,10 @@ from collections.abc import Iterator
 
 import trio
 
-from novacron.database.postgresql.connection import Connection
+from novacron.database.postgresql.connection import PgConnection
 from novacron.database.postgresql.dial import dial
-from novacron.database.postgresql.pool import TICK_SECONDS, Pool
-from novacron.database.postgresql.target import Endpoint
+from novacron.database.postgresql.pool import TICK_SECONDS, PgConnectionPool
+from novacron.database.postgresql.target import PgEndpoint
 from novacron.errors import NovaCronError
 
 MIN_RECONNECT_SECONDS, MAX_RECONNECT_SECONDS = 0.1, 5.0
@@ -28,16 +28,16 @@ PROBE_INTERVAL_SECONDS = 10.0
 """Between probes during the same statement."""
 
 
-async def supervise(pool: Pool) -> None:
+async def supervise(pool: PgConnectionPool) -> None:
     """Reconnect, trim and refill *pool*, and probe a silent server, until cancelled."""
-    probed: dict[Connection, float] = {}
+    probed: dict[PgConnection, float] = {}
     while True:
         with trio.move_on_after(TICK_SECONDS):
             await pool.lost.wait()
         pauses = reconnect_delays()
         while pool.outage is not None:
             await trio.sleep(next(pauses))
-            await _probe(pool, None)
+            await _probe_database_server(pool, None)
         pool.trim()
         now = trio.current_time()
         busy = {each: each.busy_since for each in pool.used if each.busy_since is not None}
@@ -52,20 +52,20 @@ async def supervise(pool: Pool) -> None:
         if silent:
             probed = dict.fromkeys(busy, now)
         # Refilling also lets an idle node detect an outage.
-        short = pool.connections < pool.target.settings.pool_min
+        short = pool.connection_count < pool.target.settings.pool_min
         refused = pool.refusal is not None and now - pool.dial_after > MAX_RECONNECT_SECONDS
         if silent or short or refused:
-            await _probe(pool, pool.preferred)
+            await _probe_database_server(pool, pool.preferred)
 
 
-async def _probe(pool: Pool, preferred: Endpoint | None) -> None:
+async def _probe_database_server(pool: PgConnectionPool, preferred: PgEndpoint | None) -> None:
     try:
         connection = await dial(pool.target, preferred)
     except NovaCronError as error:
         pool.note_failure(error)
         return
     pool.refusal = None
-    if pool.outage is None and pool.connections >= pool.target.settings.pool_max:
+    if pool.outage is None and pool.connection_count >= pool.target.settings.pool_max:
         connection.close()
     else:
         pool.adopt(connection)

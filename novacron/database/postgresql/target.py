@@ -39,37 +39,37 @@ _EXTRA_LIBPQ_VARIABLES = (
 """Variables that libpq reads regardless of the connection string."""
 
 
-class Endpoint(Record):
+class PgEndpoint(Record):
     host: str
     """Name, address, or the absolute directory of a Unix socket."""
     port: int
 
     @property
-    def is_socket(self) -> bool:
+    def is_unix_socket(self) -> bool:
         return self.host.startswith("/")
 
     @property
     def is_local(self) -> bool:
         """Whether the server is on this host."""
-        return self.is_socket or is_loopback(self.host)
+        return self.is_unix_socket or is_loopback(self.host)
 
     @property
     def address(self) -> str:
         """The server's ``host:port``, or the path of its Unix socket."""
-        if self.is_socket:
+        if self.is_unix_socket:
             return f"{self.host}/.s.PGSQL.{self.port}"
         return join_address(self.host, self.port)
 
 
-def parse_endpoint(text: str) -> Endpoint:
+def parse_endpoint(text: str) -> PgEndpoint:
     """Parse ``host[:port]`` or ``/directory[:port]``; raise DatabaseInvalidError if invalid."""
     host, _, port = text.rpartition(":")
     # For an IPv6 address without brackets, the last colon separates the port.
     written = f"[{host}]:{port}" if ":" in host and "[" not in host else text
     try:
         if text.startswith("/") and ("[" in text or "]" in text):
-            return Endpoint(host, int(port)) if host else Endpoint(text, DEFAULT_PORT)
-        return Endpoint(*split_address(written, default_port=DEFAULT_PORT))
+            return PgEndpoint(host, int(port)) if host else PgEndpoint(text, DEFAULT_PORT)
+        return PgEndpoint(*split_address(written, default_port=DEFAULT_PORT))
     except ValueError as error:
         raise DatabaseInvalidError(
             f"invalid PostgreSQL server address {text!r}",
@@ -79,7 +79,7 @@ def parse_endpoint(text: str) -> Endpoint:
         ) from error
 
 
-class Target:
+class PgTarget:
     """The configured servers of one database. Raises DatabaseInvalidError for invalid settings.
 
     *query_timeout* is the server-side statement timeout in seconds; the node enforces shorter
@@ -99,10 +99,10 @@ class Target:
         self.endpoints = tuple(parse_endpoint(text) for text in settings.hosts)
         self.addresses = ", ".join(endpoint.address for endpoint in self.endpoints)
         self._key_descriptor: int | None = None
-        self._check_settings(settings)
+        self._check_tls_and_pool_settings(settings)
         self._clear_libpq_environment()
 
-    def _check_settings(self, settings: PostgresqlSettings) -> None:
+    def _check_tls_and_pool_settings(self, settings: PostgresqlSettings) -> None:
         if settings.tls == "off" and not settings.plaintext:
             for endpoint in self.endpoints:
                 if not endpoint.is_local:
@@ -138,10 +138,10 @@ class Target:
                 os.environ.pop(name, None)
 
     @property
-    def has_secrets(self) -> bool:
+    def has_password_or_key(self) -> bool:
         return self.settings.password is not None or self.settings.private_key is not None
 
-    def parameters(self, endpoint: Endpoint, address: str | None) -> dict[str, str]:
+    def parameters(self, endpoint: PgEndpoint, address: str | None) -> dict[str, str]:
         """Return libpq's parameters for one attempt, including secrets. Blocks to read them.
 
         *address* is the resolved host; libpq's own lookup would block. Raises SecretReferenceError
@@ -174,12 +174,12 @@ class Target:
         if settings.password is not None:
             secret = read_secret(settings.password, key=f"{KEY}.password")
             found["password"] = secret.strip(b"\r\n").decode("utf-8", "surrogateescape")
-        if endpoint.is_socket or settings.tls == "off":
+        if endpoint.is_unix_socket or settings.tls == "off":
             found["sslmode"] = "disable"
             # Otherwise libpq looks for a client certificate even without TLS.
             found["sslcertmode"] = "disable"
         else:
-            found |= self._tls_parameters()
+            found |= self._libpq_tls_parameters()
         return found
 
     @property
@@ -215,11 +215,11 @@ class Target:
             }
         )
 
-    def _tls_parameters(self) -> dict[str, str]:
+    def _libpq_tls_parameters(self) -> dict[str, str]:
         settings = self.settings
         found = {
             "sslmode": settings.tls,
-            "sslrootcert": _require_file(settings.ca_certificate, "ca_certificate"),
+            "sslrootcert": _require_existing_file(settings.ca_certificate, "ca_certificate"),
             "ssl_min_protocol_version": "TLSv1.2",
             "sslcertmode": "disable" if settings.certificate is None else "allow",
         }
@@ -233,7 +233,7 @@ class Target:
                 )
             found["sslrootcert"] = _system_ca_file()
         if settings.certificate is not None and settings.private_key is not None:
-            found["sslcert"] = _require_file(settings.certificate, "certificate")
+            found["sslcert"] = _require_existing_file(settings.certificate, "certificate")
             found["sslkey"] = self._private_key_path(settings.private_key)
             # A dummy passphrase: without one, the TLS library would block on a terminal prompt. A
             # node's keys are not encrypted.
@@ -302,7 +302,7 @@ def _system_ca_file() -> str:
     return "system"
 
 
-def _require_file(path: str | None, key: str) -> str:
+def _require_existing_file(path: str | None, key: str) -> str:
     if path is not None and not Path(path).is_file():
         raise DatabaseUnavailableError(
             f"cannot read {path}",

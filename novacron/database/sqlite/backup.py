@@ -52,14 +52,14 @@ def create_backup(
     stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
     target = directory / f"{database.stem}-{stamp}-v{revision}.db"
 
-    def report(_status: int, remaining: int, total: int) -> None:
+    def report_backup_progress(_status: int, remaining: int, total: int) -> None:
         if progress is not None:
             progress(f"backing up the database, {total - remaining} of {total} pages")
 
     directory.mkdir(mode=0o700, exist_ok=True)
     with temporary_database(directory / f".{target.name}.tmp") as temporary:
         with mapped_errors(target), closing(sqlite3.connect(temporary)) as copy:
-            raw.backup(copy, pages=COPY_PAGES, progress=report)
+            raw.backup(copy, pages=COPY_PAGES, progress=report_backup_progress)
             # A backup is a single file, without a write-ahead log.
             copy.execute("PRAGMA journal_mode=DELETE").close()
         sync_file(temporary)

@@ -17,7 +17,7 @@ from typing import Any
 
 import trio
 
-from novacron.database.sqlite.errors import is_busy, is_corruption, map_error
+from novacron.database.sqlite.errors import is_corruption, is_lock_error, map_error
 from novacron.database.store import DatabaseLimitError, closed_on_error, stray_transaction_error
 from novacron.units import MIB
 
@@ -38,7 +38,7 @@ FIRST_READ = "SELECT count(*) FROM sqlite_schema"
 
 def open_writer(path: Path) -> sqlite3.Connection:
     """Open the only write connection to the existing file *path*. Raises sqlite3.Error."""
-    with closed_on_error(_open(path, "rw")) as raw:
+    with closed_on_error(_open_sqlite_file(path, "rw")) as raw:
         # FULL makes commits survive a power failure. The size limit keeps a burst of writes from
         # leaving a huge WAL behind.
         raw.execute("PRAGMA journal_mode=WAL").close()
@@ -54,7 +54,7 @@ def open_scratch(path: Path) -> sqlite3.Connection:
 
     The caller must sync and rename *path* before anything reads it. Raises sqlite3.Error.
     """
-    with closed_on_error(_open(path, "rw")) as raw:
+    with closed_on_error(_open_sqlite_file(path, "rw")) as raw:
         # No WAL: if the checkpoint at close failed, it would be left behind silently.
         raw.executescript("PRAGMA synchronous=OFF; PRAGMA journal_mode=MEMORY")
     return raw
@@ -62,7 +62,7 @@ def open_scratch(path: Path) -> sqlite3.Connection:
 
 def open_reader(path: Path) -> sqlite3.Connection:
     """Open a read-only connection that changes neither the file nor a WAL that needs recovery."""
-    with closed_on_error(_open(path, "ro")) as raw:
+    with closed_on_error(_open_sqlite_file(path, "ro")) as raw:
         raw.execute("PRAGMA cell_size_check=ON").close()
     return raw
 
@@ -78,7 +78,7 @@ def open_with_retry(
                 raw.executescript(script)
             return raw
         except sqlite3.OperationalError as error:
-            if not is_busy(error) or time.monotonic() >= deadline:
+            if not is_lock_error(error) or time.monotonic() >= deadline:
                 raise
             time.sleep(BUSY_RETRY_SECONDS)
 
@@ -90,7 +90,7 @@ def transaction(raw: sqlite3.Connection) -> sqlite3.Connection:
     return raw
 
 
-def _open(path: Path, mode: str) -> sqlite3.Connection:
+def _open_sqlite_file(path: Path, mode: str) -> sqlite3.Connection:
     return sqlite3.connect(
         f"{path.absolute().as_uri()}?mode={mode}",
         uri=True,
@@ -108,7 +108,7 @@ class StatementInterruptedError(Exception):
     """The statement was aborted because its caller was cancelled or the store is closing."""
 
 
-class Call:
+class StatementCall:
     """A statement submitted to a connection's thread, and its result.
 
     The thread writes the result only before handing the call back, so no lock is needed.
@@ -120,11 +120,11 @@ class Call:
     """
 
     def __init__(
-        self, work: Callable[[sqlite3.Connection], Any], within: float, groupable: bool
+        self, work: Callable[[sqlite3.Connection], Any], timeout_seconds: float, groupable: bool
     ) -> None:
         self.work = work
-        self.within = within
-        self.deadline = time.monotonic() + within
+        self.timeout_seconds = timeout_seconds
+        self.deadline = time.monotonic() + timeout_seconds
         self.groupable = groupable
         self.task = trio.lowlevel.current_task()
         self.cancelled = False
@@ -133,7 +133,7 @@ class Call:
         self.seconds = 0.0
 
 
-class Connection:
+class SqliteConnection:
     """A lazily opened SQLite connection for one thread at a time; *busy_timeout* is in seconds."""
 
     def __init__(self, path: Path, *, read_only: bool, busy_timeout: float) -> None:
@@ -142,7 +142,7 @@ class Connection:
         self._read_only = read_only
         self._busy_timeout = busy_timeout
         self._raw: sqlite3.Connection | None = None
-        self._call: Call | None = None
+        self._call: StatementCall | None = None
         self._deadline = 0.0
         self._timed_out = False
         self._closing = False
@@ -158,7 +158,7 @@ class Connection:
         raw.set_progress_handler(self._should_interrupt, PROGRESS_STEPS)
         self._raw = raw
 
-    def run(self, call: Call) -> Any:
+    def run(self, call: StatementCall) -> Any:
         """Run *call* under its deadline, leaving no transaction open.
 
         Raises:
@@ -166,7 +166,7 @@ class Connection:
           StatementInterruptedError: the caller was cancelled.
         """
         began = time.monotonic()
-        self._begin(call)
+        self._set_current_call(call)
         try:
             while True:
                 raw = self._raw
@@ -177,7 +177,7 @@ class Connection:
                     result = call.work(raw)
                     break
                 except sqlite3.OperationalError as error:
-                    if not is_busy(error) or (raw is not None and raw.in_transaction):
+                    if not is_lock_error(error) or (raw is not None and raw.in_transaction):
                         raise
                     if time.monotonic() - began >= self._busy_timeout or self._should_interrupt():
                         raise
@@ -186,12 +186,12 @@ class Connection:
                 raise stray_transaction_error()
             return result
         except _FAILURES as error:
-            raise self._translate_error(error, call) from error
+            raise self._translate_sqlite_error(error, call) from error
         finally:
             self._call = None
-            self._roll_back_if_open()
+            self._roll_back_open_transaction()
 
-    def run_group(self, calls: Iterable[Call], until: float) -> bool:
+    def run_group(self, calls: Iterable[StatementCall], until: float) -> bool:
         """Run several single-write *calls* in one transaction, storing each result in its call.
 
         A failing write rolls back only itself. Every call but the first is interrupted at *until*
@@ -209,10 +209,10 @@ class Connection:
             latest = math.inf
             for call in calls:
                 try:
-                    self._begin(call, latest)
+                    self._set_current_call(call, latest)
                     call.value = call.work(raw)
                 except _FAILURES as error:
-                    call.error = self._translate_error(error, call)
+                    call.error = self._translate_sqlite_error(error, call)
                 except Exception as error:
                     # Raised before SQLite ran the statement: cancellation, or a failing parameter.
                     call.error = error
@@ -225,7 +225,7 @@ class Connection:
             return False
         finally:
             self._call = None
-            self._roll_back_if_open()
+            self._roll_back_open_transaction()
         return True
 
     def interrupt(self) -> None:
@@ -242,7 +242,7 @@ class Connection:
         if raw is not None:
             raw.close()
 
-    def _begin(self, call: Call, latest: float = math.inf) -> None:
+    def _set_current_call(self, call: StatementCall, latest: float = math.inf) -> None:
         self._timed_out = False
         if self._closing or call.cancelled:
             raise StatementInterruptedError
@@ -260,13 +260,13 @@ class Connection:
         self._timed_out = time.monotonic() >= self._deadline
         return self._timed_out or self._closing or call.cancelled
 
-    def _translate_error(self, error: Exception, call: Call) -> Exception:
+    def _translate_sqlite_error(self, error: Exception, call: StatementCall) -> Exception:
         if isinstance(error, sqlite3.OperationalError):
             # Check the timeout first: a queued caller is also cancelled at its deadline.
             if self._timed_out:
                 return DatabaseLimitError(
                     "a database statement was interrupted",
-                    why=f"the statement timed out after {call.within:g} s",
+                    why=f"the statement timed out after {call.timeout_seconds:g} s",
                     remedy="request less data at once, or raise the timeout",
                     key="database.query_timeout",
                 )
@@ -276,7 +276,7 @@ class Connection:
             self.damaged = True
         return map_error(error, self._path, read_only=self._read_only)
 
-    def _roll_back_if_open(self) -> None:
+    def _roll_back_open_transaction(self) -> None:
         raw = self._raw
         if raw is None or not raw.in_transaction:
             return

@@ -13,13 +13,13 @@ from typing import Any
 import trio
 
 from novacron.component import HEALTHY, Health, HealthDepth, HealthState
-from novacron.database.engine import COMPONENT, HEARTBEAT, Dependencies, Engine
+from novacron.database.engine import COMPONENT, HEARTBEAT, DatabaseEngine, EngineDependencies
 from novacron.database.schema import revisions
 from novacron.database.sqlite.backup import create_backup, prune_backups
 from novacron.database.sqlite.errors import corrupt_error
 from novacron.database.sqlite.files import file_id, suspect_marker
 from novacron.database.sqlite.schema import initialize, upgrade
-from novacron.database.sqlite.startup import OpenOptions, OpenResult, file_errors, open_database
+from novacron.database.sqlite.startup import OpenedDatabase, OpenOptions, file_errors, open_database
 from novacron.database.sqlite.store import SqliteStore
 from novacron.database.store import DatabaseCorruptError, DatabaseLimitError
 from novacron.errors import DatabaseError
@@ -30,8 +30,8 @@ BACKGROUND_CHECK_TIMEOUT_SECONDS = 3600.0
 """Enough to check 180 GB on a slow disk (50 MB/s)."""
 
 
-class SqliteEngine(Engine[SqliteStore]):
-    def __init__(self, path: Path, dependencies: Dependencies) -> None:
+class SqliteEngine(DatabaseEngine[SqliteStore]):
+    def __init__(self, path: Path, dependencies: EngineDependencies) -> None:
         super().__init__(dependencies)
         self._path = path
         self._suspect = False
@@ -40,27 +40,27 @@ class SqliteEngine(Engine[SqliteStore]):
 
     async def open(self, nursery: trio.Nursery) -> SqliteStore:
         """Open the database file, checking, repairing and migrating it as needed."""
-        plan = OpenOptions(
+        options = OpenOptions(
             path=self._path,
             data=self._dependencies.data,
             node_id=self._dependencies.identity.node_id,
             check=self._settings.integrity_check,
             busy_timeout=self._settings.busy_timeout,
             thorough=self._suspect,
-            progress=self._report_from_thread,
+            progress=self._report_thread_progress,
         )
-        opening = await trio.to_thread.run_sync(open_database, plan)
+        opening = await trio.to_thread.run_sync(open_database, options)
         if opening.writer is None:
-            opening = await self._migrate(plan, opening)
+            opening = await self._migrate(options, opening)
         self._suspect = False
         for notice in opening.notices:
             self._dependencies.node.warn(notice)
-            logger.warning(notice, extra={"path": str(plan.path)})
+            logger.warning(notice, extra={"path": str(options.path)})
         # Survives restarts of the component, so that the operator learns of the loss.
         self._losses += opening.notices
         self._file_id = opening.file_id
         store = SqliteStore(
-            plan.path,
+            options.path,
             readers=self._settings.readers,
             busy_timeout=self._settings.busy_timeout,
             query_timeout=self._settings.query_timeout,
@@ -80,16 +80,16 @@ class SqliteEngine(Engine[SqliteStore]):
             self._suspect = self._suspect or store.damaged
             await store.close()
             if self._suspect:
-                await trio.to_thread.run_sync(_mark_suspect, store.path)
+                await trio.to_thread.run_sync(_mark_possibly_corrupt, store.path)
 
     async def health(self, store: SqliteStore, depth: HealthDepth) -> Health:
         """Check the database's health; data lost at boot keeps it degraded until the node exits."""
-        health = await self._check(store, depth)
+        health = await self._check_database_health(store, depth)
         if health.state is HealthState.HEALTHY and self._losses:
             return Health(HealthState.DEGRADED, "; ".join(self._losses), health.details)
         return health
 
-    async def _check(self, store: SqliteStore, depth: HealthDepth) -> Health:
+    async def _check_database_health(self, store: SqliteStore, depth: HealthDepth) -> Health:
         if store.damaged or self._suspect:
             return Health(HealthState.UNHEALTHY, f"the database {store.path} is corrupt")
         if depth is HealthDepth.SHALLOW:
@@ -108,18 +108,20 @@ class SqliteEngine(Engine[SqliteStore]):
             await self._probe_heartbeat(store, seconds)
             details: dict[str, Any] = {"seconds": round(time.perf_counter() - started, 6)}
             if depth is HealthDepth.FULL:
-                return await self._check_pages(store, seconds - details["seconds"], details)
+                return await self._check_page_integrity(
+                    store, seconds - details["seconds"], details
+                )
             return Health(HealthState.HEALTHY, "reads and writes succeed", details)
         except DatabaseLimitError as error:
             return Health(HealthState.DEGRADED, str(error))
         except DatabaseError as error:
             return Health(HealthState.UNHEALTHY, str(error))
 
-    async def _check_pages(
+    async def _check_page_integrity(
         self, store: SqliteStore, seconds: float, details: dict[str, Any]
     ) -> Health:
         try:
-            findings = await store.check(within=max(0.1, seconds))
+            findings = await store.check(timeout_seconds=max(0.1, seconds))
         except DatabaseLimitError:
             return Health(
                 HealthState.HEALTHY,
@@ -135,50 +137,50 @@ class SqliteEngine(Engine[SqliteStore]):
         """Return the database file's path, for the statistics."""
         return {"path": str(store.path)}
 
-    async def _migrate(self, plan: OpenOptions, opening: OpenResult) -> OpenResult:
+    async def _migrate(self, options: OpenOptions, opening: OpenedDatabase) -> OpenedDatabase:
         """Back up the database, record the undo step, migrate the schema and reopen."""
         current, newest = opening.state.revision, revisions()[-1]
         try:
-            self._report_progress(
+            self._report_boot_progress(
                 f"migrating the database from version {current or 'none'} to {newest}"
             )
             if current is not None:
-                back_up = partial(create_backup, progress=self._report_from_thread)
-                with file_errors(plan.path):
+                back_up = partial(create_backup, progress=self._report_thread_progress)
+                with file_errors(options.path):
                     backup = await trio.to_thread.run_sync(
-                        back_up, opening.reader, plan.path, current
+                        back_up, opening.reader, options.path, current
                     )
                 await self._dependencies.undo.record(
                     COMPONENT,
                     "restore_backup",
-                    {"database": str(plan.path), "backup": str(backup), "revision": current},
+                    {"database": str(options.path), "backup": str(backup), "revision": current},
                 )
         finally:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(opening.close)
         # A single thread call, so that a cancellation cannot leak the open connections.
-        migrated = await trio.to_thread.run_sync(self._upgrade_and_open, plan, current)
+        migrated = await trio.to_thread.run_sync(self._migrate_schema_and_open, options, current)
         migrated.notices[:0] = opening.notices
         logger.info(
-            "database migrated", extra={"path": str(plan.path), "from": current, "to": newest}
+            "database migrated", extra={"path": str(options.path), "from": current, "to": newest}
         )
         return migrated
 
-    def _upgrade_and_open(self, plan: OpenOptions, current: str | None) -> OpenResult:
+    def _migrate_schema_and_open(self, options: OpenOptions, current: str | None) -> OpenedDatabase:
         if current is None:
-            initialize(plan.path, plan.node_id)
-            return open_database(plan)
-        upgrade(plan.path)
+            initialize(options.path, options.node_id)
+            return open_database(options)
+        upgrade(options.path)
         # Always keep the latest backup: it is needed to roll back this boot.
-        prune_backups(plan.path, max(1, self._settings.backups))
-        return open_database(plan)
+        prune_backups(options.path, max(1, self._settings.backups))
+        return open_database(options)
 
     async def _probe_heartbeat(self, store: SqliteStore, seconds: float) -> None:
         """Write the heartbeat row and read it back to prove that the database works."""
-        beat = self._heartbeat_parameters()
-        await store.execute(HEARTBEAT, beat, within=seconds)
+        beat = self._heartbeat_sql_parameters()
+        await store.execute(HEARTBEAT, beat, timeout_seconds=seconds)
         read = "SELECT boot_id FROM node_heartbeat WHERE node_id = :node_id"
-        if await store.fetch_one(read, beat, within=seconds) != (beat["boot_id"],):
+        if await store.fetch_one(read, beat, timeout_seconds=seconds) != (beat["boot_id"],):
             raise DatabaseCorruptError(
                 f"the database {store.path} lost a write",
                 why="the heartbeat read back differs from the one written",
@@ -188,16 +190,16 @@ class SqliteEngine(Engine[SqliteStore]):
 
     async def _check_in_background(self, store: SqliteStore) -> None:
         """Check all pages while serving; corruption fails the component, whose restart repairs it."""
-        findings = await store.check(within=BACKGROUND_CHECK_TIMEOUT_SECONDS)
+        findings = await store.check(timeout_seconds=BACKGROUND_CHECK_TIMEOUT_SECONDS)
         if findings:
             self._suspect = True
             raise corrupt_error(store.path, "; ".join(findings[:3]))
 
-    def _report_from_thread(self, message: str) -> None:
-        trio.from_thread.run_sync(self._report_progress, message)
+    def _report_thread_progress(self, message: str) -> None:
+        trio.from_thread.run_sync(self._report_boot_progress, message)
 
 
-def _mark_suspect(path: Path) -> None:
+def _mark_possibly_corrupt(path: Path) -> None:
     # If the disk is full, this process still remembers, and a new one runs its own check.
     with contextlib.suppress(OSError):
         suspect_marker(path).touch(mode=0o600)

@@ -42,7 +42,7 @@ def primary_code(error: sqlite3.Error) -> int:
     return code & 0xFF
 
 
-def is_busy(error: sqlite3.Error) -> bool:
+def is_lock_error(error: sqlite3.Error) -> bool:
     return primary_code(error) in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED)
 
 
@@ -65,7 +65,7 @@ def map_error(error: Exception, path: Path, *, read_only: bool = False) -> Datab
     Messages never include parameter values, which may be secrets.
     """
     if isinstance(error, sqlite3.Error) and hasattr(error, "sqlite_errorcode"):
-        return _map_code(error, path, read_only)
+        return _error_for_sqlite_code(error, path, read_only)
     if is_corruption(error):
         return corrupt_error(path, "the file contains invalid UTF-8 text")
     if isinstance(error, MemoryError):
@@ -96,7 +96,7 @@ def _is_disk_full(directory: Path) -> bool:
     return place.f_bavail * place.f_frsize < MIN_FREE_BYTES
 
 
-def _map_code(error: sqlite3.Error, path: Path, read_only: bool) -> DatabaseError:
+def _error_for_sqlite_code(error: sqlite3.Error, path: Path, read_only: bool) -> DatabaseError:
     code = primary_code(error)
     why = f"SQLite reported “{error}” ({error.sqlite_errorname})"
     if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_PROTOCOL):

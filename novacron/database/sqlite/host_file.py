@@ -43,7 +43,7 @@ class HostFile:
 
     async def open(self) -> list[str]:
         """Create or open the file and return warnings; DatabaseError if unusable or too new."""
-        return await trio.to_thread.run_sync(self._open)
+        return await trio.to_thread.run_sync(self._open_or_recover_database)
 
     async def close(self) -> None:
         """Close the file. Idempotent."""
@@ -71,42 +71,42 @@ class HostFile:
     async def _change(self, work: Callable[[sqlite3.Connection], T]) -> T:
         """Run *work* in a transaction that is durable when this returns."""
 
-        def change(raw: sqlite3.Connection) -> T:
+        def run_in_transaction(raw: sqlite3.Connection) -> T:
             with transaction(raw):
                 return work(raw)
 
-        return await self._call(change)
+        return await self._call(run_in_transaction)
 
     async def erase_history(self) -> None:
         """Erase overwritten data from free pages, the WAL and the backup."""
 
-        def erase(raw: sqlite3.Connection) -> None:
+        def vacuum_and_back_up(raw: sqlite3.Connection) -> None:
             raw.executescript("VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")
             self._refresh_backup(raw)
 
-        await self._call(erase)
+        await self._call(vacuum_and_back_up)
 
     def _after_recovery(self, raw: sqlite3.Connection) -> None:
         """Hook called after a corrupt file was replaced with its backup or an empty file."""
 
-    def _open(self) -> list[str]:
+    def _open_or_recover_database(self) -> list[str]:
         notices: list[str] = []
         try:
             self.path.parent.mkdir(mode=0o700, exist_ok=True)
             if not self.path.exists():
                 create_private(self.path)
                 fsync_directory(self.path.parent)
-            self._raw = self._open_and_check()
+            self._raw = self._open_and_check_integrity()
         except (sqlite3.Error, OSError, UnicodeError) as error:
             if not is_corruption(error):
                 raise map_error(error, self.path) from error
-            notices.append(self._replace_corrupt())
-            self._raw = self._open_and_check()
+            notices.append(self._replace_corrupt_file())
+            self._raw = self._open_and_check_integrity()
             self._after_recovery(self._raw)
         self._refresh_backup(self._raw)
         return notices
 
-    def _open_and_check(self) -> sqlite3.Connection:
+    def _open_and_check_integrity(self) -> sqlite3.Connection:
         with closed_on_error(open_writer(self.path)) as raw:
             (version,) = raw.execute("PRAGMA user_version").fetchone()
             if version > self.VERSION:
@@ -125,28 +125,28 @@ class HostFile:
         return raw
 
     @property
-    def _backup(self) -> Path:
+    def _backup_path(self) -> Path:
         return self.path.with_suffix(".backup")
 
     def _refresh_backup(self, raw: sqlite3.Connection) -> None:
         """Refresh the backup that is used to recover from corruption; failures are ignored."""
-        temporary = self._backup.with_suffix(".new")
+        temporary = self._backup_path.with_suffix(".new")
         with contextlib.suppress(sqlite3.Error, OSError):
             temporary.unlink(missing_ok=True)
             create_private(temporary)
             with contextlib.closing(sqlite3.connect(temporary)) as copy:
                 raw.backup(copy)
-            os.replace(temporary, self._backup)
+            os.replace(temporary, self._backup_path)
 
-    def _replace_corrupt(self) -> str:
-        kept = self._data.quarantine(self.path)
+    def _replace_corrupt_file(self) -> str:
+        quarantined = self._data.quarantine(self.path)
         for part in side_files(self.path):
             with contextlib.suppress(FileNotFoundError):
                 self._data.quarantine(part)
-        text = f"{self.HOLDS}, {self.path}, was corrupt and was moved to {kept}"
-        if self._backup.exists():
-            os.link(self._backup, self.path)
-            self._backup.unlink()
+        text = f"{self.HOLDS}, {self.path}, was corrupt and was moved to {quarantined}"
+        if self._backup_path.exists():
+            os.link(self._backup_path, self.path)
+            self._backup_path.unlink()
             return f"{text}; restored the backup from the node's last start"
         create_private(self.path)
         return f"{text}; there was no backup, so {self.LOST}"

@@ -110,7 +110,7 @@ def check_pages(
     if progress is not None:
         last = time.monotonic()
 
-        def report() -> int:
+        def report_check_progress() -> int:
             nonlocal last
             now = time.monotonic()
             if now - last >= 1.0:
@@ -118,7 +118,7 @@ def check_pages(
                 progress("checking the database file")
             return 0
 
-        raw.set_progress_handler(report, 100_000)
+        raw.set_progress_handler(report_check_progress, 100_000)
     try:
         pragma = "integrity_check" if full else "quick_check"
         findings = [
@@ -138,30 +138,30 @@ def quarantine_database(path: Path, data: DataDirectory) -> Path:
     After a crash, :func:`finish_quarantine` completes the move. The database moves first, so a WAL
     that is still in place is known to be orphaned. An OSError overwrites nothing.
     """
-    box = _staging_directory(path)
-    box.mkdir(mode=0o700, exist_ok=True)
+    staging = _quarantine_staging_path(path)
+    staging.mkdir(mode=0o700, exist_ok=True)
     for source in (path, *side_files(path)):
         if os.path.lexists(source):
-            os.rename(source, box / source.name)
-    fsync_directory(box)
+            os.rename(source, staging / source.name)
+    fsync_directory(staging)
     fsync_directory(path.parent)
-    return _move_to_quarantine(box, data)
+    return _move_to_quarantine(staging, data)
 
 
 def finish_quarantine(path: Path, data: DataDirectory) -> Path | None:
     """Complete an interrupted quarantine; return its directory, or None if there was none."""
-    box = _staging_directory(path)
-    if not box.is_dir():
+    staging = _quarantine_staging_path(path)
+    if not staging.is_dir():
         return None
-    if (box / path.name).exists():
+    if (staging / path.name).exists():
         if path.exists():
             # A new database was put in place meanwhile; leave its WAL alone.
-            return _move_to_quarantine(box, data)
+            return _move_to_quarantine(staging, data)
         return quarantine_database(path, data)
-    if not any(box.iterdir()):
-        box.rmdir()
+    if not any(staging.iterdir()):
+        staging.rmdir()
         return None
-    return _move_to_quarantine(box, data)
+    return _move_to_quarantine(staging, data)
 
 
 def quarantine_orphans(path: Path, data: DataDirectory) -> Path | None:
@@ -176,27 +176,27 @@ def quarantine_copy(path: Path, data: DataDirectory) -> Path:
 
     For a database that stays in use but has lost commits. Raises OSError if there is no space.
     """
-    box = path.with_name(f"{path.name}.damaged-log")
-    if box.is_dir():
-        shutil.rmtree(box)
-    box.mkdir(mode=0o700)
+    staging = path.with_name(f"{path.name}.damaged-log")
+    if staging.is_dir():
+        shutil.rmtree(staging)
+    staging.mkdir(mode=0o700)
     for source in (path, *side_files(path)):
         if source.exists():
-            shutil.copyfile(source, box / source.name)
-    return _move_to_quarantine(box, data)
+            shutil.copyfile(source, staging / source.name)
+    return _move_to_quarantine(staging, data)
 
 
-def _staging_directory(path: Path) -> Path:
+def _quarantine_staging_path(path: Path) -> Path:
     return path.with_name(f"{path.name}.damaged")
 
 
-def _move_to_quarantine(box: Path, data: DataDirectory) -> Path:
+def _move_to_quarantine(staging: Path, data: DataDirectory) -> Path:
     try:
-        return data.quarantine(box)
+        return data.quarantine(staging)
     except OSError as error:
         if error.errno != errno.EXDEV:
             raise
     # database.path is on another file system: keep the files there.
-    target = stamped_name(box.parent, f"{box.name}.")
-    rename_durably(box, target)
+    target = stamped_name(staging.parent, f"{staging.name}.")
+    rename_durably(staging, target)
     return target

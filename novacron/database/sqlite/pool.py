@@ -18,7 +18,11 @@ from queue import SimpleQueue
 
 import trio
 
-from novacron.database.sqlite.connection import Call, Connection, StatementInterruptedError
+from novacron.database.sqlite.connection import (
+    SqliteConnection,
+    StatementCall,
+    StatementInterruptedError,
+)
 from novacron.database.store import DatabaseLimitError
 
 MAX_GROUP_WRITES = 64
@@ -29,26 +33,26 @@ MAX_GROUP_SECONDS = 0.05
 
 
 class _Worker:
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: SqliteConnection) -> None:
         self.connection = connection
-        self.inbox: SimpleQueue[Call | None] = SimpleQueue()
+        self.inbox: SimpleQueue[StatementCall | None] = SimpleQueue()
         self.thread: threading.Thread | None = None
 
 
 class ConnectionPool:
     """Runs calls on any of *connections*, first come, first served."""
 
-    def __init__(self, connections: Sequence[Connection]) -> None:
+    def __init__(self, connections: Sequence[SqliteConnection]) -> None:
         self._workers = [_Worker(connection) for connection in connections]
         self._lock = threading.Lock()
         """Guards the next three attributes, which the threads share with the event loop."""
         self._idle = list(self._workers)
-        self._queue: deque[Call] = deque()
-        self._done: list[Call] = []
+        self._queue: deque[StatementCall] = deque()
+        self._done: list[StatementCall] = []
         self._delivered = trio.lowlevel.ParkingLot()
 
     @property
-    def waiting(self) -> int:
+    def queued_call_count(self) -> int:
         return len(self._queue)
 
     @property
@@ -56,7 +60,7 @@ class ConnectionPool:
         """Whether a new call may have to wait."""
         return not self._idle
 
-    async def run(self, call: Call) -> None:
+    async def run(self, call: StatementCall) -> None:
         """Run *call* and wait for its result or error; DatabaseLimitError at the thread limit.
 
         On cancellation a queued call is removed, and a running one is interrupted and awaited.
@@ -66,12 +70,12 @@ class ConnectionPool:
         with self._lock:
             if self._idle:
                 if self._idle[-1].thread is None:
-                    self._start(self._idle[-1])
+                    self._start_worker_thread(self._idle[-1])
                 self._idle.pop().inbox.put(call)
             else:
                 self._queue.append(call)
 
-        def abort(_: object) -> trio.lowlevel.Abort:
+        def cancel_pending_call(_: object) -> trio.lowlevel.Abort:
             with self._lock:
                 if call in self._queue:
                     self._queue.remove(call)
@@ -79,16 +83,16 @@ class ConnectionPool:
                 call.cancelled = True
                 return trio.lowlevel.Abort.FAILED
 
-        await trio.lowlevel.wait_task_rescheduled(abort)
+        await trio.lowlevel.wait_task_rescheduled(cancel_pending_call)
 
-    def abort_queued(self) -> None:
+    def abort_queued_calls(self) -> None:
         with self._lock:
             while self._queue:
                 call = self._queue.popleft()
                 call.error = StatementInterruptedError()
                 trio.lowlevel.reschedule(call.task)
 
-    async def wait_idle(self) -> None:
+    async def wait_until_idle(self) -> None:
         while len(self._idle) < len(self._workers):
             await self._delivered.park()
 
@@ -100,10 +104,10 @@ class ConnectionPool:
                 worker.thread.join()
             worker.connection.close()
 
-    def _start(self, worker: _Worker) -> None:
+    def _start_worker_thread(self, worker: _Worker) -> None:
         # A daemon thread, so that a statement stuck in the kernel cannot block exit.
         thread = threading.Thread(
-            target=self._serve, args=(worker,), name="novacron sqlite", daemon=True
+            target=self._run_calls_in_thread, args=(worker,), name="novacron sqlite", daemon=True
         )
         try:
             thread.start()
@@ -115,7 +119,7 @@ class ConnectionPool:
             ) from error
         worker.thread = thread
 
-    def _deliver(self) -> None:
+    def _wake_finished_callers(self) -> None:
         with self._lock:
             done, self._done = self._done, []
         for call in done:
@@ -125,8 +129,8 @@ class ConnectionPool:
 
     # --- In a connection's thread ----------------------------------------------------------------
 
-    def _serve(self, worker: _Worker) -> None:
-        call: Call | None = None
+    def _run_calls_in_thread(self, worker: _Worker) -> None:
+        call: StatementCall | None = None
         while call := call or worker.inbox.get():
             done = self._run_batch(worker.connection, call)
             with self._lock:
@@ -137,15 +141,15 @@ class ConnectionPool:
                 self._done += done
             if not delivery_due:
                 with contextlib.suppress(trio.RunFinishedError):
-                    self._token.run_sync_soon(self._deliver)
+                    self._token.run_sync_soon(self._wake_finished_callers)
 
-    def _run_batch(self, connection: Connection, first: Call) -> list[Call]:
+    def _run_batch(self, connection: SqliteConnection, first: StatementCall) -> list[StatementCall]:
         """Run *first* and the writes queued right behind it; return the finished calls."""
         calls, started = [first], time.monotonic()
         until = started + MAX_GROUP_SECONDS
         try:
             with self._lock:
-                grouped = first.groupable and self._is_write_next()
+                grouped = first.groupable and self._is_next_call_a_write()
             if not grouped:
                 first.value = connection.run(first)
             elif not connection.run_group(self._take_writes(calls, until), until):
@@ -157,10 +161,10 @@ class ConnectionPool:
             call.seconds = time.monotonic() - started
         return calls
 
-    def _is_write_next(self) -> bool:
+    def _is_next_call_a_write(self) -> bool:
         return bool(self._queue) and self._queue[0].groupable
 
-    def _take_writes(self, calls: list[Call], until: float) -> Iterator[Call]:
+    def _take_writes(self, calls: list[StatementCall], until: float) -> Iterator[StatementCall]:
         """Move queued writes to *calls* one at a time, so each can be cancelled until it runs.
 
         Later arrivals join the next group, so that the event loop works during the fsync.
@@ -169,12 +173,12 @@ class ConnectionPool:
         yield calls[0]
         while len(calls) < most and time.monotonic() < until:
             with self._lock:
-                if not self._is_write_next():
+                if not self._is_next_call_a_write():
                     return
                 calls.append(self._queue.popleft())
             yield calls[-1]
 
-    def _requeue(self, calls: list[Call]) -> list[Call]:
+    def _requeue(self, calls: list[StatementCall]) -> list[StatementCall]:
         """Requeue the calls of a rolled-back group to run singly; return the cancelled ones."""
         with self._lock:
             for call in calls:

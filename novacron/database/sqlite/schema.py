@@ -74,7 +74,7 @@ def read_state(raw: sqlite3.Connection, path: Path) -> SchemaState:
                 if getattr(error, "sqlite_errorcode", None) != sqlite3.SQLITE_ERROR:
                     raise
                 raise corrupt_error(path, str(error)) from error
-    return SchemaState(revision, _read_owner(raw, path))
+    return SchemaState(revision, _read_owner_node_id(raw, path))
 
 
 def apply_snapshot(raw: sqlite3.Connection, node_id: NodeId, created: float) -> bool:
@@ -89,7 +89,7 @@ def apply_snapshot(raw: sqlite3.Connection, node_id: NodeId, created: float) -> 
     with transaction(raw):
         if raw.execute("SELECT count(*) FROM sqlite_schema").fetchone() == (0,):
             # Not executescript, which commits first.
-            for statement in _split_statements(script):
+            for statement in _split_sql_statements(script):
                 raw.execute(statement)
             stamped = raw.execute("SELECT version_num FROM alembic_version").fetchone()
             if stamped == (revisions()[-1],):
@@ -99,7 +99,7 @@ def apply_snapshot(raw: sqlite3.Connection, node_id: NodeId, created: float) -> 
         return False
 
 
-def _split_statements(script: str) -> Iterator[str]:
+def _split_sql_statements(script: str) -> Iterator[str]:
     pending = ""
     for line in script.splitlines(keepends=True):
         pending += line
@@ -136,7 +136,7 @@ def change_owner(path: Path, node_id: NodeId, now: float) -> None:
         raw.execute(update, (node_id, now, owner_checksum(node_id, now)))
 
 
-def _read_owner(raw: sqlite3.Connection, path: Path) -> NodeId | None:
+def _read_owner_node_id(raw: sqlite3.Connection, path: Path) -> NodeId | None:
     row = raw.execute("SELECT node_id, created, seal FROM node_identity").fetchone()
     if row is None:
         return None

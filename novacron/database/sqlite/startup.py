@@ -70,7 +70,7 @@ FOREGROUND_CHECK_BYTES = 4 * MIB
 """Larger databases (with their WAL) are checked in the background; this size takes 4 ms."""
 
 
-class OpenResult(Record):
+class OpenedDatabase(Record):
     """The result of :func:`open_database`. The caller closes it."""
 
     reader: sqlite3.Connection
@@ -102,31 +102,31 @@ class OpenOptions(Record):
     progress: Callable[[str], None] | None = None
 
 
-def open_database(plan: OpenOptions) -> OpenResult:
+def open_database(options: OpenOptions) -> OpenedDatabase:
     """Open, create or repair the database. Blocks. A DatabaseError leaves the file untouched."""
-    with file_errors(plan.path), mapped_errors(plan.path):
-        return _open(plan)
+    with file_errors(options.path), mapped_errors(options.path):
+        return _open_or_repair_database(options)
 
 
-def _open(plan: OpenOptions) -> OpenResult:
-    path = plan.path
+def _open_or_repair_database(options: OpenOptions) -> OpenedDatabase:
+    path = options.path
     make_directory(path.parent)
-    notices = _recover_interrupted_boot(plan)
+    notices = _recover_interrupted_boot(options)
     created = False
     for _ in range(3):
         if not path.exists():
             # Otherwise an empty database would replace a link to an unmounted disk.
             refuse_dangling_link(path)
-            _create(plan, notices)
+            _create_empty_database(options, notices)
             created = True
         _check_access(path)
         try:
-            opening = _inspect(plan, notices, skip_pages=created)
+            opening = _open_and_check_integrity(options, notices, skip_pages=created)
             break
         except (sqlite3.Error, DatabaseCorruptError, UnicodeDecodeError) as error:
             if not integrity.is_corruption_at_open(error):
                 raise
-            notices.append(_replace_corrupt(plan, error))
+            notices.append(_replace_corrupt(options, error))
     else:
         raise DatabaseUnavailableError(
             f"the database {path} becomes corrupt as soon as it is written",
@@ -143,49 +143,53 @@ def _open(plan: OpenOptions) -> OpenResult:
             return opening
         recovered = wal_size_bytes(path) > 0
         # Prove that the database is writable by taking the lock once; this needs no fsync.
-        writer = open_with_retry(open_writer, path, "BEGIN IMMEDIATE; ROLLBACK", plan.busy_timeout)
+        writer = open_with_retry(
+            open_writer, path, "BEGIN IMMEDIATE; ROLLBACK", options.busy_timeout
+        )
         with closed_on_error(writer):
             if recovered:
                 # After a crash, truncate the WAL so that a torn commit is never mistaken for a lost
                 # one (see wal.py).
                 writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").close()
             if opening.state.node_id is None:
-                write_owner(writer, plan.node_id, time.time())
+                write_owner(writer, options.node_id, time.time())
             return opening._replace(writer=writer, file_id=file_id(path))
 
 
-def _inspect(plan: OpenOptions, notices: list[str], *, skip_pages: bool) -> OpenResult:
-    path = plan.path
+def _open_and_check_integrity(
+    options: OpenOptions, notices: list[str], *, skip_pages: bool
+) -> OpenedDatabase:
+    path = options.path
     integrity.check_header(path)
-    reader = open_with_retry(open_reader, path, FIRST_READ, plan.busy_timeout)
+    reader = open_with_retry(open_reader, path, FIRST_READ, options.busy_timeout)
     with closed_on_error(reader):
-        full = plan.check == "full"
-        suspect = plan.thorough or suspect_marker(path).exists()
-        unchecked = (suspect or plan.check != "off") and not skip_pages
+        full = options.check == "full"
+        suspect = options.thorough or suspect_marker(path).exists()
+        unchecked = (suspect or options.check != "off") and not skip_pages
         if unchecked and (suspect or total_size_bytes(path) <= FOREGROUND_CHECK_BYTES):
-            integrity.check_pages(reader, path, full=full, progress=plan.progress)
+            integrity.check_pages(reader, path, full=full, progress=options.progress)
             unchecked = False
         state = read_state(reader, path)
-        check_owner(state, path, plan.node_id)
+        check_owner(state, path, options.node_id)
         if unchecked and state.revision != revisions()[-1]:
             # A corrupt file must not be backed up or migrated.
-            integrity.check_pages(reader, path, full=full, progress=plan.progress)
+            integrity.check_pages(reader, path, full=full, progress=options.progress)
             unchecked = False
         if lost := count_lost_commits(path):
-            kept = integrity.quarantine_copy(path, plan.data)
+            quarantined = integrity.quarantine_copy(path, options.data)
             notices.append(
-                f"the write-ahead log of the database {path} was corrupt: the last {lost} commits are lost. A copy of the file and its log as found is in {kept}"
+                f"the write-ahead log of the database {path} was corrupt: the last {lost} commits are lost. A copy of the file and its log as found is in {quarantined}"
             )
-    return OpenResult(reader, state, notices, unchecked)
+    return OpenedDatabase(reader, state, notices, unchecked)
 
 
-def _recover_interrupted_boot(plan: OpenOptions) -> list[str]:
+def _recover_interrupted_boot(options: OpenOptions) -> list[str]:
     """Finish or clean up a repair that a killed boot left; return warnings for the operator."""
-    path = plan.path
+    path = options.path
     ready = replacement_path(path)
     leftovers = (
-        integrity.finish_quarantine(path, plan.data),
-        integrity.quarantine_orphans(path, plan.data),
+        integrity.finish_quarantine(path, options.data),
+        integrity.quarantine_orphans(path, options.data),
     )
     notices = [
         f"files left from a corrupt database were quarantined in {rest}"
@@ -200,20 +204,20 @@ def _recover_interrupted_boot(plan: OpenOptions) -> list[str]:
             rename_durably(ready, path)
             if _created_marker(path).exists():
                 notices.append(
-                    f"the database {path} was corrupt; an interrupted boot quarantined it in {plan.data.quarantine_area}. It was replaced with a backup or, if there was none, an empty database"
+                    f"the database {path} was corrupt; an interrupted boot quarantined it in {options.data.quarantine_area}. It was replaced with a backup or, if there was none, an empty database"
                 )
         else:
             path.with_name(name).unlink()
     return notices
 
 
-def _replace_corrupt(plan: OpenOptions, error: Exception) -> str:
+def _replace_corrupt(options: OpenOptions, error: Exception) -> str:
     """Quarantine a corrupt database, replace it, and return a warning for the operator.
 
     The replacement is completed first, so a full disk changes nothing, and the next boot can finish
     after a crash.
     """
-    path = plan.path
+    path = options.path
     if isinstance(error, DatabaseError):
         why = error.why
     elif hasattr(error, "sqlite_errorcode"):
@@ -221,42 +225,42 @@ def _replace_corrupt(plan: OpenOptions, error: Exception) -> str:
     else:
         # The driver's own message would quote the stored value.
         why = "the file contains invalid UTF-8 text"
-    backup = newest_good_backup(path, plan.node_id)
+    backup = newest_good_backup(path, options.node_id)
     if backup is None:
-        ready = _create_replacement(plan)
+        ready = _create_replacement(options)
         # The replacement must be durable before the corrupt file is moved.
         fsync_directory(path.parent)
         how = "There was no good backup: the node started with an empty database"
     else:
         ready = prepare_copy(backup, path)
-        made = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(backup.stat().st_mtime))
-        how = f"The backup {backup.name} of {made} was restored; later changes are missing"
-    kept = integrity.quarantine_database(path, plan.data)
+        created = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(backup.stat().st_mtime))
+        how = f"The backup {backup.name} of {created} was restored; later changes are missing"
+    quarantined = integrity.quarantine_database(path, options.data)
     rename_durably(ready, path)
     return (
-        f"the database {path} was corrupt ({why}) and was quarantined in {kept}. {how}; see the "
+        f"the database {path} was corrupt ({why}) and was quarantined in {quarantined}. {how}; see the "
         "runbook database-corrupt"
     )
 
 
-def _create(plan: OpenOptions, notices: list[str]) -> None:
-    path = plan.path
+def _create_empty_database(options: OpenOptions, notices: list[str]) -> None:
+    path = options.path
     if _created_marker(path).exists():
         notices.append(
             f"the database {path} existed at an earlier boot but is missing; the node started with an empty one (backups: {backup_directory(path)})"
         )
-    rename_durably(_create_replacement(plan), path)
+    rename_durably(_create_replacement(options), path)
 
 
-def _create_replacement(plan: OpenOptions) -> Path:
+def _create_replacement(options: OpenOptions) -> Path:
     """Create an empty database under the replacement name, and return that path.
 
     A crash thus never leaves a partial file under the real name. The caller syncs the directory.
     """
-    path = plan.path
+    path = options.path
     with temporary_database(path.with_name(f".{path.name}.new")) as temporary:
         try:
-            initialize(temporary, plan.node_id, scratch=True)
+            initialize(temporary, options.node_id, scratch=True)
         except DatabaseFullError as error:
             raise _disk_full_error(path) from error
         sync_file(temporary)
@@ -278,7 +282,7 @@ def file_errors(path: Path) -> Iterator[None]:
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             raise _disk_full_error(path) from error
         if error.errno == errno.EROFS:
-            raise _read_only_error(path) from error
+            raise _read_only_mount_error(path) from error
         if link := dangling_link(path):
             raise DatabaseUnavailableError(
                 f"the database {path} cannot be opened",
@@ -309,12 +313,12 @@ def _check_access(path: Path) -> None:
         if os.access(place, need, effective_ids=True):
             continue
         if os.statvfs(place).f_flag & os.ST_RDONLY:
-            raise _read_only_error(path)
+            raise _read_only_mount_error(path)
         status = place.stat()
         raise DatabaseUnavailableError(
             f"the database {path} cannot be opened for writing",
             why=f"permission denied: {place} has mode {status.st_mode & 0o7777:04o} and belongs to "
-            f"{_user_name(status.st_uid)}; this process runs as {_current_user_name()}",
+            f"{_user_name_for_uid(status.st_uid)}; this process runs as {_current_user_name()}",
             remedy=f"run “chown {_current_user_name()} {path}*”, or set database.path"
             if place is path
             # Do not suggest chown: the directory may be shared, or even /.
@@ -333,7 +337,7 @@ def _disk_full_error(path: Path) -> DatabaseFullError:
     )
 
 
-def _read_only_error(path: Path) -> DatabaseUnavailableError:
+def _read_only_mount_error(path: Path) -> DatabaseUnavailableError:
     return DatabaseUnavailableError(
         f"the database {path} cannot be written",
         why="the file system is mounted read-only",
@@ -343,10 +347,10 @@ def _read_only_error(path: Path) -> DatabaseUnavailableError:
 
 
 def _current_user_name() -> str:
-    return _user_name(os.geteuid())
+    return _user_name_for_uid(os.geteuid())
 
 
-def _user_name(uid: int) -> str:
+def _user_name_for_uid(uid: int) -> str:
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:

@@ -11,7 +11,11 @@ from typing import TypeVar
 import trio
 
 from novacron.database.metrics import WAITING, StatementCounter
-from novacron.database.sqlite.connection import Call, Connection, StatementInterruptedError
+from novacron.database.sqlite.connection import (
+    SqliteConnection,
+    StatementCall,
+    StatementInterruptedError,
+)
 from novacron.database.sqlite.pool import ConnectionPool
 from novacron.database.store import (
     CLOSE_GRACE_SECONDS,
@@ -20,8 +24,8 @@ from novacron.database.store import (
     Parameters,
     Row,
     StoreStatistics,
-    busy_error,
-    closed_error,
+    database_busy_error,
+    database_closed_error,
     too_many_rows_error,
 )
 from novacron.errors import DatabaseError
@@ -45,15 +49,16 @@ class SqliteStore:
     ) -> None:
         self.path = path
         self._query_timeout = query_timeout
-        self._writer = Connection(path, read_only=False, busy_timeout=busy_timeout)
+        self._writer = SqliteConnection(path, read_only=False, busy_timeout=busy_timeout)
         self._readers = [
-            Connection(path, read_only=True, busy_timeout=busy_timeout) for _ in range(readers)
+            SqliteConnection(path, read_only=True, busy_timeout=busy_timeout)
+            for _ in range(readers)
         ]
         self._writing = ConnectionPool([self._writer])
         self._reading = ConnectionPool(self._readers)
         self._closed = False
         self._closing = trio.Lock()
-        self._tally = StatementCounter()
+        self._counter = StatementCounter()
 
     def adopt(self, *, writer: sqlite3.Connection, reader: sqlite3.Connection) -> None:
         """Take over the connections that the boot check opened, to avoid reopening them."""
@@ -71,52 +76,62 @@ class SqliteStore:
         parameters: Parameters | None = None,
         *,
         limit: int = DEFAULT_MAX_ROWS,
-        within: float | None = None,
+        timeout_seconds: float | None = None,
     ) -> list[Row]:
-        def work(raw: sqlite3.Connection) -> list[Row]:
+        def fetch_rows(raw: sqlite3.Connection) -> list[Row]:
             with closing(raw.execute(sql, parameters or {})) as cursor:
                 rows = cursor.fetchmany(limit + 1)
             if len(rows) > limit:
                 raise too_many_rows_error(limit)
             return rows
 
-        return await self._run(self._reading, work, within)
+        return await self._run_on_connection_pool(self._reading, fetch_rows, timeout_seconds)
 
     async def fetch_one(
-        self, sql: str, parameters: Parameters | None = None, *, within: float | None = None
+        self,
+        sql: str,
+        parameters: Parameters | None = None,
+        *,
+        timeout_seconds: float | None = None,
     ) -> Row | None:
-        def work(raw: sqlite3.Connection) -> Row | None:
+        def fetch_first_row(raw: sqlite3.Connection) -> Row | None:
             with closing(raw.execute(sql, parameters or {})) as cursor:
                 return next(cursor, None)
 
-        return await self._run(self._reading, work, within)
+        return await self._run_on_connection_pool(self._reading, fetch_first_row, timeout_seconds)
 
     async def execute(
-        self, sql: str, parameters: Parameters | None = None, *, within: float | None = None
+        self,
+        sql: str,
+        parameters: Parameters | None = None,
+        *,
+        timeout_seconds: float | None = None,
     ) -> int:
         """Run one write statement durably; return the affected row count."""
 
-        def work(raw: sqlite3.Connection) -> int:
+        def execute_write(raw: sqlite3.Connection) -> int:
             # After RETURNING an open cursor would keep the implicit transaction open.
             with closing(raw.execute(sql, parameters or {})) as cursor:
                 return max(cursor.rowcount, 0)
 
-        return await self._run(self._writing, work, within, groupable=is_row_write(sql))
+        return await self._run_on_connection_pool(
+            self._writing, execute_write, timeout_seconds, groupable=is_row_write(sql)
+        )
 
-    async def check(self, *, within: float | None = None) -> list[str]:
+    async def check(self, *, timeout_seconds: float | None = None) -> list[str]:
         """Run SQLite's quick integrity check, and return the problems found."""
-        rows = await self.fetch_all("PRAGMA quick_check(20)", within=within)
+        rows = await self.fetch_all("PRAGMA quick_check(20)", timeout_seconds=timeout_seconds)
         return [row[0] for row in rows if row[0] != "ok"]
 
     def statistics(self) -> StoreStatistics:
         """Return the counts of reads, writes, errors, waiting calls and connections."""
         connections = sum(each.is_open for each in (self._writer, *self._readers))
-        return self._tally.statistics(self.engine, self._waiting, connections)
+        return self._counter.statistics(self.engine, self._queued_call_count, connections)
 
     async def close(self) -> None:
         self._closed = True
-        self._reading.abort_queued()
-        self._writing.abort_queued()
+        self._reading.abort_queued_calls()
+        self._writing.abort_queued_calls()
         with trio.CancelScope(shield=True):
             if await self._close_when_idle():
                 return
@@ -128,8 +143,8 @@ class SqliteStore:
 
     async def _close_when_idle(self) -> bool:
         with trio.move_on_after(CLOSE_GRACE_SECONDS) as scope:
-            await self._reading.wait_idle()
-            await self._writing.wait_idle()
+            await self._reading.wait_until_idle()
+            await self._writing.wait_until_idle()
         if scope.cancelled_caught:
             return False
         async with self._closing:
@@ -139,54 +154,60 @@ class SqliteStore:
         return True
 
     @property
-    def _waiting(self) -> int:
-        return self._reading.waiting + self._writing.waiting
+    def _queued_call_count(self) -> int:
+        return self._reading.queued_call_count + self._writing.queued_call_count
 
-    async def _run(
+    async def _run_on_connection_pool(
         self,
         pool: ConnectionPool,
         work: Callable[[sqlite3.Connection], T],
-        within: float | None,
+        timeout_seconds: float | None,
         *,
         groupable: bool = False,
     ) -> T:
         if self._closed:
-            raise closed_error()
-        call = Call(work, self._query_timeout if within is None else within, groupable)
+            raise database_closed_error()
+        call = StatementCall(
+            work, self._query_timeout if timeout_seconds is None else timeout_seconds, groupable
+        )
         try:
             await (self._run_queued(pool, call) if pool.busy else pool.run(call))
             if call.error is not None:
                 raise call.error
         except StatementInterruptedError as error:
             await trio.lowlevel.checkpoint_if_cancelled()
-            raise closed_error() from error
+            raise database_closed_error() from error
         except DatabaseError as error:
-            self._tally.record_error(error)
+            self._counter.record_error(error)
             raise
         finally:
             # Break the reference cycle through the traceback, which would keep large parameters
             # alive until the next garbage collection.
             call.error = None
-        self._tally.record_success("write" if pool is self._writing else "read", call.seconds)
+        self._counter.record_success("write" if pool is self._writing else "read", call.seconds)
         value: T = call.value
         return value
 
-    async def _run_queued(self, pool: ConnectionPool, call: Call) -> None:
+    async def _run_queued(self, pool: ConnectionPool, call: StatementCall) -> None:
         """Run *call* on a busy pool, timing out its wait in the queue."""
         key = "database.query_timeout" if pool is self._writing else "database.readers"
-        waiting = self._waiting
+        waiting = self._queued_call_count
         if waiting >= MAX_WAITING:
-            raise busy_error(f"{MAX_WAITING} calls are already waiting for a connection", key)
+            raise database_busy_error(
+                f"{MAX_WAITING} calls are already waiting for a connection", key
+            )
         WAITING.set(waiting + 1)
         try:
-            with trio.move_on_after(call.within):
+            with trio.move_on_after(call.timeout_seconds):
                 await pool.run(call)
                 if isinstance(call.error, StatementInterruptedError):
                     await trio.lowlevel.checkpoint_if_cancelled()
                 return
         finally:
-            WAITING.set(self._waiting)
-        raise busy_error(f"no connection became free within {call.within:g} s", key)
+            WAITING.set(self._queued_call_count)
+        raise database_busy_error(
+            f"no connection became free within {call.timeout_seconds:g} s", key
+        )
 
 
 def is_row_write(sql: str) -> bool:

@@ -34,10 +34,10 @@ def count_lost_commits(database: Path) -> int:
         if len(header) < _HEADER.size:
             return 0
         magic, _version, page_size, _sequence, salt1, salt2, check1, check2 = _HEADER.unpack(header)
-        intact = magic in _MAGIC and _checksum(header[:24], magic & 1 == 1) == (check1, check2)
+        intact = magic in _MAGIC and _wal_checksum(header[:24], magic & 1 == 1) == (check1, check2)
         if not intact:
-            page_size = _read_page_size(database)
-        used = _count_recovered_frames(database) if intact else 0
+            page_size = _read_database_page_size(database)
+        used = _count_recovered_wal_frames(database) if intact else 0
         commits: dict[tuple[int, int], int] = {}
         step = _FRAME.size + page_size
         position = _HEADER.size + used * step
@@ -60,7 +60,7 @@ def count_lost_commits(database: Path) -> int:
     return max(commits.values(), default=0)
 
 
-def _count_recovered_frames(database: Path) -> int:
+def _count_recovered_wal_frames(database: Path) -> int:
     try:
         with open(f"{database}-shm", "rb") as index:
             index.seek(_MXFRAME_OFFSET_BYTES)
@@ -70,7 +70,7 @@ def _count_recovered_frames(database: Path) -> int:
     return int(struct.unpack("=I", field)[0]) if len(field) == 4 else 0
 
 
-def _read_page_size(database: Path) -> int:
+def _read_database_page_size(database: Path) -> int:
     try:
         with open(database, "rb") as file:
             file.seek(16)
@@ -82,7 +82,7 @@ def _read_page_size(database: Path) -> int:
     return size if size >= 512 and size & (size - 1) == 0 else 4096
 
 
-def _checksum(data: bytes, big_endian: bool) -> tuple[int, int]:
+def _wal_checksum(data: bytes, big_endian: bool) -> tuple[int, int]:
     words = struct.unpack(f"{'>' if big_endian else '<'}{len(data) // 4}I", data)
     first = second = 0
     for index in range(0, len(words), 2):

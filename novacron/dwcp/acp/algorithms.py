@@ -55,14 +55,14 @@ class PathClass(Record):
 
 def choose_for_path(measure: PathMeasure | None, local: bool, policy: Policy) -> PathClass:
     """Classify a path and choose its congestion control; *local* means the peer is on this host."""
-    name, summary = _describe_path(measure, local)
+    name, summary = _path_class_and_summary(measure, local)
     if policy.setting != "auto":
         return PathClass(name, policy.setting, f"{summary}; set by dwcp.amst.congestion")
-    congestion, why = _best_algorithm(name, is_short_and_clean(measure), policy)
+    congestion, why = _best_congestion_control(name, is_short_and_clean(measure), policy)
     return PathClass(name, congestion, f"{summary}; {why}" if why else summary)
 
 
-def _describe_path(measure: PathMeasure | None, local: bool) -> tuple[str, str]:
+def _path_class_and_summary(measure: PathMeasure | None, local: bool) -> tuple[str, str]:
     if local or (measure is not None and measure.same_host):
         return SAME_HOST, "on the same host"
     if measure is None or not measure.measured:
@@ -83,19 +83,19 @@ def is_short_and_clean(measure: PathMeasure | None) -> bool | None:
     return measure.min_rtt_us < NEAR_RTT_US and measure.loss < LOSSY_RATIO
 
 
-def _best_algorithm(name: str, short: bool | None, policy: Policy) -> tuple[str, str]:
+def _best_congestion_control(name: str, short: bool | None, policy: Policy) -> tuple[str, str]:
     if name == SAME_HOST:
-        return _permitted_or_fallback(policy, CUBIC)
+        return _permitted_algorithm(policy, CUBIC)
     if short or (short is None and policy.mode == DATACENTER):
         if not policy.dctcp:
-            return _permitted_or_fallback(policy, CUBIC, "dwcp.acp.dctcp is off")
+            return _permitted_algorithm(policy, CUBIC, "dwcp.acp.dctcp is off")
         if policy.mode == INTERNET:
-            return _permitted_or_fallback(policy, CUBIC, "dctcp is not used in internet mode")
-        return _permitted_or_fallback(policy, DCTCP)
-    return _permitted_or_fallback(policy, BBR)
+            return _permitted_algorithm(policy, CUBIC, "dctcp is not used in internet mode")
+        return _permitted_algorithm(policy, DCTCP)
+    return _permitted_algorithm(policy, BBR)
 
 
-def _permitted_or_fallback(policy: Policy, preferred: str, why: str = "") -> tuple[str, str]:
+def _permitted_algorithm(policy: Policy, preferred: str, why: str = "") -> tuple[str, str]:
     """Return *preferred* if this process may use it, else CUBIC or "", with the reason."""
     for name in (preferred, CUBIC):
         if name in policy.permitted:
@@ -120,10 +120,10 @@ def confirm_algorithm(
     if preferred != DCTCP or policy.setting != "auto":
         return preferred, ""
     if not ecn:
-        return _permitted_or_fallback(policy, CUBIC, "the peer did not negotiate ECN")
+        return _permitted_algorithm(policy, CUBIC, "the peer did not negotiate ECN")
     if not measured and rtt_us >= NEAR_RTT_US:
         why = f"dctcp is not used on a wide-area path: the RTT is {format_ms(rtt_us)}"
-        return _permitted_or_fallback(policy, BBR, why)
+        return _permitted_algorithm(policy, BBR, why)
     return preferred, ""
 
 

@@ -73,7 +73,7 @@ class Pacer:
         self._applied = UNPACED
         self._original_congestion: dict[int, str] = {}
         """The original congestion control of each stream that was switched, by stream id."""
-        self._regain_at = 0.0
+        self._next_slow_start_at = 0.0
         self.switch_error = ""
         """Why a stream could not be switched to loss-based congestion control."""
         for traffic, weight in (
@@ -92,20 +92,22 @@ class Pacer:
         """Sample the link, update its pacing and return the seconds until the next poll."""
         now = trio.current_time()
         if self.off or self._link.transport != "tcp":
-            self._apply_decision(UNPACED, ())
+            self._apply_pacing_decision(UNPACED, ())
             return IDLE_INTERVAL_SECONDS
         if not self._link.is_sending:
             if self._acked and now - self._sent_at >= IDLE_RESET_SECONDS:
                 self._controller.reset()
                 self._acked = {}
-                self._apply_decision(self._controller.decision(), self._link.streams())
+                self._apply_pacing_decision(
+                    self._controller.pacing_decision(), self._link.streams()
+                )
             self._at = now
             return IDLE_INTERVAL_SECONDS
         streams = [s for s in self._link.streams() if s.mover == "tcp" and s.state != "greeting"]
         sample = self._sample(streams, now - self._at)
         self._at = self._sent_at = now
         if sample is not None:
-            self._apply_decision(self._controller.observe(sample), streams)
+            self._apply_pacing_decision(self._controller.observe(sample), streams)
         return INTERVAL_SECONDS if len(streams) <= MANY_STREAMS else 2 * INTERVAL_SECONDS
 
     def statistics(self) -> dict[str, Any]:
@@ -148,35 +150,37 @@ class Pacer:
             min_rtt=min(least, default=0) / 1e6,
         )
 
-    def _apply_decision(self, verdict: PacingDecision, streams: Sequence[StreamStatistics]) -> None:
+    def _apply_pacing_decision(
+        self, decision: PacingDecision, streams: Sequence[StreamStatistics]
+    ) -> None:
         applied = self._applied
-        if verdict.senders != applied.senders:
-            self._link.set_max_senders(verdict.senders)
-        pace = verdict.pace_bps
+        if decision.senders != applied.senders:
+            self._link.set_max_senders(decision.senders)
+        pace = decision.pace_bps
         if (pace == 0) != (applied.pace_bps == 0) or abs(pace - applied.pace_bps) > (
             MIN_PACE_CHANGE_RATIO * applied.pace_bps
         ):
             self._link.set_pacing_rate(pace)
         else:
-            verdict = verdict._replace(pace_bps=applied.pace_bps)
-        if verdict.loss_based:
-            self._switch_to_loss_based(
-                streams, REGAIN_ALGORITHMS if verdict.regain else (LOSS_BASED,)
+            decision = decision._replace(pace_bps=applied.pace_bps)
+        if decision.loss_based:
+            self._use_loss_based_congestion_control(
+                streams, REGAIN_ALGORITHMS if decision.regain else (LOSS_BASED,)
             )
-            if not verdict.regain:
-                self._regain_at = 0.0
+            if not decision.regain:
+                self._next_slow_start_at = 0.0
         elif self._original_congestion:
-            self._restore_congestion(streams)
-        self._applied = verdict
+            self._restore_congestion_control(streams)
+        self._applied = decision
 
-    def _switch_to_loss_based(
+    def _use_loss_based_congestion_control(
         self, streams: Sequence[StreamStatistics], names: tuple[str, ...]
     ) -> None:
         now = trio.current_time()
         # A loss ends slow start, so restart it.
-        again = names == REGAIN_ALGORITHMS and now >= self._regain_at
+        again = names == REGAIN_ALGORITHMS and now >= self._next_slow_start_at
         if again:
-            self._regain_at = now + max(
+            self._next_slow_start_at = now + max(
                 REGAIN_RETRY_SECONDS, REGAIN_ROUND_TRIPS * self._controller.rtt
             )
         for stream in streams:
@@ -187,7 +191,7 @@ class Pacer:
             for name in names:
                 self.switch_error = self._link.set_congestion(stream.id, name)
 
-    def _restore_congestion(self, streams: Sequence[StreamStatistics]) -> None:
+    def _restore_congestion_control(self, streams: Sequence[StreamStatistics]) -> None:
         here = {stream.id for stream in streams}
         for stream_id, name in self._original_congestion.items():
             if stream_id in here:

@@ -116,8 +116,8 @@ class MinRttFilter:
         self._smoothed: deque[tuple[float, float]] = deque()
         """A monotonic queue of (time, RTT): only samples that can still become the minimum."""
         self._kernel = 0.0
-        self._near_at = 0.0
-        self.seen_at = 0.0
+        self._near_kernel_min_at = 0.0
+        self.confirmed_at = 0.0
 
     @property
     def value(self) -> float:
@@ -134,14 +134,14 @@ class MinRttFilter:
         while self._smoothed[0][0] < now - RTT_WINDOW_SECONDS - 2 * MAX_DRAIN_SECONDS:
             self._smoothed.popleft()
         if kernel <= 0 or smoothed <= kernel * NEAR_RTT_RATIO:
-            self._near_at = now
-        self._kernel = kernel if now - self._near_at <= ttl_seconds else 0.0
+            self._near_kernel_min_at = now
+        self._kernel = kernel if now - self._near_kernel_min_at <= ttl_seconds else 0.0
         if smoothed <= self.value * SAME_RTT_RATIO:
-            self.seen_at = now
+            self.confirmed_at = now
 
     def mark_measured(self, now: float) -> None:
         """Record that the minimum RTT was just measured again."""
-        self.seen_at = now
+        self.confirmed_at = now
 
     def clear(self) -> None:
         self._smoothed.clear()
@@ -213,10 +213,10 @@ class QueueController:
         """Seconds of queueing delay."""
         self._now = 0.0
         self._min_rtt = MinRttFilter()
-        self._shrinks = False
+        self._queue_shrank = False
         self._step = 0.0
         """Seconds until a rate change shows in the samples."""
-        self._newest = 0.0
+        self._latest_rate = 0.0
         """The delivery rate of the last interval, in bytes per second."""
         self._rate = 0.0
         """The smoothed delivery rate; the path's capacity while there are no competing flows."""
@@ -225,13 +225,13 @@ class QueueController:
         self._pace = 0.0
         self._paces: deque[tuple[float, float]] = deque(maxlen=64)
         """Recent (start time, pacing rate) pairs."""
-        self._over = 0
-        self._empty_for = 0.0
+        self._intervals_over_target = 0
+        self._empty_seconds = 0.0
         self._began = 0.0
         self._free_for = 0.0
         """Seconds for which neither pacing nor the path has limited the link."""
-        self._until = 0.0
-        self._episode: _Episode | None = None
+        self._state_ends_at = 0.0
+        self._episode: _QueueEpisode | None = None
         self._probe_every = MIN_PROBE_GAP_SECONDS
         self._probe_at = 0.0
         self._best = 0.0
@@ -265,25 +265,25 @@ class QueueController:
             or sample.smoothed_rtt <= 0
             or sample.seconds < MIN_SAMPLE_SECONDS
         ):
-            return self.decision()
-        self._update_estimates(sample)
+            return self.pacing_decision()
+        self._update_rate_and_rtt(sample)
         if 0 < sample.min_rtt < MIN_PACED_RTT_SECONDS:
             self._disable_pacing()
-            return self.decision()
+            return self.pacing_decision()
         match self.state:
             case State.START:
-                self._step_startup()
+                self._end_startup_if_due()
             case State.SLOW:
-                self._step_slowdown()
+                self._end_slowdown_if_due()
             case State.HOLD:
-                self._step_hold(sample.seconds)
+                self._adjust_pacing_rate(sample.seconds)
             case State.CONTEST:
-                self._step_contest()
+                self._review_competing_flows()
             case State.PROBE:
                 self._step_probe()
-        return self.decision()
+        return self.pacing_decision()
 
-    def decision(self) -> PacingDecision:
+    def pacing_decision(self) -> PacingDecision:
         contested = self.state in (State.CONTEST, State.PROBE)
         alone = contested and self._fairness == "transfer"
         paced = self.state in (State.HOLD, State.SLOW, State.PROBE)
@@ -303,7 +303,7 @@ class QueueController:
             return
         self._min_rtt.clear()
         self._rate = self._base_rate = self._pace = 0.0
-        self._over = 0
+        self._intervals_over_target = 0
         self._began = self._now
         self._enter_state(State.START, "the link was idle")
 
@@ -316,14 +316,16 @@ class QueueController:
                 f"not paced: the minimum RTT is below {_format_ms(MIN_PACED_RTT_SECONDS)}",
             )
 
-    def _update_estimates(self, sample: Sample) -> None:
+    def _update_rate_and_rtt(self, sample: Sample) -> None:
         contested = self.state in (State.CONTEST, State.PROBE)
-        self._shrinks = sample.smoothed_rtt < self.rtt
+        self._queue_shrank = sample.smoothed_rtt < self.rtt
         self.rtt = sample.smoothed_rtt
         ttl_seconds = CONTESTED_RTT_TTL_SECONDS if contested else RTT_TTL_SECONDS
         self._min_rtt.add_sample(self._now, sample.smoothed_rtt, sample.min_rtt, ttl_seconds)
-        self._newest = sample.delivered_bytes / sample.seconds
-        self._rate += EWMA_WEIGHT * (self._newest - self._rate) if self._rate else self._newest
+        self._latest_rate = sample.delivered_bytes / sample.seconds
+        self._rate += (
+            EWMA_WEIGHT * (self._latest_rate - self._rate) if self._rate else self._latest_rate
+        )
         if not contested:
             self._best = max(
                 self._rate, self._best * (1 - sample.seconds / BEST_RATE_DECAY_SECONDS)
@@ -331,10 +333,12 @@ class QueueController:
         self.target = target_delay(self._rate, self._min_rtt.value)
         self._step = max(sample.seconds, self.rtt)
         if self.queue > self.target:
-            self._over += 1
+            self._intervals_over_target += 1
         else:
-            self._over = 0
-        self._empty_for = self._empty_for + sample.seconds if self._is_queue_empty() else 0.0
+            self._intervals_over_target = 0
+        self._empty_seconds = (
+            self._empty_seconds + sample.seconds if self._is_queue_empty() else 0.0
+        )
 
     def _is_queue_empty(self) -> bool:
         return self.queue < self.target / 2
@@ -342,9 +346,9 @@ class QueueController:
     def _is_pacing_limited(self) -> bool:
         return self._rate >= BINDING_RATIO * self._pace
 
-    def _step_startup(self) -> None:
+    def _end_startup_if_due(self) -> None:
         # One interval above the target may be noise, unless it is far above.
-        if self._over >= 2 or self.queue > 2 * self.target:
+        if self._intervals_over_target >= 2 or self.queue > 2 * self.target:
             self._base_rate = self._rate
             why = f"queueing delay reached {_format_ms(self.queue)}: bottleneck rate found"
         elif self._now - self._began >= MAX_STARTUP_SECONDS:
@@ -352,30 +356,30 @@ class QueueController:
         else:
             return
         self._base_rate = self._rate
-        self._slow_down(SLOW_GAIN, 4 * self._step, why)
+        self._start_rtt_slowdown(SLOW_GAIN, 4 * self._step, why)
 
-    def _slow_down(self, share: float, seconds: float, why: str) -> None:
+    def _start_rtt_slowdown(self, share: float, seconds: float, why: str) -> None:
         self._pace = self._base_rate * share
-        self._until = self._now + min(seconds, MAX_DRAIN_SECONDS)
+        self._state_ends_at = self._now + min(seconds, MAX_DRAIN_SECONDS)
         self._enter_state(State.SLOW, why)
 
-    def _step_slowdown(self) -> None:
-        if self._now < self._until:
+    def _end_slowdown_if_due(self) -> None:
+        if self._now < self._state_ends_at:
             return
         self._min_rtt.mark_measured(self._now)
         self._rate = self._base_rate  # the slowdown's delivery rate is not the path's
         self._pace = self._base_rate
-        self._empty_for = 0.0
+        self._empty_seconds = 0.0
         self._episode = None
         self._enter_state(State.HOLD, f"the minimum RTT is {_format_ms(self._min_rtt.value)}")
 
-    def _step_hold(self, seconds: float) -> None:
+    def _adjust_pacing_rate(self, seconds: float) -> None:
         free = self._is_queue_empty() and not self._is_pacing_limited()
         self._free_for = self._free_for + seconds if free else 0.0
         if self._detect_competition():
             return
-        if self._now - self._min_rtt.seen_at >= RTT_WINDOW_SECONDS:
-            self._slow_down(
+        if self._now - self._min_rtt.confirmed_at >= RTT_WINDOW_SECONDS:
+            self._start_rtt_slowdown(
                 DRAIN_GAIN,
                 self._step + 2 * self.queue + seconds,
                 "measuring the minimum RTT again",
@@ -383,16 +387,18 @@ class QueueController:
             return
         error = self.target - self.queue
         change = max(error / (RESPONSE_STEPS * self._step), -MAX_CUT_RATIO)
-        if self._over:
+        if self._intervals_over_target:
             # With a queue, the delivery rate is this link's share of the path, unless the queue is
             # shrinking because the link under-sent, as in BBR's ProbeRTT (200 ms every 10 s).
-            if not (self._shrinks and self._newest < CONTESTED_RATIO * self._pace_at_send()):
-                self._base_rate += EWMA_WEIGHT * (self._newest - self._base_rate)
+            if not (
+                self._queue_shrank and self._latest_rate < CONTESTED_RATIO * self._pace_at_send()
+            ):
+                self._base_rate += EWMA_WEIGHT * (self._latest_rate - self._base_rate)
         elif self._is_pacing_limited():
             # Without a queue, a lower delivery rate may just be a briefly busy host, and a pacing
             # rate that followed it would not recover.
             self._base_rate = max(self._base_rate, self._rate)
-            waited = self._empty_for / self._step
+            waited = self._empty_seconds / self._step
             change = max(change * max(1.0, waited - ACCELERATE_STEPS), MIN_GROWTH_RATIO)
         else:
             # Something else limits the link; keep the pacing rate close to the delivery rate.
@@ -405,7 +411,7 @@ class QueueController:
 
     def _detect_competition(self) -> bool:
         """Enter ``CONTEST`` and return True if backing off did not drain the queue."""
-        if self._over == 0:
+        if self._intervals_over_target == 0:
             self._episode = None
             return False
         if self._episode is None:
@@ -413,16 +419,16 @@ class QueueController:
             before = (
                 self._left_rate if self._now - self._left_at < 2 * MAX_PROBE_GAP_SECONDS else 0.0
             )
-            self._episode = _Episode(max(self._rate, before))
+            self._episode = _QueueEpisode(max(self._rate, before))
         episode = self._episode
-        episode.queue = max(episode.queue, self.queue)
-        if self._shrinks and self._newest > SOLE_FLOW_RATIO * self._pace_at_send():
+        episode.peak_delay = max(episode.peak_delay, self.queue)
+        if self._queue_shrank and self._latest_rate > SOLE_FLOW_RATIO * self._pace_at_send():
             # Delivery exceeds sending: this link's own queue is draining at the path's rate.
-            episode.rate, episode.followed_at = self._newest, inf
+            episode.rate, episode.followed_at = self._latest_rate, inf
         elif (
             self._rate >= CONTESTED_RATIO * episode.rate
             or self._pace_at_send() > YIELDED_RATIO * episode.rate
-            or self.queue < STANDING_QUEUE_RATIO * episode.queue
+            or self.queue < STANDING_QUEUE_RATIO * episode.peak_delay
         ):
             episode.followed_at = inf
         else:
@@ -448,16 +454,16 @@ class QueueController:
             self._paces.popleft()
         return self._paces[0][1] if self._paces else inf
 
-    def _step_contest(self) -> None:
-        if self._now >= self._regain_from and self._newest >= REGAINED_RATIO * self._best:
+    def _review_competing_flows(self) -> None:
+        if self._now >= self._regain_from and self._latest_rate >= REGAINED_RATIO * self._best:
             self._regain_until = 0.0
-        if self._empty_for >= CALM_SECONDS:
+        if self._empty_seconds >= CALM_SECONDS:
             self._base_rate = self._rate
-            self._end_competition("the queue stayed empty")
+            self._resume_pacing("the queue stayed empty")
         elif self._now >= self._probe_at:
             self._base_rate = self._rate
             self._pace = self._base_rate * PROBE_GAIN
-            self._until = self._now + min(PROBE_STEPS * self._step, MAX_PROBE_SECONDS)
+            self._state_ends_at = self._now + min(PROBE_STEPS * self._step, MAX_PROBE_SECONDS)
             self._baseline = None
             self._baseline_at = self._now + self._step
             self._enter_state(State.PROBE, "probing for competing flows")
@@ -466,11 +472,11 @@ class QueueController:
         """Evaluate a probe: without competing flows, the queue drains by what is not sent."""
         if self._baseline is None and self._now >= self._baseline_at:
             self._baseline = self._now, self.queue
-        if self._baseline is not None and self._now >= self._until:
+        if self._baseline is not None and self._now >= self._state_ends_at:
             at, queue = self._baseline
             due = (1 - PROBE_GAIN) * (self._now - at)
             if due > 0 and queue - self.queue >= PROBE_DRAIN_RATIO * min(due, queue):
-                self._end_competition(
+                self._resume_pacing(
                     f"queueing delay fell by {_format_ms(queue - self.queue)} in the probe"
                 )
                 return
@@ -481,27 +487,27 @@ class QueueController:
                 State.CONTEST, f"other flows cause {_format_ms(self.queue)} of queueing delay"
             )
         elif self.queue <= self.target:
-            self._end_competition("the queue drained in the probe")
+            self._resume_pacing("the queue drained in the probe")
 
-    def _end_competition(self, why: str) -> None:
+    def _resume_pacing(self, why: str) -> None:
         self._rate = self._pace = self._base_rate
-        self._empty_for = 0.0
+        self._empty_seconds = 0.0
         self._episode = None
         self._left_at, self._left_rate = self._now, self._base_rate
         self._enter_state(State.HOLD, f"{why}: no competing flows")
 
     def _enter_state(self, state: State, why: str) -> None:
         self.state = state
-        self.history.append(StateChange(self._now, state, self.decision().pace_bps, why))
+        self.history.append(StateChange(self._now, state, self.pacing_decision().pace_bps, why))
 
 
-class _Episode:
+class _QueueEpisode:
     """A period in which the queue stays above its target."""
 
     def __init__(self, rate: float) -> None:
         self.rate = rate
         """The delivery rate when the period began."""
-        self.queue = 0.0
+        self.peak_delay = 0.0
         self.followed_at = inf
         """Since when the delivery rate has followed the pacing rate down."""
 

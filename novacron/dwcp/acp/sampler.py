@@ -15,7 +15,7 @@ import trio
 from novacron._native.tcp import TcpInfo
 from novacron.address import host_of
 from novacron.config.schema import DetectionSettings
-from novacron.dwcp.acp.window import Counters, PathWindow, PingSample
+from novacron.dwcp.acp.window import PathWindow, PingSample, TcpCounters
 from novacron.dwcp.link import Link, StreamStatistics
 from novacron.environment.path import PathMeasure
 from novacron.network.session import PeerSession
@@ -53,7 +53,7 @@ class PathObserver(Protocol):
     def may_change_mode(self, peer: str, newest_us: float) -> bool: ...
 
 
-class _Path:
+class _PeerPath:
     def __init__(self, session: PeerSession, samples: int) -> None:
         self.session = session
         self.host = _peer_host(session)
@@ -82,15 +82,15 @@ class PathSampler:
         peers: Peers,
         links: Callable[[], Iterable[Link]],
         settings: DetectionSettings,
-        judge: PathObserver | None,
+        observer: PathObserver | None,
     ) -> None:
         self._peers = peers
         self._links = links
         self._settings = settings
-        self._judge = judge
-        self._paths: dict[str, _Path] = {}
-        self._turn = 0
-        self._link_turn = 0
+        self._observer = observer
+        self._paths: dict[str, _PeerPath] = {}
+        self._next_session_index = 0
+        self._next_link_index = 0
 
     def measure(self, peer: str) -> PathMeasure | None:
         """Return the measurements of the path to *peer*, or None if it was never sampled."""
@@ -105,8 +105,8 @@ class PathSampler:
                 if self._paths or self._peers.sessions():
                     await self.sample()
                 else:
-                    if self._judge is not None:
-                        self._judge.review_modes()
+                    if self._observer is not None:
+                        self._observer.review_modes()
                     await self._peers.wait_sessions_changed()
                     continue
                 failing = False
@@ -121,53 +121,53 @@ class PathSampler:
         now = trio.current_time()
         streams = self._stream_counters()
         bursts = BURSTS_PER_ROUND
-        for session in self._next_sessions():
-            path = self._path_for_session(session, now)
+        for session in self._next_sessions_to_sample():
+            path = self._get_or_create_path(session, now)
             news = path.window.record_round(
                 now,
-                trips=self._new_ping_samples(path),
-                session=_session_counters(session, session.stream.tcp_info()),
+                pings=self._new_ping_samples(path),
+                session=_session_tcp_counters(session, session.stream.tcp_info()),
                 streams=streams.get(session.node_id, ()),
             )
             if bursts and self._needs_ping_burst(path, now):
                 bursts -= 1
                 path.burst_at = now
                 session.schedule_ping_burst(BURST_PINGS, BURST_INTERVAL_SECONDS)
-            if news and self._judge is not None:
-                self._judge.observe_path(self._measure_path(session.node_id, path))
+            if news and self._observer is not None:
+                self._observer.observe_path(self._measure_path(session.node_id, path))
             await trio.lowlevel.checkpoint()
-        self._expire_paths(now)
-        if self._judge is not None:
-            self._judge.review_modes()
+        self._drop_stale_paths(now)
+        if self._observer is not None:
+            self._observer.review_modes()
 
-    def _next_sessions(self) -> list[PeerSession]:
+    def _next_sessions_to_sample(self) -> list[PeerSession]:
         found = self._peers.sessions()
         if len(found) <= SESSIONS_PER_ROUND:
             return found
-        first = self._turn % len(found)
-        self._turn = first + SESSIONS_PER_ROUND
+        first = self._next_session_index % len(found)
+        self._next_session_index = first + SESSIONS_PER_ROUND
         return (found[first:] + found[:first])[:SESSIONS_PER_ROUND]
 
-    def _path_for_session(self, session: PeerSession, now: float) -> _Path:
+    def _get_or_create_path(self, session: PeerSession, now: float) -> _PeerPath:
         path = self._paths.get(session.node_id)
         if path is None or (path.session is not session and path.host != _peer_host(session)):
-            path = self._paths[session.node_id] = _Path(session, self._settings.samples)
+            path = self._paths[session.node_id] = _PeerPath(session, self._settings.samples)
         elif path.session is not session:
             path.replace_session(session)
         path.present_at = now
         return path
 
     @staticmethod
-    def _new_ping_samples(path: _Path) -> list[PingSample]:
+    def _new_ping_samples(path: _PeerPath) -> list[PingSample]:
         session = path.session
         found = [
-            PingSample(each.seconds * 1e6, _session_counters(session, each.info))
+            PingSample(each.seconds * 1e6, _session_tcp_counters(session, each.info))
             for each in session.rtt_samples_since(path.seen)
         ]
         path.seen = session.protocol.link.samples
         return found
 
-    def _needs_ping_burst(self, path: _Path, now: float) -> bool:
+    def _needs_ping_burst(self, path: _PeerPath, now: float) -> bool:
         if path.window.busy or (
             path.burst_at is not None and now - path.burst_at < BURST_PAUSE_SECONDS
         ):
@@ -176,25 +176,27 @@ class PathSampler:
             return True
         newest = path.window.newest_us
         return bool(
-            newest and self._judge and self._judge.may_change_mode(path.session.node_id, newest)
+            newest
+            and self._observer
+            and self._observer.may_change_mode(path.session.node_id, newest)
         )
 
-    def _stream_counters(self) -> dict[str, list[Counters]]:
+    def _stream_counters(self) -> dict[str, list[TcpCounters]]:
         """Return the counters of data connections by peer, within one round's budget."""
         links = list(self._links())
-        found: dict[str, list[Counters]] = {}
+        found: dict[str, list[TcpCounters]] = {}
         budget = STREAMS_PER_ROUND
-        first = self._link_turn % len(links) if links else 0
+        first = self._next_link_index % len(links) if links else 0
         for index, link in enumerate(links[first:] + links[:first]):
             if budget <= 0:
-                self._link_turn = first + index
+                self._next_link_index = first + index
                 break
             streams = link.statistics().streams
             budget -= len(streams) + 1
             found.setdefault(link.peer, []).extend(_tcp_stream_counters(link.link_id, streams))
         return found
 
-    def _expire_paths(self, now: float) -> None:
+    def _drop_stale_paths(self, now: float) -> None:
         old = [
             peer for peer, path in self._paths.items() if now - path.present_at > PATH_TTL_SECONDS
         ]
@@ -204,11 +206,11 @@ class PathSampler:
             old += left[:extra]
         for peer in old:
             del self._paths[peer]
-            if self._judge is not None:
-                self._judge.forget_path(peer)
+            if self._observer is not None:
+                self._observer.forget_path(peer)
 
-    def _measure_path(self, peer: str, path: _Path) -> PathMeasure:
-        rdma = self._judge.rdma_present() if self._judge is not None else None
+    def _measure_path(self, peer: str, path: _PeerPath) -> PathMeasure:
+        rdma = self._observer.rdma_present() if self._observer is not None else None
         return path.window.measure(peer, same_host=path.session.same_host, rdma=bool(rdma))
 
 
@@ -216,14 +218,14 @@ def _peer_host(session: PeerSession) -> str:
     return host_of(session.stream.peer_address)
 
 
-def _session_counters(session: PeerSession, info: TcpInfo | None) -> Counters | None:
-    return None if info is None else _to_counters(("session", session.opened_at), info)
+def _session_tcp_counters(session: PeerSession, info: TcpInfo | None) -> TcpCounters | None:
+    return None if info is None else _tcp_info_to_counters(("session", session.opened_at), info)
 
 
-def _to_counters(
+def _tcp_info_to_counters(
     key: tuple[object, ...], info: TcpInfo | StreamStatistics, base_rtt_us: int = 0
-) -> Counters:
-    return Counters(
+) -> TcpCounters:
+    return TcpCounters(
         key=key,
         rtt_us=info.rtt_us,
         rttvar_us=info.rttvar_us,
@@ -239,8 +241,10 @@ def _to_counters(
     )
 
 
-def _tcp_stream_counters(link_id: bytes, streams: Iterable[StreamStatistics]) -> Iterator[Counters]:
+def _tcp_stream_counters(
+    link_id: bytes, streams: Iterable[StreamStatistics]
+) -> Iterator[TcpCounters]:
     for each in streams:
         # RDMA and Python TLS streams have no TCP statistics.
         if each.mover == "tcp" and each.rtt_us:
-            yield _to_counters((link_id, each.id), each, each.base_rtt_us)
+            yield _tcp_info_to_counters((link_id, each.id), each, each.base_rtt_us)

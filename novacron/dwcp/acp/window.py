@@ -43,7 +43,7 @@ MAX_CONNECTIONS: Final = 1024
 replaced or rarely sampled connection is not counted from zero again."""
 
 
-class Counters(Record):
+class TcpCounters(Record):
     """A connection's lifetime counters and latest measurements; zero where unknown."""
 
     key: Hashable
@@ -69,11 +69,11 @@ class Counters(Record):
 class PingSample(Record):
     ping_us: float
     """The RTT including both event loops."""
-    kernel: Counters | None
+    kernel: TcpCounters | None
     """The connection's counters just after the response."""
 
 
-class _Count(Record):
+class _RoundCounts(Record):
     at: float
     segments: int
     lost: int
@@ -85,14 +85,14 @@ class PathWindow:
     """A sliding window of measurements of one path, with the last *samples* RTTs."""
 
     def __init__(self, samples: int) -> None:
-        self._trips: deque[float] = deque(maxlen=samples)
-        self._counts: deque[_Count] = deque(maxlen=MAX_ROUNDS)
+        self._rtts: deque[float] = deque(maxlen=samples)
+        self._counts: deque[_RoundCounts] = deque(maxlen=MAX_ROUNDS)
         self._rates: deque[tuple[float, int]] = deque(maxlen=MAX_ROUNDS)
-        self._last: dict[Hashable, Counters] = {}
+        self._last: dict[Hashable, TcpCounters] = {}
         self._variation: tuple[float, float] | None = None
         self._from_streams = False
         self._lows: deque[tuple[float, float]] = deque(maxlen=MAX_ROUNDS)
-        self._before: Counters | None = None
+        self._before: TcpCounters | None = None
         self._ecn = False
         self._at = 0.0
         self.busy = False
@@ -102,9 +102,9 @@ class PathWindow:
         self,
         now: float,
         *,
-        trips: Sequence[PingSample],
-        session: Counters | None,
-        streams: Sequence[Counters],
+        pings: Sequence[PingSample],
+        session: TcpCounters | None,
+        streams: Sequence[TcpCounters],
     ) -> bool:
         """Record one sampling round; return whether it yielded an RTT sample.
 
@@ -125,12 +125,12 @@ class PathWindow:
             found = [float(median(each.rtt_us for each in timed))]
             self._variation = now, float(median(each.rttvar_us for each in timed))
             self._from_streams = True
-        elif trips:
-            found = [self._ping_rtt(trip) for trip in trips]
-            newest = trips[-1].kernel
+        elif pings:
+            found = [self._ping_rtt(trip) for trip in pings]
+            newest = pings[-1].kernel
             if newest is not None and newest.rtt_us:
                 self._variation, self._from_streams = (now, float(newest.rttvar_us)), False
-        self._trips.extend(found)
+        self._rtts.extend(found)
         if found:
             self._at = now
             self._update_min_rtt(now, [each for each in timed if not each.limited])
@@ -147,7 +147,7 @@ class PathWindow:
         rates = [rate for _, rate in self._rates]
         return PathMeasure(
             peer=peer,
-            rtt_us=smoothed_rtt(self._trips),
+            rtt_us=smoothed_rtt(self._rtts),
             min_rtt_us=min((low for _, low in self._lows), default=0.0),
             jitter_us=self._jitter(),
             loss=min(lost / segments, 1.0) if segments else 0.0,
@@ -156,7 +156,7 @@ class PathWindow:
             rate_bps=max(rates, default=0),
             same_host=same_host,
             rdma=rdma,
-            samples=len(self._trips),
+            samples=len(self._rtts),
             at=self._at,
             segments=segments,
             rates=len(rates),
@@ -166,9 +166,9 @@ class PathWindow:
     @property
     def newest_us(self) -> float:
         """The latest RTT; 0 before the first sample."""
-        return self._trips[-1] if self._trips else 0.0
+        return self._rtts[-1] if self._rtts else 0.0
 
-    def _update_min_rtt(self, now: float, filling: Sequence[Counters]) -> None:
+    def _update_min_rtt(self, now: float, filling: Sequence[TcpCounters]) -> None:
         """Update the minimum RTT, discounting this node's own queue.
 
         While this node saturates the path, its queue looks like a longer route, so use the lowest
@@ -178,7 +178,7 @@ class PathWindow:
         lows = self._lows
         if not filling:
             lows.clear()
-            lows.append((now, min(self._trips)))
+            lows.append((now, min(self._rtts)))
             return
         lows.append((now, float(min(each.base_rtt_us or each.rtt_us for each in filling))))
         while now - lows[0][0] > OWN_QUEUE_SECONDS:
@@ -193,28 +193,28 @@ class PathWindow:
         kernel = self._variation[1] if self._variation is not None else None
         if kernel is not None and self._from_streams:
             return kernel
-        if len(self._trips) < 2:
+        if len(self._rtts) < 2:
             return kernel or 0.0
-        mean = fmean(self._trips)
-        own = fmean(abs(each - mean) for each in self._trips)
+        mean = fmean(self._rtts)
+        own = fmean(abs(each - mean) for each in self._rtts)
         return own if kernel is None else min(own, kernel)
 
-    def _ping_rtt(self, trip: PingSample) -> float:
+    def _ping_rtt(self, ping: PingSample) -> float:
         """Return the RTT of one ping, excluding event loop delays."""
-        after = trip.kernel
+        after = ping.kernel
         if after is None or not after.rtt_us:
-            return trip.ping_us
+            return ping.ping_us
         before, self._before = self._before, after
         if before is None or before.key != after.key:
-            return min(trip.ping_us, _max_plausible_rtt(after))
+            return min(ping.ping_us, _max_plausible_rtt(after))
         count = after.delivered - before.delivered
         if not 0 < count <= MAX_PING_SEGMENTS:
-            return min(trip.ping_us, _max_plausible_rtt(after))
+            return min(ping.ping_us, _max_plausible_rtt(after))
         return min(
-            trip.ping_us, max(_raw_rtt(before.rtt_us, after.rtt_us, count), after.min_rtt_us)
+            ping.ping_us, max(_raw_rtt(before.rtt_us, after.rtt_us, count), after.min_rtt_us)
         )
 
-    def _accumulate(self, now: float, connections: Sequence[Counters]) -> dict[Hashable, int]:
+    def _accumulate(self, now: float, connections: Sequence[TcpCounters]) -> dict[Hashable, int]:
         """Accumulate counter deltas; return the newly delivered segments by connection."""
         moved: dict[Hashable, int] = {}
         segments = lost = marked = 0
@@ -238,7 +238,7 @@ class PathWindow:
             self._ecn = any(each.ecn for each in connections)
         delivered = sum(moved.values())
         if segments > 0 or delivered > 0:
-            self._counts.append(_Count(now, segments, lost, delivered, marked))
+            self._counts.append(_RoundCounts(now, segments, lost, delivered, marked))
         return moved
 
     def _expire_samples(self, now: float) -> None:
@@ -256,13 +256,13 @@ def _raw_rtt(before_us: float, after_us: float, count: int) -> float:
     return (after_us - before_us * rest) / (1 - rest)
 
 
-def _max_plausible_rtt(kernel: Counters) -> float:
+def _max_plausible_rtt(kernel: TcpCounters) -> float:
     return float(kernel.rtt_us + MAX_DEVIATIONS * kernel.rttvar_us)
 
 
-def smoothed_rtt(trips: Sequence[float]) -> float:
+def smoothed_rtt(rtts: Sequence[float]) -> float:
     """Return the exponentially weighted moving average of RTTs, or 0 if there are none."""
     found = 0.0
-    for index, each in enumerate(trips):
+    for index, each in enumerate(rtts):
         found = each if index == 0 else found + GAIN * (each - found)
     return found

@@ -12,14 +12,14 @@ import trio
 from novacron._native import hde
 from novacron.config.schema import DwcpSettings
 from novacron.dwcp.amst.links.address_book import AddressBook
-from novacron.dwcp.amst.links.congestion import Congestion
+from novacron.dwcp.amst.links.congestion import CongestionControl
 from novacron.dwcp.amst.links.listener import DataListener, open_data_listener
 from novacron.dwcp.amst.links.native import NativeEngine, NativeLink
 from novacron.dwcp.amst.links.negotiation import V1, V3
-from novacron.dwcp.amst.links.rdma import Rdma
-from novacron.dwcp.amst.links.registry import Links
-from novacron.dwcp.amst.links.supervisor import Supervisor
-from novacron.dwcp.amst.transfers.context import Context
+from novacron.dwcp.amst.links.rdma import RdmaDevice
+from novacron.dwcp.amst.links.registry import LinkRegistry
+from novacron.dwcp.amst.links.supervisor import LinkSupervisor
+from novacron.dwcp.amst.transfers.context import TransferContext
 from novacron.dwcp.amst.transfers.transfers import Transfers
 from novacron.dwcp.hde.messages import MessageCodec
 from novacron.environment.path import PathMeasure
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from novacron.dwcp.amst.links.v1.connections import V1Connections
 
 
-class Amst:
+class TransportService:
     """Owns a node's AMST engine, data listener, links and transfers.
 
     Call :meth:`open_engine`, then :meth:`open`, and always :meth:`aclose`. *fallback* is the reason
@@ -58,13 +58,13 @@ class Amst:
         self._v1_only = fallback is not None or amst.protocol == "v1"
         self._engine: NativeEngine | None = None
         self._listener: DataListener | None = None
-        self._congestion = Congestion(
+        self._congestion = CongestionControl(
             amst.congestion, dctcp=settings.acp.dctcp, path=path, mode_of=mode_of
         )
-        self._rdma = Rdma(
+        self._rdma = RdmaDevice(
             enabled=amst.rdma == "auto" and not self._v1_only, device=amst.rdma_device
         )
-        self._links: Links | None = None
+        self._links: LinkRegistry | None = None
         self._nursery: trio.Nursery | None = None
         self._v1_connections: V1Connections | None = None
         self._transfers: Transfers | None = None
@@ -73,7 +73,7 @@ class Amst:
         self.port = 0
 
     @property
-    def links(self) -> Links:
+    def links(self) -> LinkRegistry:
         assert self._links is not None
         return self._links
 
@@ -82,10 +82,10 @@ class Amst:
         assert self._transfers is not None
         return self._transfers
 
-    def limit(self, bytes_per_second: int) -> None:
+    def set_rate_limit(self, bytes_per_second: int) -> None:
         self._limit_bps = bytes_per_second
         if self._engine is not None:
-            self._engine.limit(bytes_per_second)
+            self._engine.set_rate_limit(bytes_per_second)
         if self._v1_connections is not None:
             self._v1_connections.node_limit.set_rate(bytes_per_second)
 
@@ -120,7 +120,7 @@ class Amst:
             for descriptor in listener.filenos:
                 self._congestion.prepare_listener(descriptor)
         self._nursery = nursery
-        links = self._links = Links(
+        links = self._links = LinkRegistry(
             self._network,
             self._settings,
             mode=self._dwcp.mode,
@@ -131,15 +131,17 @@ class Amst:
             rdma=self._rdma,
             versions=self._supported_versions(),
             codecs=self._codecs(),
-            open_v1=self._open_v1,
+            open_v1=self._create_v1_supervisor,
             mode_of=self._mode_of,
             acp=self._dwcp.acp,
         )
         self._network.watch_expulsions(links.expel)
         await links.start(nursery, listener.port)
-        context = Context(self._network, links, data, self._dwcp, reserve_bytes, self._codec)
+        context = TransferContext(
+            self._network, links, data, self._dwcp, reserve_bytes, self._codec
+        )
         self._transfers = Transfers(context)
-        await nursery.start(self._serve, listener)
+        await nursery.start(self._run_data_listener, listener)
         await self._transfers.start(nursery)
 
     def _supported_versions(self) -> tuple[int, ...]:
@@ -165,10 +167,10 @@ class Amst:
         assert self._v1_connections is not None
         return self._v1_connections
 
-    async def _open_v1(self, *arguments: Any) -> Supervisor:
+    async def _create_v1_supervisor(self, *arguments: Any) -> LinkSupervisor:
         return await (await self._load_v1()).create_supervisor(*arguments)
 
-    async def _accept_v1(self, connection: trio.socket.SocketType, address: Any) -> None:
+    async def _accept_v1_connection(self, connection: trio.socket.SocketType, address: Any) -> None:
         await (await self._load_v1()).accept(connection, address)
 
     def _find_native_link(self, link_id: bytes) -> NativeLink | None:
@@ -176,12 +178,14 @@ class Amst:
         link = self.links.find(link_id)
         return link if isinstance(link, NativeLink) else None
 
-    async def _serve(self, listener: DataListener, *, task_status: trio.TaskStatus[None]) -> None:
+    async def _run_data_listener(
+        self, listener: DataListener, *, task_status: trio.TaskStatus[None]
+    ) -> None:
         self.listening = True
         try:
             await listener.run(
                 find_link=self._find_native_link,
-                serve_tls=self._accept_v1,
+                serve_tls=self._accept_v1_connection,
                 prepare=self._congestion.apply,
                 prepare_stream=self.links.accept,
                 task_status=task_status,
@@ -223,7 +227,7 @@ class Amst:
             "encryption": self._encryption_status(got),
             "rdma": {
                 "wanted": settings.rdma,
-                "got": self._rdma.device or "off",
+                "got": self._rdma.device_name or "off",
                 "why": self._rdma.why,
             },
             "congestion": congestion._asdict() if congestion is not None else None,

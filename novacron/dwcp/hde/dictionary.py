@@ -28,14 +28,14 @@ FIRST_RETRAINED_ID: Final = 0x8000
 KEY: Final = "dwcp.hde.dictionary"
 
 
-class Dictionary(Record):
+class ZstdDictionary(Record):
     id: int
     digest: bytes  # SHA-256
     content: bytes  # the raw zstd dictionary
     path: str
 
     @property
-    def retrained(self) -> bool:
+    def is_operator_trained(self) -> bool:
         return self.id >= FIRST_RETRAINED_ID
 
 
@@ -50,7 +50,7 @@ def serialize_dictionary(id: int, content: bytes) -> bytes:
     return HEADER.pack(MAGIC, FORMAT, id, len(content), digest) + content
 
 
-def read_dictionary(path: Path, *, key: str = "") -> Dictionary:
+def read_dictionary(path: Path, *, key: str = "") -> ZstdDictionary:
     """Read and verify a dictionary file; raise DictionaryError naming config *key*. Blocks."""
     try:
         with path.open("rb") as file:
@@ -78,7 +78,7 @@ def read_dictionary(path: Path, *, key: str = "") -> Dictionary:
     elif id == 0 or (id >= FIRST_RETRAINED_ID and id != retrained_id(content)):
         fault = f"invalid dictionary id {id}"
     else:
-        return Dictionary(id, digest, content, str(path))
+        return ZstdDictionary(id, digest, content, str(path))
     raise _dictionary_error(path, fault, key)
 
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from novacron.dwcp.hde.dictionary import (
     KEY,
-    Dictionary,
+    ZstdDictionary,
     read_dictionary,
     shipped_paths,
 )
@@ -44,7 +44,7 @@ LEVEL: Final = 6
 class _ZstdContexts:
     """The zstd compressor and decompressor for one dictionary; not thread-safe."""
 
-    def __init__(self, module: Any, dictionary: Dictionary) -> None:
+    def __init__(self, module: Any, dictionary: ZstdDictionary) -> None:
         self.dictionary = dictionary
         data = module.ZstdCompressionDict(dictionary.content, dict_type=module.DICT_TYPE_FULLDICT)
         self.compressor: zstandard.ZstdCompressor = module.ZstdCompressor(
@@ -93,7 +93,7 @@ class MessageCodec:
             )
             return
         self._module = zstandard
-        self._retrained_digest = self._digest_on_disk()
+        self._retrained_digest = self._dictionary_file_digest()
         paths = [(path, "") for path in shipped_paths()]
         if self.retrained:
             paths.append((Path(self.retrained), KEY))
@@ -107,15 +107,15 @@ class MessageCodec:
         """Return whether the operator's dictionary file changed since it was loaded. Blocks."""
         if not self.loaded or self._module is None:
             return False
-        return self._digest_on_disk() != self._retrained_digest
+        return self._dictionary_file_digest() != self._retrained_digest
 
-    def _digest_on_disk(self) -> bytes | None:
+    def _dictionary_file_digest(self) -> bytes | None:
         try:
             return read_dictionary(Path(self.retrained)).digest if self.retrained else None
         except DictionaryError:
             return None
 
-    def add(self, found: Dictionary) -> None:
+    def add(self, found: ZstdDictionary) -> None:
         """Add a dictionary after :meth:`load`; raise DictionaryError if zstd cannot use it."""
         if self._module is None:
             raise DictionaryError("cannot use compression dictionaries", why="zstandard is missing")
@@ -134,7 +134,7 @@ class MessageCodec:
         return ".".join(map(str, self._module.ZSTD_VERSION))
 
     @property
-    def dictionaries(self) -> Sequence[Dictionary]:
+    def dictionaries(self) -> Sequence[ZstdDictionary]:
         return [pair.dictionary for pair in self._contexts.values()]
 
     def best_shared_id(self, held: Mapping[int, bytes]) -> int:
@@ -163,48 +163,52 @@ class MessageCodec:
         Raises:
           CodedMessageError: the message is invalid or uses an unknown dictionary.
         """
-        if not is_encoded(body):
+        if not is_compressed_message(body):
             return body
         if len(body) < HEADER.size:
-            raise _decode_error(f"the header is truncated after {len(body)} bytes")
+            raise _invalid_compression_error(f"the header is truncated after {len(body)} bytes")
         _, format, dictionary = HEADER.unpack_from(body)
         if format != FORMAT:
-            raise _decode_error(f"unsupported format {format}, expected {FORMAT}")
+            raise _invalid_compression_error(f"unsupported format {format}, expected {FORMAT}")
         pair = self._contexts.get(dictionary)
         if pair is None:
-            raise _decode_error(f"unknown dictionary {dictionary}")
+            raise _invalid_compression_error(f"unknown dictionary {dictionary}")
         frame = FRAME_MAGIC + body[HEADER.size :]
         try:
             declared = self._module.get_frame_parameters(frame)
         except self._module.ZstdError as exc:
-            raise _decode_error(f"invalid zstd frame header: {exc}") from exc
+            raise _invalid_compression_error(f"invalid zstd frame header: {exc}") from exc
         size = declared.content_size
         if size == self._module.CONTENTSIZE_UNKNOWN:
-            raise _decode_error("the frame does not declare its content size")
+            raise _invalid_compression_error("the frame does not declare its content size")
         if size > MAX_BYTES:
-            raise _decode_error(
+            raise _invalid_compression_error(
                 f"the declared size of {size} bytes exceeds the limit of {MAX_BYTES}"
             )
         if size > MAX_RATIO * len(body):
-            raise _decode_error(
+            raise _invalid_compression_error(
                 f"expanding {len(body)} bytes to {size} exceeds the ratio limit of {MAX_RATIO}"
             )
         if declared.dict_id or declared.window_size > MAX_BYTES:
-            raise _decode_error("the frame requires another dictionary or too large a window")
+            raise _invalid_compression_error(
+                "the frame requires another dictionary or too large a window"
+            )
         try:
             message = pair.decompressor.decompress(
                 frame, max_output_size=size, allow_extra_data=False
             )
         except (self._module.ZstdError, ValueError) as exc:
-            raise _decode_error(str(exc)) from exc
+            raise _invalid_compression_error(str(exc)) from exc
         if len(message) != size:
-            raise _decode_error(f"the frame declares {size} bytes but contains {len(message)}")
+            raise _invalid_compression_error(
+                f"the frame declares {size} bytes but contains {len(message)}"
+            )
         return message
 
 
-def is_encoded(body: bytes) -> bool:
+def is_compressed_message(body: bytes) -> bool:
     return body[:1] == b"\xc1"
 
 
-def _decode_error(why: str) -> CodedMessageError:
+def _invalid_compression_error(why: str) -> CodedMessageError:
     return CodedMessageError("the peer sent an invalid compressed message", why=why)

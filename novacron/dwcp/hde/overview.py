@@ -7,7 +7,7 @@ from typing import Any
 
 from novacron._native import hde
 from novacron.config.schema import HdeSettings
-from novacron.dwcp.hde.dictionary import Dictionary
+from novacron.dwcp.hde.dictionary import ZstdDictionary
 from novacron.dwcp.hde.messages import MessageCodec
 from novacron.errors import NativeError
 
@@ -38,10 +38,10 @@ def codecs() -> list[dict[str, str]]:
         return [{"codec": name, "version": "", "why": str(exc)} for name in hde.CODECS[1:]]
 
 
-def _describe_dictionary(one: Dictionary) -> dict[str, Any]:
+def _describe_dictionary(one: ZstdDictionary) -> dict[str, Any]:
     return {
         "id": one.id,
-        "origin": "retrained" if one.retrained else "shipped",
+        "origin": "retrained" if one.is_operator_trained else "shipped",
         "bytes": len(one.content),
         "sha256": one.digest.hex(),
         "file": str(Path(one.path)),

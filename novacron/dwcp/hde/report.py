@@ -22,15 +22,15 @@ REASONS: Final = (
 MAX_DECISIONS: Final = 32
 
 
-class Coded(Record):
+class CodecTotals(Record):
     """The chunks, content bytes and wire bytes of one encoding."""
 
     chunks: int = 0
     bytes: int = 0
     wire_bytes: int = 0
 
-    def plus(self, other: Coded) -> Coded:
-        return Coded(
+    def plus(self, other: CodecTotals) -> CodecTotals:
+        return CodecTotals(
             self.chunks + other.chunks,
             self.bytes + other.bytes,
             self.wire_bytes + other.wire_bytes,
@@ -70,16 +70,16 @@ class Decision(Record):
 
 
 ENCODINGS: Final = ("zero", "raw", "lz4", "zstd", "delta")
-"""The report's :class:`Coded` fields, in order."""
+"""The report's :class:`CodecTotals` fields, in order."""
 
 
-class CodingReport(Record):
-    zero: Coded = Coded()
+class CompressionReport(Record):
+    zero: CodecTotals = CodecTotals()
     """All-zero chunks, which are not sent."""
-    raw: Coded = Coded()
-    lz4: Coded = Coded()
-    zstd: Coded = Coded()
-    delta: Coded = Coded()
+    raw: CodecTotals = CodecTotals()
+    lz4: CodecTotals = CodecTotals()
+    zstd: CodecTotals = CodecTotals()
+    delta: CodecTotals = CodecTotals()
     """Chunks sent as deltas; also counted under their codec above."""
     refused_bases: int = 0
     """Chunks resent in full because the receiver's base differed."""
@@ -99,9 +99,9 @@ class CodingReport(Record):
         """The encoded size, excluding headers and including retransmissions."""
         return self.raw.wire_bytes + self.lz4.wire_bytes + self.zstd.wire_bytes
 
-    def plus(self, other: CodingReport) -> CodingReport:
+    def plus(self, other: CompressionReport) -> CompressionReport:
         decisions = sorted((*self.decisions, *other.decisions), key=lambda one: one.at)
-        return CodingReport(
+        return CompressionReport(
             self.zero.plus(other.zero),
             self.raw.plus(other.raw),
             self.lz4.plus(other.lz4),
@@ -133,15 +133,18 @@ class CodingReport(Record):
         }
 
     @classmethod
-    def from_json(cls, document: Mapping[str, Any]) -> CodingReport:
+    def from_json(cls, document: Mapping[str, Any]) -> CompressionReport:
         """Parse a report from :meth:`as_json` or an empty mapping; raise ValueError if invalid."""
         if not document:
             return EMPTY_REPORT
         try:
             return cls(
-                **{encoding: _parse_record(Coded, document[encoding]) for encoding in ENCODINGS},
-                refused_bases=_parse_number(document["refused_bases"], int),
-                budget_chunks=_parse_number(document["budget_chunks"], int),
+                **{
+                    encoding: _parse_record(CodecTotals, document[encoding])
+                    for encoding in ENCODINGS
+                },
+                refused_bases=_parse_json_number(document["refused_bases"], int),
+                budget_chunks=_parse_json_number(document["budget_chunks"], int),
                 cpu_seconds=_parse_record(StageSeconds, document["cpu_seconds"]),
                 decisions=tuple(
                     _parse_record(Decision, one) for one in document["decisions"][-MAX_DECISIONS:]
@@ -151,7 +154,7 @@ class CodingReport(Record):
             raise ValueError("invalid compression report") from exc
 
 
-EMPTY_REPORT: Final = CodingReport()
+EMPTY_REPORT: Final = CompressionReport()
 
 
 def _parse_record(kind: type[R], values: Mapping[str, Any]) -> R:
@@ -164,11 +167,11 @@ def _parse_record(kind: type[R], values: Mapping[str, Any]) -> R:
                 raise ValueError(f"{name} is not a string")
             found[name] = value
         else:
-            found[name] = _parse_number(value, int if of == "int" else float)
+            found[name] = _parse_json_number(value, int if of == "int" else float)
     return kind(**found)
 
 
-def _parse_number(value: Any, kind: type[int] | type[float]) -> Any:
+def _parse_json_number(value: Any, kind: type[int] | type[float]) -> Any:
     # A bool is an int to isinstance, and a whole number is a float to JSON.
     if type(value) is not int and (kind is int or type(value) is not float):
         raise ValueError(f"{value!r} is not a valid number")

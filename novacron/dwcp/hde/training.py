@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from novacron.dwcp.hde import dictionary
-from novacron.dwcp.hde.dictionary import Dictionary, retrained_id
+from novacron.dwcp.hde.dictionary import ZstdDictionary, retrained_id
 from novacron.dwcp.hde.errors import TrainingError
 from novacron.dwcp.hde.messages import MAX_BYTES, MessageCodec
 from novacron.record import Record
@@ -38,7 +38,7 @@ class Gain(Record):
 
 
 class Trained(Record):
-    dictionary: Dictionary
+    dictionary: ZstdDictionary
     samples: int
     gain: Gain
 
@@ -80,8 +80,10 @@ def train(messages: Sequence[bytes], size: int = DEFAULT_BYTES) -> Trained:
             remedy="collect more messages, or choose a smaller --size",
         )
     content = train_content(used, size)
-    made = Dictionary(retrained_id(content), hashlib.sha256(content).digest(), content, "(trained)")
-    return Trained(made, len(used), measure_gain(made, held_out))
+    trained = ZstdDictionary(
+        retrained_id(content), hashlib.sha256(content).digest(), content, "(trained)"
+    )
+    return Trained(trained, len(used), measure_compression_gain(trained, held_out))
 
 
 def train_content(messages: Sequence[bytes], size: int) -> bytes:
@@ -102,7 +104,7 @@ def train_content(messages: Sequence[bytes], size: int) -> bytes:
     return content
 
 
-def measure_gain(trained: Dictionary, messages: Iterable[bytes]) -> Gain:
+def measure_compression_gain(trained: ZstdDictionary, messages: Iterable[bytes]) -> Gain:
     codec = MessageCodec()
     codec.load()
     shipped = codec.best_shared_id({one.id: one.digest for one in codec.dictionaries})

@@ -24,7 +24,7 @@ GROWTH_RATIO: Final = 0.1
 """The initial relative step for probing a link with spare capacity."""
 
 
-class Claim(Record):
+class BandwidthClaim(Record):
     """A transfer's or migration's demand on its link, in wire bytes and bytes per second."""
 
     weight: float
@@ -35,7 +35,7 @@ class Claim(Record):
     ceiling: float = math.inf
 
     @property
-    def guaranteed(self) -> bool:
+    def has_floor_or_deadline(self) -> bool:
         return self.seconds is not None or self.floor > 0
 
     @property
@@ -43,18 +43,18 @@ class Claim(Record):
         """The rate needed to meet the deadline."""
         if self.seconds is None:
             return 0.0
-        within = DEADLINE_FRACTION * self.seconds - CLOSING_SECONDS
-        return self.left_bytes / within if within > 0 else math.inf
+        available_seconds = DEADLINE_FRACTION * self.seconds - CLOSING_SECONDS
+        return self.left_bytes / available_seconds if available_seconds > 0 else math.inf
 
 
-def allocate(claims: Sequence[Claim], low: float, median: float) -> list[float]:
+def allocate(claims: Sequence[BandwidthClaim], low: float, median: float) -> list[float]:
     """Return each claim's rate; under overload, serve floors in order, then earliest deadline."""
     caution = max(1 + GROWTH_RATIO, median / max(low, 1.0))
     least = [min(claim.ceiling, UNRESERVED_FRACTION * median / len(claims)) for claim in claims]
-    wishes = [(index, claim.floor) for index, claim in enumerate(claims)]
-    wishes += [(index, claims[index].required_rate) for index in _by_deadline(claims)]
+    demands = [(index, claim.floor) for index, claim in enumerate(claims)]
+    demands += [(index, claims[index].required_rate) for index in _indexes_by_deadline(claims)]
     free = median - sum(least)
-    for index, rate in wishes:
+    for index, rate in demands:
         more = max(0.0, min(free, min(rate * caution, claims[index].ceiling) - least[index]))
         least[index] += more
         free -= more
@@ -71,7 +71,7 @@ def allocate(claims: Sequence[Claim], low: float, median: float) -> list[float]:
     return rates_at_level(below)
 
 
-def _by_deadline(claims: Sequence[Claim]) -> list[int]:
+def _indexes_by_deadline(claims: Sequence[BandwidthClaim]) -> list[int]:
     due = [(c.seconds <= 0, c.seconds, i) for i, c in enumerate(claims) if c.seconds is not None]
     return [index for *_, index in sorted(due)]
 
@@ -86,10 +86,16 @@ class Allocator:
         self._limiting = False
 
     def limits(
-        self, claims: Sequence[Claim], low: float, median: float, *, used: float, loaded: bool
+        self,
+        claims: Sequence[BandwidthClaim],
+        low: float,
+        median: float,
+        *,
+        used: float,
+        loaded: bool,
     ) -> list[int]:
         """Return each claim's rate limit (0 for none), given the link's last second."""
-        guaranteed = [index for index, claim in enumerate(claims) if claim.guaranteed]
+        guaranteed = [index for index, claim in enumerate(claims) if claim.has_floor_or_deadline]
         held, self._limiting = self._limiting, bool(guaranteed) and len(claims) > 1 and median > 0
         if not self._limiting:
             self._spare, self._growth = 0.0, GROWTH_RATIO

@@ -13,7 +13,7 @@ import numpy
 
 from novacron.dwcp.pba import experts
 from novacron.dwcp.pba.experts import HORIZONS, WINDOW_SECONDS, Array
-from novacron.dwcp.pba.model import HEADS, HIDDEN_UNITS, Model
+from novacron.dwcp.pba.model import HEADS, HIDDEN_UNITS, LstmModel
 
 EXPERTS = ("last", "ewma", "ar", "lstm")
 LSTM = EXPERTS.index("lstm")
@@ -51,7 +51,7 @@ _WIDTHS = numpy.array([1.4, 1.7, 1.9, 2.1, 2.2, 2.0, 1.5])
 _STRETCHES = (-2.0, 10.0)
 
 
-def advance(links: Array, rates: Array, model: Model | None) -> Array:
+def advance(links: Array, rates: Array, model: LstmModel | None) -> Array:
     """Add one rate sample per link; return mean and quantiles by link, head and horizon."""
     experts.learn(links, rates)
     unit = experts.spread(links)

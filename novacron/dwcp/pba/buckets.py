@@ -16,7 +16,7 @@ _BUDGET_TOLERANCE = 0.15
 _MAX_RUNS = 256
 
 
-class Bucket:
+class TokenBucketEstimator:
     """A link's token bucket, estimated from its rate drops; rates are in bytes per second."""
 
     def __init__(self) -> None:
@@ -50,7 +50,7 @@ class Bucket:
             len(self._recent) == self._recent.maxlen
             and rate < _DROP_RATIO * self._recent[_BEFORE_SECONDS - 1]
         ):
-            self._learn_drop()
+            self._learn_from_rate_drop()
 
     def record_idle(self, seconds: float) -> None:
         self._runs[-1][1] += seconds
@@ -80,7 +80,7 @@ class Bucket:
             self._budgets.clear()
             self._contradictions, self.throttled = 0, False
 
-    def _learn_drop(self) -> None:
+    def _learn_from_rate_drop(self) -> None:
         recent = list(self._recent)
         before, after = sorted(recent[:_BEFORE_SECONDS])[3:-3], sorted(recent[-_AFTER_SECONDS:])
         high, low = median(before), median(after)

@@ -8,11 +8,11 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from novacron.component import JsonObject
-from novacron.dwcp.pba.allocation import Claim
-from novacron.dwcp.rates import Meter
+from novacron.dwcp.pba.allocation import BandwidthClaim
+from novacron.dwcp.rates import RateMeter
 
 if TYPE_CHECKING:
-    from novacron.dwcp.amst.transfers.outgoing import Outgoing
+    from novacron.dwcp.amst.transfers.outgoing import OutgoingTransfer
     from novacron.dwcp.link import Transmission
 
 MIGRATION_WEIGHT: Final = 64
@@ -21,7 +21,7 @@ MIN_LEFT_FRACTION: Final = 0.2
 """Fraction of a migration's estimated size that always counts as remaining."""
 
 
-class Flow(ABC):
+class BandwidthFlow(ABC):
     """A consumer of link bandwidth; rates are wire bytes per second."""
 
     kind: ClassVar[str]
@@ -35,21 +35,21 @@ class Flow(ABC):
         self.rate_bps = 0.0
         self.held_bps = 0
         """The rate limit imposed to protect other flows; 0 for none."""
-        self._meter = Meter()
+        self._meter = RateMeter()
 
     @abstractmethod
     def sent_bytes(self) -> int: ...
 
     @abstractmethod
-    def claim(self) -> Claim:
+    def bandwidth_claim(self) -> BandwidthClaim:
         """Return the flow's demand for bandwidth: weight, bytes left, deadline and floor."""
 
     @abstractmethod
-    def set_cap(self, rate: int) -> None:
+    def set_rate_cap(self, rate: int) -> None:
         """Cap the flow's send rate; 0 removes the cap."""
 
-    def measure(self, now: float) -> None:
-        self._meter.record(now, self.sent_bytes())
+    def update_send_rate(self, now: float) -> None:
+        self._meter.add_sample(now, self.sent_bytes())
         self.rate_bps = self._meter.rate(now)
 
     def view(self) -> JsonObject:
@@ -57,15 +57,17 @@ class Flow(ABC):
         names = ("kind", "name", "rate_bps", "held_bps", "floor_bps", "deadline_at")
         return {name: getattr(self, name) for name in names}
 
-    def _build_claim(self, weight: float, left_bytes: float, limit_bps: int = 0) -> Claim:
+    def _build_bandwidth_claim(
+        self, weight: float, left_bytes: float, limit_bps: int = 0
+    ) -> BandwidthClaim:
         seconds = None if self.deadline_at is None else self.deadline_at - time.time()
-        return Claim(weight, left_bytes, seconds, self.floor_bps, limit_bps or math.inf)
+        return BandwidthClaim(weight, left_bytes, seconds, self.floor_bps, limit_bps or math.inf)
 
 
-class TransferFlow(Flow):
+class TransferFlow(BandwidthFlow):
     kind: ClassVar[str] = "transfer"
 
-    def __init__(self, transfer: Outgoing, weight: int) -> None:
+    def __init__(self, transfer: OutgoingTransfer, weight: int) -> None:
         self._transfer = transfer
         self._weight = weight
         super().__init__(
@@ -77,24 +79,24 @@ class TransferFlow(Flow):
 
     def _wire_ratio(self) -> float:
         """Return the ratio of wire bytes to content bytes so far."""
-        return 1 / (self._transfer.counters.coding().ratio or 1)
+        return 1 / (self._transfer.counters.compression_report().ratio or 1)
 
     def sent_bytes(self) -> int:
         return round(self._transfer.counters.progress().moved_bytes * self._wire_ratio())
 
-    def claim(self) -> Claim:
+    def bandwidth_claim(self) -> BandwidthClaim:
         transfer = self._transfer
         # Uncompressed size: the ratio so far does not predict the rest.
         left = max(0, transfer.counters.bytes_total - transfer.counters.completed()[1])
-        return self._build_claim(self._weight, left, transfer.options.limit_bps)
+        return self._build_bandwidth_claim(self._weight, left, transfer.options.limit_bps)
 
-    def set_cap(self, rate: int) -> None:
+    def set_rate_cap(self, rate: int) -> None:
         if rate != self.held_bps:
             self.held_bps = rate
             self._transfer.throttle.set_cap(rate)
 
 
-class MigrationFlow(Flow):
+class MigrationFlow(BandwidthFlow):
     kind: ClassVar[str] = "move"
 
     def __init__(
@@ -113,7 +115,7 @@ class MigrationFlow(Flow):
         self._began = 0.0
         super().__init__(peer, name, deadline_at, floor_bps)
 
-    def add(self, stream: Transmission) -> None:
+    def add_stream(self, stream: Transmission) -> None:
         self._began = self._began or time.monotonic()
         self._streams[stream] = 0
         stream.limit(self.held_bps)
@@ -125,16 +127,16 @@ class MigrationFlow(Flow):
     def begin_final_phase(self) -> None:
         """Remove the migration's cap for good: it would throttle the guest or extend downtime."""
         self._closing = True
-        self.set_cap(0)
+        self.set_rate_cap(0)
 
     def sent_bytes(self) -> int:
         return sum(stream.progress().moved_bytes for stream in self._streams)
 
-    def claim(self) -> Claim:
+    def bandwidth_claim(self) -> BandwidthClaim:
         left = max(self._size_bytes - self.sent_bytes(), MIN_LEFT_FRACTION * self._size_bytes)
-        return self._build_claim(MIGRATION_WEIGHT, left)
+        return self._build_bandwidth_claim(MIGRATION_WEIGHT, left)
 
-    def set_cap(self, rate: int) -> None:
+    def set_rate_cap(self, rate: int) -> None:
         before, self.held_bps = self.held_bps, 0 if self._closing else rate
         if not before and not self.held_bps:
             return

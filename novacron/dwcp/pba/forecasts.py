@@ -20,8 +20,8 @@ from novacron.errors import DatabaseError
 from novacron.record import Record
 
 if TYPE_CHECKING:
-    from novacron.dwcp.pba.model import Model
-    from novacron.dwcp.pba.predictor import Forecast, Predictor
+    from novacron.dwcp.pba.model import LstmModel
+    from novacron.dwcp.pba.predictor import BandwidthPredictor, Forecast
 
 logger = logging.getLogger("novacron.dwcp")
 
@@ -74,12 +74,12 @@ class LinkForecasts:
         self._open = self._failing = False
         self._unsaved: list[tuple[str, Point]] = []
         self._observed_until: dict[str, float] = {}
-        self._model: Model | None = None
-        self._predictor: Predictor | None = None
+        self._model: LstmModel | None = None
+        self._predictor: BandwidthPredictor | None = None
         self._lock = trio.Lock()
         self._file_lock = trio.Lock()
 
-    async def set_model(self, model: Model | None) -> None:
+    async def set_model(self, model: LstmModel | None) -> None:
         async with self._lock:
             self._model = model
         if self._predictor is not None:
@@ -90,7 +90,9 @@ class LinkForecasts:
         """Record one saturated second per link and update the forecasts."""
         now = time.time()
 
-        def work(predictor: Predictor) -> tuple[dict[str, Forecast], dict[str, Any]]:
+        def observe_and_forecast(
+            predictor: BandwidthPredictor,
+        ) -> tuple[dict[str, Forecast], dict[str, Any]]:
             for peer in rates:
                 self._record_idle(predictor, peer, now)
                 self._observed_until[peer] = now
@@ -99,7 +101,7 @@ class LinkForecasts:
             latency = {"latency_seconds": time.perf_counter() - began}
             return forecasts, asdict(predictor.quality()) | latency
 
-        forecasts, self.quality = await self._run_predictor(work)
+        forecasts, self.quality = await self._run_predictor(observe_and_forecast)
         for peer, rate in rates.items():
             before = self.predictions.get(peer)
             low, _, high = before.next_second if before else (None, None, None)
@@ -117,7 +119,7 @@ class LinkForecasts:
         """Update the forecasts of idle links."""
         peers, now = list(self.recent), time.time()
 
-        def work(predictor: Predictor) -> dict[str, Prediction]:
+        def forecast_idle_links(predictor: BandwidthPredictor) -> dict[str, Prediction]:
             for peer in peers:
                 self._record_idle(predictor, peer, now)
             return {
@@ -127,20 +129,20 @@ class LinkForecasts:
             }
 
         if peers:
-            self.predictions.update(await self._run_predictor(work))
+            self.predictions.update(await self._run_predictor(forecast_idle_links))
 
     async def transfer_seconds(self, peer: str, size: float) -> Band | None:
         """Predict the seconds that *size* bytes take on the whole link to *peer*."""
         found = await self._run_predictor(lambda predictor: predictor.transfer_time(peer, size))
         return Band(*found) if found else None
 
-    def _record_idle(self, predictor: Predictor, peer: str, now: float) -> None:
+    def _record_idle(self, predictor: BandwidthPredictor, peer: str, now: float) -> None:
         idle_seconds = now - self._observed_until.get(peer, now)
         if idle_seconds >= IDLE_SECONDS:
             predictor.record_idle(peer, idle_seconds)
             self._observed_until[peer] = now
 
-    async def _run_predictor(self, work: Callable[[Predictor], T]) -> T:
+    async def _run_predictor(self, work: Callable[[BandwidthPredictor], T]) -> T:
         async with self._lock:
             if self._predictor is None:
                 past = {
@@ -150,10 +152,10 @@ class LinkForecasts:
                 self.needed.set()
             return await trio.to_thread.run_sync(work, self._predictor)
 
-    def _create_predictor(self, past: Mapping[str, list[Point]]) -> Predictor:
-        from novacron.dwcp.pba.predictor import Predictor
+    def _create_predictor(self, past: Mapping[str, list[Point]]) -> BandwidthPredictor:
+        from novacron.dwcp.pba.predictor import BandwidthPredictor
 
-        predictor = Predictor(self._model)
+        predictor = BandwidthPredictor(self._model)
         for back in range(max(map(len, past.values()), default=0), 0, -1):
             predictor.observe(
                 {peer: one[-back].rate_bps for peer, one in past.items() if len(one) >= back}
@@ -161,7 +163,7 @@ class LinkForecasts:
         self._observed_until = {peer: points[-1].at for peer, points in past.items()}
         return predictor
 
-    async def load(self) -> None:
+    async def load_history(self) -> None:
         for peer, points in (await self.flush_and_read(RECENT_SAMPLES)).items():
             self.recent.setdefault(peer, deque(points, maxlen=RECENT_SAMPLES))
 

@@ -40,7 +40,7 @@ COMMIT;
     async def add(self, points: Sequence[tuple[str, Point]]) -> None:
         """Store rate samples and delete the oldest beyond the limit; raises DatabaseError."""
 
-        def insert(raw: sqlite3.Connection) -> None:
+        def insert_and_prune_samples(raw: sqlite3.Connection) -> None:
             raw.executemany(
                 "INSERT OR IGNORE INTO sample (peer, at, rate, low, high) VALUES (?, ?, ?, ?, ?)",
                 [(peer, *point) for peer, point in points],
@@ -50,16 +50,16 @@ COMMIT;
                 (MAX_ROWS,),
             )
 
-        await self._change(insert)
+        await self._change(insert_and_prune_samples)
 
     async def latest(self, count: int = MAX_ROWS) -> dict[str, list[Point]]:
         """Return each peer's last *count* samples, oldest first; raises DatabaseError."""
         query = "SELECT at, rate, low, high FROM sample WHERE peer = ? ORDER BY at DESC LIMIT ?"
 
-        def select(raw: sqlite3.Connection) -> dict[str, list[Point]]:
+        def select_latest_samples(raw: sqlite3.Connection) -> dict[str, list[Point]]:
             return {
                 peer: [Point(*row) for row in raw.execute(query, (peer, count))][::-1]
                 for (peer,) in raw.execute("SELECT DISTINCT peer FROM sample").fetchall()
             }
 
-        return await self._call(select)
+        return await self._call(select_latest_samples)

@@ -24,14 +24,14 @@ _MAX_WEIGHT = 1e3
 _MAX_CORRECTION_SPREADS = 50.0
 
 
-class Model:
+class LstmModel:
     """The LSTM bandwidth model; its weights are shared by all links."""
 
     def __init__(self, weights: Mapping[str, Array]) -> None:
         self._weights = weights
 
     @classmethod
-    def from_arrays(cls, arrays: Mapping[str, Array]) -> Model:
+    def from_arrays(cls, arrays: Mapping[str, Array]) -> LstmModel:
         """Build a model from weight arrays; raise ValueError if they are incompatible."""
         for name, shape in SHAPES.items():
             if name not in arrays:
@@ -43,7 +43,7 @@ class Model:
                 raise ValueError(f"the array {name!r} contains invalid weights")
         return cls({name: arrays[name].astype(numpy.float32) for name in SHAPES})
 
-    def arrays(self) -> dict[str, Array]:
+    def copy_weights(self) -> dict[str, Array]:
         return {name: array.copy() for name, array in self._weights.items()}
 
     def check(self) -> None:

@@ -11,9 +11,9 @@ import numpy
 
 from novacron.dwcp.pba import bands
 from novacron.dwcp.pba.bands import EXPERTS, LINK, LSTM
-from novacron.dwcp.pba.buckets import Bucket
+from novacron.dwcp.pba.buckets import TokenBucketEstimator
 from novacron.dwcp.pba.experts import HORIZONS, WINDOW_SECONDS, Array
-from novacron.dwcp.pba.model import Model
+from novacron.dwcp.pba.model import LstmModel
 
 _SCORED_SAMPLES = 1000
 _WARM_UP_SECONDS = 10
@@ -49,29 +49,29 @@ class Quality:
 
 
 @dataclass
-class _Link:
+class _LinkState:
     state: bytearray = field(default_factory=lambda: bytearray(LINK.itemsize))
-    bucket: Bucket = field(default_factory=Bucket)
+    bucket: TokenBucketEstimator = field(default_factory=TokenBucketEstimator)
     idle_seconds: float = 0.0
 
     @property
-    def record(self) -> Array:
+    def as_numpy_record(self) -> Array:
         # Stored as bytes, since numpy concatenates records field by field, much more slowly.
         return numpy.frombuffer(self.state, LINK)
 
 
-class Predictor:
-    def __init__(self, model: Model | None = None) -> None:
+class BandwidthPredictor:
+    def __init__(self, model: LstmModel | None = None) -> None:
         self._model = model
-        self._links: dict[str, _Link] = {}
+        self._links: dict[str, _LinkState] = {}
         self._scores: deque[list[float]] = deque(maxlen=_SCORED_SAMPLES)
 
-    def set_model(self, model: Model | None) -> None:
+    def set_model(self, model: LstmModel | None) -> None:
         """Switch to *model* from the next sample on; None uses only the simple experts."""
         self._model = model
         self._scores.clear()
         for link in self._links.values():
-            bands.reset_model_state(link.record)
+            bands.reset_model_state(link.as_numpy_record)
 
     def observe(self, rates: Mapping[str, float]) -> dict[str, Forecast]:
         """Add one saturated second's rate (bytes/s) per link and return the new forecasts.
@@ -86,7 +86,7 @@ class Predictor:
                 )
         if not rates:
             return {}
-        self._links.update({name: _Link() for name in rates if name not in self._links})
+        self._links.update({name: _LinkState() for name in rates if name not in self._links})
         states = bytearray().join(self._links[name].state for name in rates)
         batch = numpy.frombuffer(states, LINK)
         bands.advance(batch, numpy.array(list(rates.values()), float), self._model)
@@ -137,8 +137,8 @@ class Predictor:
         *simple, learned, coverage = numpy.mean(self._scores, axis=0).tolist()
         return Quality(learned if self._model else None, min(simple), coverage, len(self._scores))
 
-    def _build_forecast(self, link: _Link) -> Forecast:
-        record, rates = link.record[0], _forecast_rates(link)
+    def _build_forecast(self, link: _LinkState) -> Forecast:
+        record, rates = link.as_numpy_record[0], _forecast_rates(link)
         if record["age"] < _WARM_UP_SECONDS:
             why = f"only {record['age']} s of samples"
         elif record["jumped"]:
@@ -160,9 +160,9 @@ class Predictor:
         return Forecast(mean, q10, q50, q90, EXPERTS[record["expert"]], why)
 
 
-def _forecast_rates(link: _Link) -> Array:
+def _forecast_rates(link: _LinkState) -> Array:
     """Return a link's forecast rates by head and horizon, assuming that tokens remain."""
-    rates: Array = link.record["forecast"][0].copy()
+    rates: Array = link.as_numpy_record["forecast"][0].copy()
     if link.idle_seconds:
         # While idle, the short-term forecast decays to the 30 s one.
         passed = min(link.idle_seconds / WINDOW_SECONDS, 1.0)
@@ -176,7 +176,7 @@ def _forecast_rates(link: _Link) -> Array:
     return rates
 
 
-def _transfer_seconds(size: float, rates: Array, bucket: Bucket) -> float:
+def _transfer_seconds(size: float, rates: Array, bucket: TokenBucketEstimator) -> float:
     """Return the seconds to send *size* bytes at the mean *rates* of the next 1, 5 and 30 s."""
     sent = numpy.maximum.accumulate(rates * _LAST[_FROM_NOW])
     seconds = float(numpy.interp(size, [0, *sent], [0, *_LAST[_FROM_NOW]]))

@@ -30,9 +30,9 @@ class LinkSampler:
 
     def __init__(self, now: float, statistics: LinkStatistics) -> None:
         self._last = statistics
-        self._start_sample(now)
+        self._start_sample_interval(now)
 
-    def _start_sample(self, now: float) -> None:
+    def _start_sample_interval(self, now: float) -> None:
         self._since, self._first = now, self._last.counters
         self._polls = self._backlogged = self._acked = self._busy_us = 0
 
@@ -62,5 +62,5 @@ class LinkSampler:
         else:  # RDMA and protocol v1 have no TCP statistics
             sent = max(0, last.wire_sent_bytes - first.wire_sent_bytes)
             loaded = busy and last.sent_bytes > first.sent_bytes
-        self._start_sample(now)
+        self._start_sample_interval(now)
         return Sample(sent / seconds, loaded, last.in_flight_bytes)

@@ -14,17 +14,17 @@ from novacron.component import JsonObject
 from novacron.config.schema import DwcpSettings
 from novacron.data_directory import DataDirectory
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
-from novacron.dwcp.amst.transfers.outgoing import Outgoing
+from novacron.dwcp.amst.transfers.outgoing import OutgoingTransfer
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.link import Link
-from novacron.dwcp.pba.allocation import Allocator, Claim, allocate
-from novacron.dwcp.pba.flows import Flow, MigrationFlow, TransferFlow
+from novacron.dwcp.pba.allocation import Allocator, BandwidthClaim, allocate
+from novacron.dwcp.pba.flows import BandwidthFlow, MigrationFlow, TransferFlow
 from novacron.dwcp.pba.forecasts import Band, LinkForecasts, Prediction
 from novacron.dwcp.pba.history import MAX_ROWS
 from novacron.dwcp.pba.samples import LinkSampler, Sample
 
 if TYPE_CHECKING:
-    from novacron.dwcp.pba.model import Model
+    from novacron.dwcp.pba.model import LstmModel
 
 logger = logging.getLogger("novacron.dwcp")
 
@@ -41,7 +41,7 @@ SENDING_BYTES_PER_SECOND: Final = 16 << 10
 _IDLE_SAMPLE: Final = Sample(0.0, False)
 
 
-class Pba:
+class BandwidthService:
     """Predicts and allocates link bandwidth in :meth:`run`; may be queried at any time."""
 
     def __init__(
@@ -58,11 +58,11 @@ class Pba:
         self._samplers: dict[Link, LinkSampler] = {}
         self._samples: dict[str, Sample] = {}
         self._allocators: dict[str, Allocator] = {}
-        self._transfer_flows: dict[Outgoing, Flow] = {}
+        self._transfer_flows: dict[OutgoingTransfer, BandwidthFlow] = {}
         self._migrations: dict[str, MigrationFlow] = {}
         self._running = trio.Lock()
 
-    async def set_model(self, model: Model | None) -> None:
+    async def set_model(self, model: LstmModel | None) -> None:
         """Switch the prediction model; None uses only the simple experts."""
         await self._forecasts.set_model(model)
 
@@ -92,13 +92,13 @@ class Pba:
         """Add *stream* to the migration whose id ends its service name, if any."""
         flow = self._migrations.get(stream.service.rpartition(".")[2])
         if flow is not None and stream.sending is not None:
-            flow.add(stream.sending)
+            flow.add_stream(stream.sending)
 
     async def predict_rate(self, peer: str, size: float) -> Band | None:
         """Predict the link's bytes per second for sending *size* bytes; None without fresh data."""
         # Samples that end in an outage do not describe a link that has recovered.
         if (
-            not self._is_fresh(peer, MIN_FRESH_SAMPLES)
+            not self._has_recent_samples(peer, MIN_FRESH_SAMPLES)
             or not self._forecasts.recent[peer][-1].rate_bps
         ):
             return None
@@ -109,9 +109,9 @@ class Pba:
             return None
         return Band(*(max(1.0, size / max(seconds, 1e-12)) for seconds in reversed(took)))
 
-    def expected_share(self, peer: str, claim: Claim, rate: Band) -> float:
+    def expected_share(self, peer: str, claim: BandwidthClaim, rate: Band) -> float:
         """Return the fraction of the link that a new *claim* would get beside current flows."""
-        claims = [flow.claim() for flow in self._flows_by_peer().get(peer, ())]
+        claims = [flow.bandwidth_claim() for flow in self._flows_by_peer().get(peer, ())]
         return allocate([*claims, claim], rate.low, rate.median)[-1] / rate.median
 
     def in_flight_bytes(self, peer: str) -> int:
@@ -151,10 +151,10 @@ class Pba:
         """Sample, forecast and allocate until cancelled; transfers do not depend on it."""
         async with self._running:  # the fallback's call may still be running
             try:
-                await self._forecasts.load()
+                await self._forecasts.load_history()
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._save_history_loop)
-                    await self._control_loop()
+                    await self._forecast_and_allocate_loop()
             finally:
                 with trio.CancelScope(shield=True):
                     await self._forecasts.close()
@@ -165,7 +165,7 @@ class Pba:
             await trio.sleep(SAVE_INTERVAL_SECONDS)
             await self._forecasts.save()
 
-    async def _control_loop(self) -> None:
+    async def _forecast_and_allocate_loop(self) -> None:
         failing = False
         began = trio.current_time()
         while True:
@@ -182,7 +182,7 @@ class Pba:
                     logger.exception("bandwidth prediction failed; sharing links by weight")
                 failing = True
                 for flow in (*self._transfer_flows.values(), *self._migrations.values()):
-                    flow.set_cap(0)
+                    flow.set_rate_cap(0)
                 await trio.sleep(1)
 
     async def _sample_links(self, began: float) -> None:
@@ -202,7 +202,8 @@ class Pba:
                 samplers[link].poll(link.statistics())
                 await trio.lowlevel.checkpoint()
         samples = {
-            link.peer: gauge.take_sample(trio.current_time()) for link, gauge in samplers.items()
+            link.peer: sampler.take_sample(trio.current_time())
+            for link, sampler in samplers.items()
         }
         limit = self._settings().amst.limit_bps
         if limit and sum(one.rate for one in samples.values()) >= AT_LIMIT_FRACTION * limit:
@@ -219,9 +220,9 @@ class Pba:
             sample = self._samples.get(peer, _IDLE_SAMPLE)
             low, median = sample.rate / 2, sample.rate
             known = self._forecasts.predictions.get(peer)
-            if known is not None and self._is_fresh(peer, 1):
+            if known is not None and self._has_recent_samples(peer, 1):
                 low, median = known.planning_rates
-            claims = [flow.claim() for flow in flows]
+            claims = [flow.bandwidth_claim() for flow in flows]
             claims = [one._replace(left_bytes=one.left_bytes + sample.in_flight) for one in claims]
             limits = self._allocators[peer].limits(
                 claims,
@@ -231,29 +232,29 @@ class Pba:
                 loaded=sample.loaded,
             )
             for flow, limit in zip(flows, limits, strict=True):
-                flow.measure(now)
-                flow.set_cap(limit)
+                flow.update_send_rate(now)
+                flow.set_rate_cap(limit)
 
-    def _flows_by_peer(self) -> dict[str, list[Flow]]:
+    def _flows_by_peer(self) -> dict[str, list[BandwidthFlow]]:
         """Return the active flows by peer, oldest first."""
         weights = self._settings().acp.weights
         before, self._transfer_flows = self._transfer_flows, {}
         for one in self._transfers():
-            if isinstance(one, Outgoing) and one.state == "moving":
+            if isinstance(one, OutgoingTransfer) and one.state == "moving":
                 weight = getattr(weights, one.options.traffic.name.lower())
                 self._transfer_flows[one] = (
                     before.pop(one) if one in before else TransferFlow(one, weight)
                 )
         for flow in before.values():
-            flow.set_cap(0)
-        found: dict[str, list[Flow]] = {}
+            flow.set_rate_cap(0)
+        found: dict[str, list[BandwidthFlow]] = {}
         for flow in sorted(
             (*self._transfer_flows.values(), *self._migrations.values()), key=lambda one: one.since
         ):
             found.setdefault(flow.peer, []).append(flow)
         return found
 
-    def _is_fresh(self, peer: str, count: int) -> bool:
+    def _has_recent_samples(self, peer: str, count: int) -> bool:
         points = self._forecasts.recent.get(peer)
         return (
             points is not None

@@ -53,7 +53,7 @@ def read_traces(path: Path) -> list[Trace]:
     """
     traces = []
     for name, file in list_files(path).items():
-        kind, rates = _parse_trace(read_lines(file))
+        kind, rates = _parse_bandwidth_trace(read_lines(file))
         if len(rates) > 1:
             traces.append(Trace(name, kind, numpy.asarray(rates, float)))
     if not traces:
@@ -74,23 +74,27 @@ def read_lines(file: Path) -> list[str]:
     if file.stat().st_size > MAX_FILE_BYTES:
         return []
     content = text.as_utf8(file.read_bytes()).decode(errors="replace").lower().replace('"', "")
-    return [kept for line in content.splitlines() if (kept := line.strip().rstrip(",; \t"))]
+    return [stripped for line in content.splitlines() if (stripped := line.strip().rstrip(",; \t"))]
 
 
-def _parse_trace(lines: list[str]) -> tuple[str, Sequence[float] | Array]:
+def _parse_bandwidth_trace(lines: list[str]) -> tuple[str, Sequence[float] | Array]:
     if lines and {"timestamp", "dl_bitrate"} <= set(_SEPARATOR.split(lines[0])):
-        return "g-nettrack", _parse_nettrack(lines)
+        return "g-nettrack", _parse_nettrack_rates(lines)
     if reports := [match.groups() for line in lines if (match := _IPERF.match(line))]:
-        return "iperf3", _parse_iperf(reports)
+        return "iperf3", _parse_iperf_rates(reports)
     pairs = [match.groups() for line in lines if (match := _WITH_UNIT.match(line))]
     if 2 * len(pairs) > len(lines):
         return "value-unit", [float(value) * _BYTES_PER_UNIT[unit] for value, unit in pairs]
     rows = [_SEPARATOR.split(line) for line in lines if _NUMBERS.fullmatch(line)]
     rows = [row for row in rows if len(row) == len(rows[len(rows) // 2]) and all(row)]
-    return _parse_table(numpy.array(rows, float)) if 2 * len(rows) > len(lines) else ("", [])
+    return (
+        _parse_numeric_trace_table(numpy.array(rows, float))
+        if 2 * len(rows) > len(lines)
+        else ("", [])
+    )
 
 
-def _parse_table(table: Array) -> tuple[str, Sequence[float] | Array]:
+def _parse_numeric_trace_table(table: Array) -> tuple[str, Sequence[float] | Array]:
     first, columns = table[:, 0], table.shape[1]
     rising = (numpy.diff(first) < 0).mean() < 0.05 if len(first) > 1 else False
     if columns == 8 and not rising:
@@ -109,7 +113,7 @@ def _is_cumulative(column: Array) -> bool:
     return bool(steps.min() >= 0 and (steps > 0).sum() > 20)
 
 
-def _parse_iperf(reports: Sequence[Sequence[str]]) -> Array:
+def _parse_iperf_rates(reports: Sequence[Sequence[str]]) -> Array:
     sums = [report for report in reports if report[0] == "sum"]
     seconds, rates, reached = [], [], 0.0
     for _, start, end, value, unit in sums or reports:
@@ -121,7 +125,7 @@ def _parse_iperf(reports: Sequence[Sequence[str]]) -> Array:
     return _average_by_second(numpy.array(seconds), numpy.array(rates))
 
 
-def _parse_nettrack(lines: list[str]) -> Array:
+def _parse_nettrack_rates(lines: list[str]) -> Array:
     names, *cells = ([cell.strip() for cell in re.split("[,;\t]", line)] for line in lines)
     rows = [dict(zip(names, row, strict=False)) for row in cells]
     loaded = [

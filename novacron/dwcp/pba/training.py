@@ -12,7 +12,7 @@ import numpy
 
 from novacron.dwcp.pba import bands, experts
 from novacron.dwcp.pba.experts import FEATURES, HORIZONS, Array
-from novacron.dwcp.pba.model import HEADS, HIDDEN_UNITS, QUANTILES, SHAPES, Model
+from novacron.dwcp.pba.model import HEADS, HIDDEN_UNITS, QUANTILES, SHAPES, LstmModel
 
 MIN_SERIES_SAMPLES = 20
 MIN_SAMPLES = 200
@@ -38,7 +38,7 @@ def train(
     seed: int = 0,
     progress: Callable[[float], None] | None = None,
     epochs: int = EPOCHS,
-) -> tuple[Model, dict[str, float]]:
+) -> tuple[LstmModel, dict[str, float]]:
     """Train a model on the first 80 % of each series; return it with its validation metrics.
 
     *progress* is called with the completed fraction, and may raise to stop the training.
@@ -54,14 +54,14 @@ def train(
     if not all(numpy.isfinite(rates).all() and rates.min() >= 0 for rates in usable):
         raise ValueError("a sample is negative or not finite")
     examples = _build_examples([rates[: training_length(len(rates))] for rates in usable])
-    model = _fit(examples, numpy.random.default_rng(seed), epochs, progress)
+    model = _fit_lstm_weights(examples, numpy.random.default_rng(seed), epochs, progress)
     return model, {"samples": len(examples[0]), **evaluate(model, usable)}
 
 
-def evaluate(model: Model, series: Sequence[Array]) -> dict[str, float]:
+def evaluate(model: LstmModel, series: Sequence[Array]) -> dict[str, float]:
     """Evaluate the ungated model's one-second predictions on the last 20 % of each series."""
 
-    def step(links: Array, rates: Array) -> Array:
+    def score_one_second(links: Array, rates: Array) -> Array:
         bands.advance(links, rates, model)
         return numpy.column_stack([links["errors"], links["covered"]])
 
@@ -71,7 +71,7 @@ def evaluate(model: Model, series: Sequence[Array]) -> dict[str, float]:
         for start in range(training_length(len(rates)), len(rates), _PIECE_SAMPLES):
             pieces.append(rates[max(start - warm_up, 0) : start + _PIECE_SAMPLES])
             skipped.append(min(start, warm_up))
-    replayed = zip(bands.replay(pieces, step), skipped, strict=True)
+    replayed = zip(bands.replay(pieces, score_one_second), skipped, strict=True)
     scores = numpy.concatenate([rows[skip:] for rows, skip in replayed])
     last, ewma, ar, learned, coverage = (scores.mean(axis=0) + 1e-9).tolist()
     return {
@@ -86,7 +86,7 @@ def evaluate(model: Model, series: Sequence[Array]) -> dict[str, float]:
 def _build_examples(series: Sequence[Array]) -> list[Array]:
     """Build per-second training examples: features, AR errors, weights and continuation flags."""
 
-    def step(links: Array, rates: Array) -> Array:
+    def features_for_one_second(links: Array, rates: Array) -> Array:
         experts.learn(links, rates)
         base, unit = experts.predict(links)[:, -1], experts.spread(links)
         return numpy.column_stack([experts.features(links, base, unit), base, unit])
@@ -98,7 +98,7 @@ def _build_examples(series: Sequence[Array]) -> list[Array]:
     ]
     first, last = numpy.array(HORIZONS).T
     found = []
-    for rates, rows in zip(pieces, bands.replay(pieces, step), strict=True):
+    for rates, rows in zip(pieces, bands.replay(pieces, features_for_one_second), strict=True):
         features, base, unit = numpy.split(rows, [FEATURES, -1], axis=1)
         now, sums = numpy.arange(len(rates))[:, None], rates.cumsum()
         sent = sums.take(now + last, mode="clip") - sums.take(now + first - 1, mode="clip")
@@ -119,12 +119,12 @@ def initial_weights(random: numpy.random.Generator) -> dict[str, Array]:
     return weights
 
 
-def _fit(
+def _fit_lstm_weights(
     examples: Sequence[Array],
     random: numpy.random.Generator,
     epochs: int,
     progress: Callable[[float], None] | None,
-) -> Model:
+) -> LstmModel:
     weights = initial_weights(random)
     moments = {name: numpy.zeros((2, *shape), numpy.float32) for name, shape in SHAPES.items()}
     count = len(examples[0])
@@ -139,9 +139,9 @@ def _fit(
             mean, square = moments[name]
             mean += 0.1 * (slope - mean)
             square += 0.01 * (slope**2 - square)
-            move = mean / (1 - 0.9**step) / (numpy.sqrt(square / (1 - 0.99**step)) + 1e-8)
+            update = mean / (1 - 0.9**step) / (numpy.sqrt(square / (1 - 0.99**step)) + 1e-8)
             weights[name] -= rate * (
-                move + (_WEIGHT_DECAY * weights[name] if slope.ndim > 1 else 0)
+                update + (_WEIGHT_DECAY * weights[name] if slope.ndim > 1 else 0)
             )
         # Restart some lanes elsewhere with no state, as happens to a link when its model changes.
         moved = random.random(_LANES) < 0.1
@@ -151,7 +151,7 @@ def _fit(
         memory[:, moved] = 0
         if progress is not None and (step % 20 == 0 or step == steps):
             progress(step / steps)
-    return Model(weights)
+    return LstmModel(weights)
 
 
 def _loss_gradients(errors: Array) -> Array:
@@ -171,11 +171,11 @@ def gradients(
     continues: Array,
 ) -> dict[str, Array]:
     """Backpropagate the summed loss over a batch; update the LSTM state *memory* in place."""
-    model, tape = Model(weights), []
+    model, tape = LstmModel(weights), []
     hidden, cell = memory
     before, after = numpy.empty((2, len(features), *hidden.shape), hidden.dtype)
-    for second, kept in enumerate(continues):
-        before[second], old = hidden * kept, cell * kept
+    for second, mask in enumerate(continues):
+        before[second], old = hidden * mask, cell * mask
         hidden, cell, gates = model.step(features[second], before[second], old)
         after[second] = hidden
         tape.append((old, numpy.tanh(cell), gates))
@@ -201,13 +201,13 @@ def gradients(
         d_hidden = d_gates[second] @ weights["gates"][FEATURES:].T * continues[second]
         d_cell = d_cell * gates[1] * continues[second]
 
-    def matrix_gradient(states: Array, slopes: Array) -> Array:
+    def weight_matrix_gradient(states: Array, slopes: Array) -> Array:
         inputs = numpy.concatenate([features, states], axis=2)
         return numpy.tensordot(inputs, slopes, ([0, 1], [0, 1]))
 
     return {
-        "gates": matrix_gradient(before, d_gates),
+        "gates": weight_matrix_gradient(before, d_gates),
         "gate_bias": d_gates.sum(axis=(0, 1)),
-        "heads": matrix_gradient(after, d_heads),
+        "heads": weight_matrix_gradient(after, d_heads),
         "head_bias": d_heads.sum(axis=(0, 1)),
     }

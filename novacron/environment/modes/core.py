@@ -56,7 +56,7 @@ class Indicator(Record):
     """For display: ``round trip 0.21 ms (below 1 ms)``."""
 
 
-class Scores(Record):
+class ModeScores(Record):
     """A path's score for each network mode, from 0 to 1."""
 
     datacenter: float
@@ -64,37 +64,40 @@ class Scores(Record):
     hybrid: float
     indicators: Sequence[Indicator]
 
-    def of(self, mode: str) -> float:
+    def for_mode(self, mode: str) -> float:
         return float(getattr(self, mode))
 
 
-def score_path(measure: PathMeasure, *, rdma: bool | None) -> Scores:
+def score_path(measure: PathMeasure, *, rdma: bool | None) -> ModeScores:
     """Score a path with at least one sample for each mode. *rdma* is None if unknown."""
-    indicators = [*_datacenter_indicators(measure, rdma), *_internet_indicators(measure)]
+    indicators = [
+        *_score_datacenter_indicators(measure, rdma),
+        *_score_internet_indicators(measure),
+    ]
     near = indicators[0].value or 0.0
     # A path with a wide-area round trip is not in the datacenter, whatever the local devices.
     datacenter = near * _weighted_mean(indicators, DATACENTER)
     internet = _weighted_mean(indicators, INTERNET)
     # A path that matches neither mode, or both, is hybrid.
     hybrid = min(1.0 - max(datacenter, internet) + min(datacenter, internet), 1.0)
-    return Scores(datacenter, internet, hybrid, tuple(indicators))
+    return ModeScores(datacenter, internet, hybrid, tuple(indicators))
 
 
-def choose_mode(scores: Scores, present: str | None, hysteresis: float) -> str:
+def choose_mode(scores: ModeScores, present: str | None, hysteresis: float) -> str:
     """Return the best-scoring mode if it beats *present* by *hysteresis*, otherwise *present*."""
-    best = max(MODES, key=scores.of)
+    best = max(MODES, key=scores.for_mode)
     if present is None or best == present:
         return best
     # The epsilon keeps rounding errors from deciding an exact tie.
-    better = scores.of(best) - scores.of(present) >= hysteresis - 1e-9
-    return best if better and scores.of(best) > scores.of(present) else present
+    better = scores.for_mode(best) - scores.for_mode(present) >= hysteresis - 1e-9
+    return best if better and scores.for_mode(best) > scores.for_mode(present) else present
 
 
-def explain_mode(scores: Scores, mode: str) -> str:
+def explain_mode(scores: ModeScores, mode: str) -> str:
     """Explain in one line why a path is in *mode*: indicators for, against and unknown."""
-    about = DATACENTER if mode == HYBRID and scores.datacenter >= scores.internet else mode
-    about = INTERNET if about == HYBRID else about
-    chosen = [each for each in scores.indicators if each.mode == about]
+    leaning = DATACENTER if mode == HYBRID and scores.datacenter >= scores.internet else mode
+    leaning = INTERNET if leaning == HYBRID else leaning
+    chosen = [each for each in scores.indicators if each.mode == leaning]
     groups = (
         ("", [each for each in chosen if each.value is not None and each.value >= 0.5]),
         ("not: ", [each for each in chosen if each.value is not None and each.value < 0.5]),
@@ -106,15 +109,15 @@ def explain_mode(scores: Scores, mode: str) -> str:
     return f"mixed ({text})" if mode == HYBRID else text
 
 
-def _datacenter_indicators(measure: PathMeasure, rdma: bool | None) -> list[Indicator]:
+def _score_datacenter_indicators(measure: PathMeasure, rdma: bool | None) -> list[Indicator]:
     share = _jitter_ratio(measure)
     steady: float | None = None
     if share is not None:
-        steady = _ramp_below(share, STEADY_JITTER_RATIO)
+        steady = _score_below_threshold(share, STEADY_JITTER_RATIO)
         if steady < 1.0 and measure.jitter_us < SCHEDULER_JITTER_US:
             steady = None
     fast = (
-        _ramp_above(measure.rate_bps, FAST_BYTES_PER_SECOND)
+        _score_above_threshold(measure.rate_bps, FAST_BYTES_PER_SECOND)
         if measure.rates and measure.rate_bps
         else None
     )
@@ -122,7 +125,7 @@ def _datacenter_indicators(measure: PathMeasure, rdma: bool | None) -> list[Indi
         Indicator(
             "round_trip",
             DATACENTER,
-            _ramp_below(measure.min_rtt_us, NEAR_RTT_US),
+            _score_below_threshold(measure.min_rtt_us, NEAR_RTT_US),
             ROUND_TRIP_WEIGHT,
             f"round trip {_format_ms(measure.min_rtt_us)} (below {_format_ms(NEAR_RTT_US)})",
         ),
@@ -157,17 +160,17 @@ def _datacenter_indicators(measure: PathMeasure, rdma: bool | None) -> list[Indi
     ]
 
 
-def _internet_indicators(measure: PathMeasure) -> list[Indicator]:
+def _score_internet_indicators(measure: PathMeasure) -> list[Indicator]:
     share = _jitter_ratio(measure)
     unsteady: float | None = None
     if share is not None:
         unsteady = (
-            _ramp_above(share, UNSTEADY_JITTER_RATIO)
+            _score_above_threshold(share, UNSTEADY_JITTER_RATIO)
             if measure.jitter_us >= SCHEDULER_JITTER_US
             else 0.0
         )
     variable = (
-        _ramp_above(measure.rate_spread, VARIABLE_RATE_RATIO)
+        _score_above_threshold(measure.rate_spread, VARIABLE_RATE_RATIO)
         if measure.rates >= MIN_RATE_SAMPLES
         else None
     )
@@ -175,7 +178,7 @@ def _internet_indicators(measure: PathMeasure) -> list[Indicator]:
         Indicator(
             "round_trip",
             INTERNET,
-            _ramp_above(measure.min_rtt_us, FAR_RTT_US),
+            _score_above_threshold(measure.min_rtt_us, FAR_RTT_US),
             ROUND_TRIP_WEIGHT,
             f"round trip {_format_ms(measure.min_rtt_us)} (above {_format_ms(FAR_RTT_US)})",
         ),
@@ -211,13 +214,13 @@ def _weighted_mean(indicators: Sequence[Indicator], mode: str) -> float:
     return sum((each.value or 0.0) * each.weight for each in known) / total if total else 0.0
 
 
-def _ramp_above(value: float, bound: float) -> float:
+def _score_above_threshold(value: float, bound: float) -> float:
     low, high = bound * (1 - RAMP_FRACTION), bound * (1 + RAMP_FRACTION)
     return min(max((value - low) / (high - low), 0.0), 1.0)
 
 
-def _ramp_below(value: float, bound: float) -> float:
-    return 1.0 - _ramp_above(value, bound)
+def _score_below_threshold(value: float, bound: float) -> float:
+    return 1.0 - _score_above_threshold(value, bound)
 
 
 def _jitter_ratio(measure: PathMeasure) -> float | None:
@@ -228,14 +231,14 @@ def _jitter_ratio(measure: PathMeasure) -> float | None:
 
 def _low_loss_score(measure: PathMeasure) -> float | None:
     """Score a path for low loss, or return None if too few segments were sent to tell."""
-    value = _ramp_below(measure.loss, CLEAN_LOSS_RATIO)
+    value = _score_below_threshold(measure.loss, CLEAN_LOSS_RATIO)
     if value <= 0.0 and _lost_segments(measure) >= MIN_LOST_SEGMENTS:
         return 0.0
     return value if measure.segments >= RULE_OF_THREE / CLEAN_LOSS_RATIO else None
 
 
 def _high_loss_score(measure: PathMeasure) -> float | None:
-    value = _ramp_above(measure.loss, LOSSY_RATIO)
+    value = _score_above_threshold(measure.loss, LOSSY_RATIO)
     if value >= 1.0 and _lost_segments(measure) >= MIN_LOST_SEGMENTS:
         return 1.0
     return value if measure.segments >= RULE_OF_THREE / LOSSY_RATIO else None

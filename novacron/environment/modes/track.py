@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from novacron.environment.modes.core import Scores, choose_mode, explain_mode, score_path
+from novacron.environment.modes.core import ModeScores, choose_mode, explain_mode, score_path
 from novacron.environment.path import DATACENTER, HYBRID, PathMeasure
 from novacron.record import Record
 
@@ -45,7 +45,7 @@ class PathMode(Record):
     """None while it is unmeasured."""
     why: str
     since: float
-    scores: Scores | None
+    scores: ModeScores | None
     measure: PathMeasure
 
 
@@ -88,7 +88,7 @@ class PathModeTracker:
         self._rules = rules
         self._debouncer = Debouncer(rules.cool_down_seconds, CONFIRMATION_ROUNDS)
         self.measure: PathMeasure | None = None
-        self.scores: Scores | None = None
+        self.scores: ModeScores | None = None
 
     def observe(self, measure: PathMeasure, *, rdma: bool | None, now: float) -> bool:
         """Record a new measurement and return whether the path's mode changed."""
@@ -115,7 +115,7 @@ class PathModeTracker:
         """The path's current network mode, or None while it is unmeasured."""
         return self._debouncer.name
 
-    def as_mode(self, measure: PathMeasure) -> PathMode:
+    def describe_path_mode(self, measure: PathMeasure) -> PathMode:
         name = self._debouncer.name
         if measure.same_host:
             why = "the peer is on this host, so the path says nothing about the network"

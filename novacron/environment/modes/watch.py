@@ -28,7 +28,7 @@ logger = logging.getLogger("novacron.environment")
 MAX_SWITCH_HISTORY: Final = 32
 
 
-class ModeMonitor:
+class NetworkModeMonitor:
     """Tracks the network modes of the node and its paths. Created on first use."""
 
     def __init__(self, settings: DwcpSettings) -> None:
@@ -43,14 +43,14 @@ class ModeMonitor:
     def mode(self) -> Mode:
         return self._node.mode
 
-    def set_devices(self, rdma: list[str] | None, link_bits_per_second: int | None) -> None:
+    def set_network_devices(self, rdma: list[str] | None, link_bits_per_second: int | None) -> None:
         self._node.set_device_mode(*mode_from_devices(rdma, link_bits_per_second))
 
-    def observe(self, measure: PathMeasure, *, rdma: bool | None) -> None:
+    def record_path_measurement(self, measure: PathMeasure, *, rdma: bool | None) -> None:
         track = self._paths.setdefault(measure.peer, PathModeTracker(self._rules))
         before = track.name
         if track.observe(measure, rdma=rdma, now=trio.current_time()):
-            found = track.as_mode(measure)
+            found = track.describe_path_mode(measure)
             logger.info(
                 "the path to %s is %s%s: %s",
                 measure.peer,
@@ -62,21 +62,27 @@ class ModeMonitor:
             self.review()
         metrics.set_path_metrics(measure)
 
-    def forget(self, peer: str) -> None:
+    def forget_path(self, peer: str) -> None:
         if self._paths.pop(peer, None) is not None:
             metrics.remove_path_metrics(peer)
             self.review()
 
-    def may_change(self, peer: str, newest_us: float) -> bool:
+    def path_mode_may_change(self, peer: str, newest_us: float) -> bool:
         track = self._paths.get(peer)
         return track is not None and track.may_change(newest_us)
 
-    def path(self, peer: str) -> PathMode | None:
+    def path_mode(self, peer: str) -> PathMode | None:
         track = self._paths.get(peer)
-        return track.as_mode(track.measure) if track is not None and track.measure else None
+        return (
+            track.describe_path_mode(track.measure) if track is not None and track.measure else None
+        )
 
-    def paths(self) -> list[PathMode]:
-        return [track.as_mode(track.measure) for track in self._paths.values() if track.measure]
+    def path_modes(self) -> list[PathMode]:
+        return [
+            track.describe_path_mode(track.measure)
+            for track in self._paths.values()
+            if track.measure
+        ]
 
     def review(self) -> None:
         """Re-evaluate the node's mode, which can change without new data when a cool-down ends."""
@@ -129,9 +135,9 @@ class ModeMonitor:
             "forced": mode.forced,
             "why": mode.why,
             "seconds": round(now - mode.since, 3),
-            "paths": [_path_as_json(path, now) for path in self.paths()],
+            "paths": [_path_as_json(path, now) for path in self.path_modes()],
             "switches": [
-                {"seconds_ago": round(now - each["at"], 3), **_without_at(each)}
+                {"seconds_ago": round(now - each["at"], 3), **_without_timestamp(each)}
                 for each in self._switches
             ],
         }
@@ -142,7 +148,7 @@ class ModeMonitor:
         metrics.MODE_MEASURED.set(float(self.mode.measured))
 
 
-def _without_at(entry: Mapping[str, Any]) -> JsonObject:
+def _without_timestamp(entry: Mapping[str, Any]) -> JsonObject:
     return {name: value for name, value in entry.items() if name != "at"}
 
 
@@ -169,7 +175,7 @@ def _path_as_json(path: PathMode, now: float) -> JsonObject:
         "rdma": measure.rdma,
         "scores": None
         if scores is None or measure.same_host
-        else {name: round(scores.of(name), 3) for name in MODES},
+        else {name: round(scores.for_mode(name), 3) for name in MODES},
     }
 
 

@@ -102,22 +102,24 @@ def read_limits(host: HostFiles) -> Limits:
     pids, cpuset = groups.get("pids", []), groups.get("cpuset", [])
     unified = groups.get("", [])
 
-    def read_each(where: list[str], name: str) -> Iterator[str | None]:
+    def read_in_each_cgroup(where: list[str], name: str) -> Iterator[str | None]:
         return (host.read_optional(f"{path}/{name}") for path in where)
 
-    cpus = [parse_cpu_max(text) for text in read_each(unified, "cpu.max")]
+    cpus = [parse_cpu_max(text) for text in read_in_each_cgroup(unified, "cpu.max")]
     cpus += [
         parse_cpu_quota(quota, period)
         for quota, period in zip(
-            read_each(cpu, "cpu.cfs_quota_us"), read_each(cpu, "cpu.cfs_period_us"), strict=True
+            read_in_each_cgroup(cpu, "cpu.cfs_quota_us"),
+            read_in_each_cgroup(cpu, "cpu.cfs_period_us"),
+            strict=True,
         )
     ]
-    sizes = [parse_limit(text) for text in read_each(unified, "memory.max")]
-    sizes += [parse_limit(text) for text in read_each(memory, "memory.limit_in_bytes")]
-    counts = [parse_limit(text) for text in read_each(unified + pids, "pids.max")]
-    sets = [*read_each(unified[:1], "cpuset.cpus.effective")]
-    sets += read_each(cpuset[:1], "cpuset.effective_cpus")
-    sets += read_each(cpuset[:1], "cpuset.cpus")
+    sizes = [parse_limit(text) for text in read_in_each_cgroup(unified, "memory.max")]
+    sizes += [parse_limit(text) for text in read_in_each_cgroup(memory, "memory.limit_in_bytes")]
+    counts = [parse_limit(text) for text in read_in_each_cgroup(unified + pids, "pids.max")]
+    sets = [*read_in_each_cgroup(unified[:1], "cpuset.cpus.effective")]
+    sets += read_in_each_cgroup(cpuset[:1], "cpuset.effective_cpus")
+    sets += read_in_each_cgroup(cpuset[:1], "cpuset.cpus")
     named = next((text for text in sets if text), None)
     home = memory or unified
     return Limits(

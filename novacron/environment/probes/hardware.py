@@ -116,13 +116,13 @@ def probe_numa(host: HostFiles) -> Value:
             {
                 "node": int(name[4:]),
                 "cpus": sorted(parse_cpu_list(cpus)) if cpus else [],
-                "memory_bytes": _parse_node_memory(meminfo) if meminfo else None,
+                "memory_bytes": _parse_numa_node_memory(meminfo) if meminfo else None,
             }
         )
     return {"nodes": sorted(nodes, key=lambda node: node["node"])}
 
 
-def _parse_node_memory(text: str) -> int | None:
+def _parse_numa_node_memory(text: str) -> int | None:
     # "Node 0 MemTotal:  16384 kB": the /proc/meminfo format with a two-word prefix.
     lines = (" ".join(line.split()[2:]) for line in text.splitlines())
     return parse_meminfo("\n".join(lines)).get("MemTotal")

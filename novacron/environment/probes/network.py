@@ -42,13 +42,13 @@ def fastest_bps(interfaces: Value) -> int | None:
 def probe_interfaces(host: HostFiles) -> Value:
     """Return the host's network interfaces with their speed, MTU, NUMA node and driver."""
     return [
-        _read_interface(host, name)
+        _read_network_interface(host, name)
         for name in host.list(INTERFACES_DIR)
         if host.exists(f"{INTERFACES_DIR}/{name}/type")  # bonding_masters is a file beside them
     ]
 
 
-def _read_interface(host: HostFiles, name: str) -> dict[str, Value]:
+def _read_network_interface(host: HostFiles, name: str) -> dict[str, Value]:
     base = f"{INTERFACES_DIR}/{name}"
     kind = parse_count(host.read_optional(f"{base}/type"))
     return {

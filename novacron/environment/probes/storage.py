@@ -54,11 +54,11 @@ def probe_disk(host: HostFiles) -> Value:
         "file_system": mount.kind if mount else None,
         "source": mount.source if mount else None,
         "mount_point": mount.point if mount else None,
-        "rotational": _is_rotational(host, space.device),
+        "rotational": _is_rotational_disk(host, space.device),
     }
 
 
-def _is_rotational(host: HostFiles, device: int) -> bool | None:
+def _is_rotational_disk(host: HostFiles, device: int) -> bool | None:
     base = f"/sys/dev/block/{os.major(device)}:{os.minor(device)}"
     # A partition has no queue of its own; its parent directory is the whole disk.
     for path in (f"{base}/queue/rotational", f"{base}/../queue/rotational"):
@@ -91,7 +91,13 @@ def parse_mountinfo(text: str) -> list[Mount]:
             continue
         options = frozenset(right[2].split(",")) if len(right) > 2 else frozenset()
         mounts.append(
-            Mount(_unescape(left[3]), _unescape(left[4]), right[0], _unescape(right[1]), options)
+            Mount(
+                _unescape_mount_path(left[3]),
+                _unescape_mount_path(left[4]),
+                right[0],
+                _unescape_mount_path(right[1]),
+                options,
+            )
         )
     return mounts
 
@@ -106,7 +112,7 @@ def mount_of(path: str, mounts: list[Mount]) -> Mount | None:
     return best
 
 
-def _unescape(text: str) -> str:
+def _unescape_mount_path(text: str) -> str:
     if "\\" in text:
         for escape, character in _ESCAPES.items():
             text = text.replace(escape, character)

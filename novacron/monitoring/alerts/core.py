@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 
-from novacron.monitoring.alerts.promql import History, Labels, Query, Sample
+from novacron.monitoring.alerts.promql import Labels, MetricHistory, PromqlQuery, Sample
 from novacron.monitoring.alerts.templates import expand
 from novacron.record import Record
 
@@ -13,7 +13,7 @@ SEVERITIES = ("info", "warning", "critical")
 
 class Rule(Record):
     name: str
-    query: Query
+    query: PromqlQuery
     for_seconds: float
     labels: dict[str, str]
     annotations: dict[str, str]
@@ -47,24 +47,24 @@ class Alert(Record):
         return SEVERITIES.index(severity if severity in SEVERITIES else "critical")
 
 
-def _longest_ranges(rules: Sequence[Rule]) -> dict[str, float]:
+def _longest_range_per_metric(rules: Sequence[Rule]) -> dict[str, float]:
     # Sorted, so that the longest range of each metric wins.
     return dict(sorted(pair for rule in rules for pair in rule.query.ranges.items()))
 
 
-class Evaluation:
+class AlertEvaluator:
     """Tracks the alerts of *rules* in a process that started at *since*."""
 
     def __init__(self, rules: Sequence[Rule], since: float) -> None:
         self.rules = rules
-        self._history = History(_longest_ranges(rules), since)
+        self._history = MetricHistory(_longest_range_per_metric(rules), since)
         self.active: dict[Labels, Alert] = {}
         self.problems: list[str] = []
 
     def replace_rules(self, rules: Sequence[Rule]) -> None:
         """Replace the rules. Alerts of removed rules resolve at the next step."""
         self.rules = rules
-        self._history.change_ranges(_longest_ranges(rules))
+        self._history.change_ranges(_longest_range_per_metric(rules))
 
     def step(
         self, now: float, samples: Iterable[Sample], held: Collection[Labels] = ()
@@ -73,7 +73,7 @@ class Evaluation:
 
         Active alerts in *held* keep their state regardless of the samples, if their rule exists.
         """
-        self._history.add(now, samples)
+        self._history.add_samples(now, samples)
         active: dict[Labels, Alert] = {}
         problems = []
         for rule in self.rules:
@@ -90,16 +90,16 @@ class Evaluation:
         active |= {
             key: one for key, one in self.active.items() if key in held and one.name in names
         }
-        before = self.firing()
+        before = self.firing_alerts()
         self.active, self.problems = active, problems
-        after = self.firing()
+        after = self.firing_alerts()
         return [alert for key, alert in after.items() if key not in before] + [
             alert._replace(state="resolved", resolved_at=max(now, alert.since))
             for key, alert in before.items()
             if key not in after
         ]
 
-    def firing(self) -> dict[Labels, Alert]:
+    def firing_alerts(self) -> dict[Labels, Alert]:
         return {key: alert for key, alert in self.active.items() if alert.state == "firing"}
 
     def _build_alert(self, rule: Rule, labels: dict[str, str], value: float, now: float) -> Alert:

@@ -20,7 +20,7 @@ Points = Sequence[tuple[float, float]]  # times and values, oldest first
 MAX_RANGE_SECONDS = 86400.0
 
 
-class History:
+class MetricHistory:
     """Recent samples of each metric in *ranges* (seconds). All counters were 0 at *since*."""
 
     def __init__(self, ranges: Mapping[str, float], since: float) -> None:
@@ -37,7 +37,7 @@ class History:
         self._ranges = ranges
         self.series = {name: self.series.get(name, {}) for name in ranges}
 
-    def add(self, now: float, samples: Iterable[Sample]) -> None:
+    def add_samples(self, now: float, samples: Iterable[Sample]) -> None:
         before, self.now = self.now, now
         unsampled, self._unsampled = self._unsampled, set()
         for name, series in self.series.items():
@@ -57,7 +57,7 @@ class History:
                 points.append((now, value))
 
 
-Evaluate = Callable[[History], Any]  # returns a Vector or a float
+Evaluate = Callable[[MetricHistory], Any]  # returns a Vector or a float
 
 
 def _increase(points: Points, start: float, end: float) -> float | None:
@@ -73,7 +73,7 @@ def _increase(points: Points, start: float, end: float) -> float | None:
     return grown * (sampled + edges) / sampled
 
 
-def _divide(left: float, right: float) -> float:
+def _divide_without_raising(left: float, right: float) -> float:
     return left / right if right else left * math.inf
 
 
@@ -113,7 +113,7 @@ _ARITHMETIC: dict[str, Callable[[float, float], float]] = {
     "+": operator.add,
     "-": operator.sub,
     "*": operator.mul,
-    "/": _divide,
+    "/": _divide_without_raising,
 }
 _COMPARISONS = {
     "==": operator.eq,
@@ -125,43 +125,45 @@ _COMPARISONS = {
 }
 
 
-class Query:
+class PromqlQuery:
     """A compiled PromQL expression. Raises ValueError if *text* is invalid or unsupported."""
 
     def __init__(self, text: str) -> None:
         self.text = text
         self.ranges: dict[str, float] = {}  # in seconds, for each metric that the query reads
-        self.evaluate: Callable[[History], Vector] = self._compile(syntax.parse(text))
+        self.evaluate: Callable[[MetricHistory], Vector] = self._compile_expression(
+            syntax.parse(text)
+        )
         if not self.ranges:
             raise ValueError("the expression names no metric")
 
-    def _compile(self, node: syntax.Expr) -> Evaluate:
+    def _compile_expression(self, node: syntax.Expr) -> Evaluate:
         match node:
             case syntax.NumberLiteral(val=number):
                 return lambda history: number
             case syntax.ParenExpr():
-                return self._compile(node.expr)
+                return self._compile_expression(node.expr)
             case syntax.VectorSelector():
-                select = self._compile_selector(node, 0.0)
+                select = self._compile_series_selector(node, 0.0)
                 return lambda history: {key: found[-1][1] for key, found in select(history).items()}
             case syntax.Call():
-                return self._compile_call(node)
+                return self._compile_function_call(node)
             case syntax.AggregateExpr():
                 return self._compile_aggregate(node)
             case syntax.BinaryExpr():
-                return self._compile_binary(node)
-        raise _unsupported(node.prettify())
+                return self._compile_binary_operator(node)
+        raise _unsupported_promql_error(node.prettify())
 
-    def _compile_selector(
+    def _compile_series_selector(
         self, node: syntax.VectorSelector, seconds: float
-    ) -> Callable[[History], dict[Labels, Points]]:
+    ) -> Callable[[MetricHistory], dict[Labels, Points]]:
         name = node.name
         if name is None or node.offset or node.at or node.matchers.or_matchers:
-            raise _unsupported(str(node))
+            raise _unsupported_promql_error(str(node))
         if seconds > MAX_RANGE_SECONDS:
-            raise _unsupported("a range of more than a day")
+            raise _unsupported_promql_error("a range of more than a day")
         self.ranges[name] = max(seconds, self.ranges.get(name, 0.0))
-        matchers = [_compile_matcher(matcher) for matcher in node.matchers.matchers]
+        matchers = [_compile_label_matcher(matcher) for matcher in node.matchers.matchers]
         return lambda history: {
             labels: recent
             for labels, points in history.series[name].items()
@@ -169,18 +171,18 @@ class Query:
             if (recent := [point for point in points if point[0] >= history.now - seconds])
         }
 
-    def _compile_call(self, node: syntax.Call) -> Evaluate:
+    def _compile_function_call(self, node: syntax.Call) -> Evaluate:
         name = node.func.name
         if name == "time":
             return lambda history: history.now
         if name not in ("rate", "increase", *_OVER_TIME):
-            raise _unsupported(f"{name}()")
+            raise _unsupported_promql_error(f"{name}()")
         if not isinstance(over := node.args[0], syntax.MatrixSelector):
-            raise _unsupported("a subquery")
+            raise _unsupported_promql_error("a subquery")
         seconds = over.range.total_seconds()
-        select = self._compile_selector(over.vector_selector, seconds)
+        select = self._compile_series_selector(over.vector_selector, seconds)
 
-        def evaluate(history: History) -> Vector:
+        def evaluate_range_function(history: MetricHistory) -> Vector:
             found = {}
             for labels, points in select(history).items():
                 if name in _OVER_TIME:
@@ -189,37 +191,37 @@ class Query:
                     found[labels] = grown / seconds if name == "rate" else grown
             return found
 
-        return evaluate
+        return evaluate_range_function
 
     def _compile_aggregate(self, node: syntax.AggregateExpr) -> Evaluate:
         function, modifier = _AGGREGATES.get(str(node.op)), node.modifier
         if function is None:
-            raise _unsupported(f"{node.op}()")
-        inner = self._compile(node.expr)
+            raise _unsupported_promql_error(f"{node.op}()")
+        inner = self._compile_expression(node.expr)
         by = modifier is None or modifier.type == syntax.AggModifierType.By
-        group = _label_filter(modifier.labels if modifier else (), keep=by)
+        group = _make_label_filter(modifier.labels if modifier else (), keep=by)
 
-        def evaluate(history: History) -> Vector:
+        def evaluate_aggregation(history: MetricHistory) -> Vector:
             groups: dict[Labels, list[float]] = {}
             for labels, value in inner(history).items():
                 groups.setdefault(group(labels), []).append(value)
             return {labels: float(function(values)) for labels, values in groups.items()}
 
-        return evaluate
+        return evaluate_aggregation
 
-    def _compile_binary(self, node: syntax.BinaryExpr) -> Evaluate:
+    def _compile_binary_operator(self, node: syntax.BinaryExpr) -> Evaluate:
         name, modifier = str(node.op), node.modifier
-        left, right = self._compile(node.lhs), self._compile(node.rhs)
+        left, right = self._compile_expression(node.lhs), self._compile_expression(node.rhs)
         matching = modifier.matching if modifier else None
         on = matching is not None and matching.type == syntax.LabelModifierType.Include
-        key = _label_filter(matching.labels if matching else (), keep=on)
+        key = _make_label_filter(matching.labels if matching else (), keep=on)
         if name in ("and", "or", "unless"):
             return lambda history: _apply_set_operator(name, left(history), right(history), key)
         if name not in (*_ARITHMETIC, *_COMPARISONS):
-            raise _unsupported(name)
+            raise _unsupported_promql_error(name)
         one_to_one = syntax.VectorMatchCardinality.OneToOne
         if modifier and (modifier.return_bool or modifier.card != one_to_one):
-            raise _unsupported("bool, group_left or group_right")
+            raise _unsupported_promql_error("bool, group_left or group_right")
         return lambda history: _apply_binary_operator(name, left(history), right(history), key)
 
 
@@ -229,8 +231,10 @@ def _apply_set_operator(
     """Apply PromQL's ``and``, ``or`` or ``unless`` to two vectors."""
     if name == "or":
         return left | _apply_set_operator("unless", right, left, key)
-    keys, wanted = set(map(key, right)), name == "and"
-    return {labels: value for labels, value in left.items() if (key(labels) in keys) == wanted}
+    keys, keep_matching = set(map(key, right)), name == "and"
+    return {
+        labels: value for labels, value in left.items() if (key(labels) in keys) == keep_matching
+    }
 
 
 def _apply_binary_operator(
@@ -247,8 +251,10 @@ def _apply_binary_operator(
         pairs = _match_series(name, left, right, key)
     if name in _ARITHMETIC:
         return {labels: _ARITHMETIC[name](*pair) for labels, pair in pairs.items()}
-    kept = 0 if isinstance(left, dict) else 1
-    return {labels: pair[kept] for labels, pair in pairs.items() if _COMPARISONS[name](*pair)}
+    vector_side = 0 if isinstance(left, dict) else 1
+    return {
+        labels: pair[vector_side] for labels, pair in pairs.items() if _COMPARISONS[name](*pair)
+    }
 
 
 def _match_series(
@@ -268,31 +274,33 @@ def _match_series(
     return pairs
 
 
-def _label_filter(names: Sequence[str], *, keep: bool) -> Callable[[Labels], Labels]:
+def _make_label_filter(names: Sequence[str], *, keep: bool) -> Callable[[Labels], Labels]:
     return lambda labels: frozenset(pair for pair in labels if (pair[0] in names) == keep)
 
 
-def _compile_matcher(matcher: syntax.Matcher) -> Callable[[Labels], bool]:
+def _compile_label_matcher(matcher: syntax.Matcher) -> Callable[[Labels], bool]:
     name, kinds = matcher.name, syntax.MatchOp
     literal = matcher.op in (kinds.Equal, kinds.NotEqual)
-    wanted = matcher.op in (kinds.Equal, kinds.Re)
+    positive = matcher.op in (kinds.Equal, kinds.Re)
     try:
         pattern = re.compile(
             re.escape(matcher.value) if literal else _from_re2(matcher.value), re.ASCII
         )
     except (re.error, KeyError):
-        raise _unsupported(str(matcher)) from None
-    return lambda labels: bool(pattern.fullmatch(dict(labels).get(name, ""))) == wanted
+        raise _unsupported_promql_error(str(matcher)) from None
+    return lambda labels: bool(pattern.fullmatch(dict(labels).get(name, ""))) == positive
 
 
 def _from_re2(pattern: str) -> str:
     """Expand the POSIX classes of an RE2 pattern for Python. Raises KeyError if one is negated."""
 
-    def expand_classes(brackets: re.Match[str]) -> str:
+    def expand_posix_character_classes(brackets: re.Match[str]) -> str:
         return re.sub(r"(?<=.)\[:(\^?\w+):\]", lambda name: _POSIX_CLASSES[name[1]], brackets[0])
 
-    return re.sub(r"\\.|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]\\])*+\]", expand_classes, pattern)
+    return re.sub(
+        r"\\.|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]\\])*+\]", expand_posix_character_classes, pattern
+    )
 
 
-def _unsupported(what: str) -> ValueError:
+def _unsupported_promql_error(what: str) -> ValueError:
     return ValueError(f"{what} is supported only by Prometheus, not by the node")

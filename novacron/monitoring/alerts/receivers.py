@@ -41,7 +41,7 @@ _deliveries = observe.Counter(
 )
 
 
-class Receiver(ABC):
+class AlertReceiver(ABC):
     """A destination for alerts. Undelivered alerts are retried with the next update."""
 
     kind: ClassVar[str]
@@ -69,7 +69,7 @@ class Receiver(ABC):
             "error": self._failure,
         }
 
-    def state(self) -> ReceiverState:
+    def persistent_state(self) -> ReceiverState:
         return ReceiverState(list(self._unsent.values()), self._notified_at)
 
     def restore(self, state: ReceiverState) -> None:
@@ -87,12 +87,12 @@ class Receiver(ABC):
 
     async def update(self, firing: Mapping[Labels, Alert]) -> None:
         """Send the queued and *firing* alerts if anything changed or a reminder is due."""
-        news = dict(self._unsent)
-        wanted = {key: one for key, one in firing.items() if one.rank >= self._min_rank}
-        alerts = list((news | wanted).values())
-        due = news or trio.current_time() >= self._remind_at
+        changed = dict(self._unsent)
+        severe_enough = {key: one for key, one in firing.items() if one.rank >= self._min_rank}
+        alerts = list((changed | severe_enough).values())
+        due = changed or trio.current_time() >= self._remind_at
         if alerts and due and await self.send(alerts):
-            self._unsent = {k: one for k, one in self._unsent.items() if news.get(k) is not one}
+            self._unsent = {k: one for k, one in self._unsent.items() if changed.get(k) is not one}
             self._remind_at, self._notified_at = (
                 trio.current_time() + self._repeat_seconds,
                 time.time(),
@@ -106,7 +106,7 @@ class Receiver(ABC):
     async def send(self, alerts: Sequence[Alert]) -> bool:
         """Send alerts and return whether the receiver accepted them."""
         try:
-            await self._send(alerts)
+            await self._deliver_alerts(alerts)
         except NovaCronError as exc:
             if str(exc) != self._failure:
                 log.warning("cannot deliver alerts: %s", exc)
@@ -117,7 +117,7 @@ class Receiver(ABC):
         return not self._failure
 
     @abstractmethod
-    async def _send(self, alerts: Sequence[Alert]) -> None: ...
+    async def _deliver_alerts(self, alerts: Sequence[Alert]) -> None: ...
 
     def _alert_to_json(self, alert: Alert, ends_at: str) -> JsonObject:
         return {
@@ -129,16 +129,16 @@ class Receiver(ABC):
         }
 
 
-class Webhook(Receiver):
+class Webhook(AlertReceiver):
     """Posts Alertmanager's webhook format, plus a ``text`` field for chat services."""
 
     kind = "webhook"
 
     def __init__(self, settings: MonitoringSettings, node: str, url: str) -> None:
-        self._endpoint = _endpoint(settings, url, "webhook")
+        self._endpoint = _make_alert_http_endpoint(settings, url, "webhook")
         super().__init__(settings, node, self._endpoint.name, url)
 
-    async def _send(self, alerts: Sequence[Alert]) -> None:
+    async def _deliver_alerts(self, alerts: Sequence[Alert]) -> None:
         records = []
         for alert in alerts:
             record = self._alert_to_json(alert, "0001-01-01T00:00:00Z")
@@ -146,7 +146,7 @@ class Webhook(Receiver):
             more = {"status": alert.state, "fingerprint": digest.hexdigest()[:16]}
             records.append(record | more | {"generatorURL": ""})
 
-        def common(field: str) -> dict[str, str]:
+        def entries_shared_by_all_alerts(field: str) -> dict[str, str]:
             return dict(set.intersection(*(set(one[field].items()) for one in records)))
 
         message = {
@@ -155,48 +155,48 @@ class Webhook(Receiver):
             "status": "firing" if any(one.state == "firing" for one in alerts) else "resolved",
             "groupKey": self._node,
             "groupLabels": {"instance": self._node},
-            "commonLabels": common("labels"),
-            "commonAnnotations": common("annotations"),
+            "commonLabels": entries_shared_by_all_alerts("labels"),
+            "commonAnnotations": entries_shared_by_all_alerts("annotations"),
             "externalURL": "",
             "truncatedAlerts": 0,
             "alerts": records,
-            "text": html.escape("\n".join(map(_headline, alerts)), quote=False),
+            "text": html.escape("\n".join(map(_format_alert_headline, alerts)), quote=False),
         }
         await self._endpoint.post(json.dumps(message).encode(), "application/json")
 
 
-class Alertmanager(Receiver):
+class Alertmanager(AlertReceiver):
     """Sends all severities to an Alertmanager, and repeats them so that they do not expire."""
 
     kind = "alertmanager"
 
     def __init__(self, settings: MonitoringSettings, node: str, url: str) -> None:
-        self._endpoint = _endpoint(settings, url, "alertmanagers", "/api/v2/alerts")
+        self._endpoint = _make_alert_http_endpoint(settings, url, "alertmanagers", "/api/v2/alerts")
         super().__init__(settings, node, self._endpoint.name, url)
         self._repeat_seconds, self._min_rank = RESEND_SECONDS, 0
 
-    def state(self) -> ReceiverState:
+    def persistent_state(self) -> ReceiverState:
         # It drops duplicates itself, and saving the time would cost a write each minute.
-        return super().state()._replace(notified_at=None)
+        return super().persistent_state()._replace(notified_at=None)
 
-    async def _send(self, alerts: Sequence[Alert]) -> None:
+    async def _deliver_alerts(self, alerts: Sequence[Alert]) -> None:
         until = timestamp(time.time() + 4 * max(RESEND_SECONDS, self._settings.alerts.interval))
         body = json.dumps([self._alert_to_json(alert, until) for alert in alerts])
         await self._endpoint.post(body.encode(), "application/json")
 
 
-class Mail(Receiver):
+class MailReceiver(AlertReceiver):
     kind = "mail"
 
-    async def _send(self, alerts: Sequence[Alert]) -> None:
+    async def _deliver_alerts(self, alerts: Sequence[Alert]) -> None:
         server, key = self._settings.alerts.mail.server, "monitoring.alerts.mail.server"
         send = partial(trio.to_thread.run_sync, self._send_mail, alerts, abandon_on_cancel=True)
         await delivery.deliver(send, str(server), key)
 
-    def _message(self, alerts: Sequence[Alert]) -> EmailMessage:
+    def _compose_alert_email(self, alerts: Sequence[Alert]) -> EmailMessage:
         mail, message = self._settings.alerts.mail, EmailMessage()
         more = f" (and {len(alerts) - 1} more)" if alerts[1:] else ""
-        message["Subject"] = _headline(alerts[0])[:200] + more
+        message["Subject"] = _format_alert_headline(alerts[0])[:200] + more
         message["From"] = mail.sender or f"novacron@{self._node}"
         message["To"] = ", ".join(mail.to)
         message["Date"] = formatdate()
@@ -206,7 +206,11 @@ class Mail(Receiver):
         for alert in alerts:
             facts = {**alert.annotations, "since": timestamp(alert.since), **alert.labels}
             facts.pop("summary", None)
-            lines += [_headline(alert), *(f"  {name}: {text}" for name, text in facts.items()), ""]
+            lines += [
+                _format_alert_headline(alert),
+                *(f"  {name}: {text}" for name, text in facts.items()),
+                "",
+            ]
         message.set_content("\n".join(lines), cte="quoted-printable")
         return message
 
@@ -223,7 +227,7 @@ class Mail(Receiver):
                     key = "monitoring.alerts.mail.password"
                     smtp.login(mail.user, delivery.read_secret_line(mail.password, key))
                 # Not a failure: a retry would send the other recipients duplicates.
-                for address in smtp.send_message(self._message(alerts)):
+                for address in smtp.send_message(self._compose_alert_email(alerts)):
                     log.warning("mail server %s rejected recipient %s", mail.server, address)
         except smtplib.SMTPAuthenticationError as exc:
             raise self._delivery_error(
@@ -241,17 +245,17 @@ class Mail(Receiver):
         return delivery.DeliveryError(what, why=why, key=f"monitoring.alerts.mail.{key}")
 
 
-def configured_receivers(settings: MonitoringSettings, node: str) -> list[Receiver]:
+def configured_alert_receivers(settings: MonitoringSettings, node: str) -> list[AlertReceiver]:
     alerts = settings.alerts
-    found: list[Receiver] = [Alertmanager(settings, node, url) for url in alerts.alertmanagers]
+    found: list[AlertReceiver] = [Alertmanager(settings, node, url) for url in alerts.alertmanagers]
     if alerts.webhook:
         found.append(Webhook(settings, node, alerts.webhook))
     if alerts.mail.to:
-        found.append(Mail(settings, node, ", ".join(alerts.mail.to)))
+        found.append(MailReceiver(settings, node, ", ".join(alerts.mail.to)))
     return found
 
 
-def _endpoint(
+def _make_alert_http_endpoint(
     settings: MonitoringSettings, url: str, key: str, path: str = ""
 ) -> delivery.Endpoint:
     login = getattr(settings.alerts, f"{key}_authorization")
@@ -260,5 +264,5 @@ def _endpoint(
     )
 
 
-def _headline(alert: Alert) -> str:
+def _format_alert_headline(alert: Alert) -> str:
     return " ".join(f"[{alert.state.upper()}] {alert.name}: {alert.summary}".split())

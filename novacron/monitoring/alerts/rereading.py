@@ -27,8 +27,8 @@ async def reread_rules(
     """
     why = f"reading the rule files timed out after {READ_TIMEOUT_SECONDS:g} s"
     with trio.move_on_after(READ_TIMEOUT_SECONDS):
-        on_disk = await _load(running)
-        found = on_disk if requested == running else await _load(requested)
+        on_disk = await _load_alert_rules_in_thread(running)
+        found = on_disk if requested == running else await _load_alert_rules_in_thread(requested)
         known = (in_force or on_disk).problems
         if faults := [problem for problem in found.problems if problem not in known]:
             why = "; ".join(faults)
@@ -36,20 +36,20 @@ async def reread_rules(
             return found, not on_disk.same_as(in_force)
         else:
             return found, await trio.to_thread.run_sync(
-                _edited_since, running, started_at, abandon_on_cancel=True
+                _rule_files_edited_since, running, started_at, abandon_on_cancel=True
             )
     raise RulesRejectedError(
         "cannot reload the alert rules", why=why, remedy="correct the rules and reload again"
     )
 
 
-async def _load(settings: AlertSettings) -> RuleSet:
+async def _load_alert_rules_in_thread(settings: AlertSettings) -> RuleSet:
     return await trio.to_thread.run_sync(
         load, settings.rule_files, settings.ignore, abandon_on_cancel=True
     )
 
 
-def _edited_since(settings: AlertSettings, moment: float) -> bool:
+def _rule_files_edited_since(settings: AlertSettings, moment: float) -> bool:
     try:
         return any(os.stat(path).st_ctime > moment for path in settings.rule_files)
     except OSError:

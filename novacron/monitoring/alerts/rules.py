@@ -13,7 +13,7 @@ from novacron.config.errors import ConfigUnreadableError
 from novacron.config.files import read_bytes
 from novacron.config.yaml_document import parse_yaml
 from novacron.monitoring.alerts.core import Rule
-from novacron.monitoring.alerts.promql import Query
+from novacron.monitoring.alerts.promql import PromqlQuery
 from novacron.monitoring.alerts.templates import expand
 from novacron.record import Record
 
@@ -28,13 +28,16 @@ class RuleSet(Record):
     def same_as(self, other: RuleSet) -> bool:
         """Return whether two rule sets are equal, ignoring comments and layout."""
 
-        def texts(rules: list[Rule]) -> list[tuple[object, ...]]:
+        def comparable_rule_fields(rules: list[Rule]) -> list[tuple[object, ...]]:
             return [
                 (one.name, one.query.text, one.for_seconds, one.labels, one.annotations)
                 for one in rules
             ]
 
-        return (texts(self.rules), self.problems) == (texts(other.rules), other.problems)
+        return (comparable_rule_fields(self.rules), self.problems) == (
+            comparable_rule_fields(other.rules),
+            other.problems,
+        )
 
 
 def load(files: Sequence[str] = (), ignore: Sequence[str] = ()) -> RuleSet:
@@ -44,13 +47,13 @@ def load(files: Sequence[str] = (), ignore: Sequence[str] = ()) -> RuleSet:
     for path in (SHIPPED, *map(Path, files)):
         found = []
         try:
-            entries = _read_entries(path)
+            entries = _read_alert_rule_file(path)
         except ValueError as exc:
             problems.append(f"cannot use {path}: {exc} [monitoring.alerts.rule_files]")
             continue
         for number, entry in enumerate(entries, 1):
             try:
-                found.append(_parse_rule(entry))
+                found.append(_parse_alert_rule(entry))
             except ValueError as exc:
                 problems.append(f"skipping rule {entry.get('alert') or number} of {path}: {exc}")
         replaced = {rule.name for rule in found}
@@ -62,7 +65,7 @@ def load(files: Sequence[str] = (), ignore: Sequence[str] = ()) -> RuleSet:
     return RuleSet(rules, problems)
 
 
-def _read_entries(path: Path) -> list[dict[str, Any]]:
+def _read_alert_rule_file(path: Path) -> list[dict[str, Any]]:
     try:
         document = to_python(parse_yaml(text.decode(read_bytes(path))))
         return [{**entry} for group in document["groups"] for entry in group["rules"] or ()]
@@ -76,7 +79,7 @@ def _read_entries(path: Path) -> list[dict[str, Any]]:
         raise ValueError("the file must have a list `groups`, each with a list `rules`") from exc
 
 
-def _parse_rule(entry: dict[str, Any]) -> Rule:
+def _parse_alert_rule(entry: dict[str, Any]) -> Rule:
     if unknown := entry.keys() - _KEYS:
         raise ValueError(
             f"unsupported key `{min(unknown)}`; the supported keys are {', '.join(_KEYS)}"
@@ -87,7 +90,7 @@ def _parse_rule(entry: dict[str, Any]) -> Rule:
     if seconds is None:
         raise ValueError("`for` must be a duration with a unit, such as 5m")
     labels, annotations = _parse_templates(entry, "labels"), _parse_templates(entry, "annotations")
-    return Rule(str(entry["alert"]), Query(str(entry["expr"])), seconds, labels, annotations)
+    return Rule(str(entry["alert"]), PromqlQuery(str(entry["expr"])), seconds, labels, annotations)
 
 
 def _parse_templates(entry: dict[str, Any], key: str) -> dict[str, str]:

@@ -14,9 +14,9 @@ from novacron.config.schema import MonitoringSettings
 from novacron.errors import ConflictError, MonitoringError
 from novacron.monitoring import exposition
 from novacron.monitoring.alerts import receivers, rules
-from novacron.monitoring.alerts.core import Alert, Evaluation
+from novacron.monitoring.alerts.core import Alert, AlertEvaluator
 from novacron.monitoring.alerts.promql import Labels
-from novacron.monitoring.alerts.state_file import AlertState, StateFile
+from novacron.monitoring.alerts.state_file import AlertState, AlertStateFile
 from novacron.monitoring.series import Series
 
 log = logging.getLogger("novacron.alerts")
@@ -54,12 +54,12 @@ class Alerting:
         found, self.problems = rule_set or rules.load(
             settings.alerts.rule_files, settings.alerts.ignore
         )
-        self._evaluation = Evaluation(found, since)
+        self._evaluation = AlertEvaluator(found, since)
         self._metrics = {name for rule in found for name in rule.query.ranges}
-        self._receivers = receivers.configured_receivers(settings, node)
+        self._receivers = receivers.configured_alert_receivers(settings, node)
         self._evaluated = trio.Event()
         self._evaluated_at = since
-        self._file = StateFile(state_path)
+        self._file = AlertStateFile(state_path)
         self._restored = self._file.load()
         self._evaluation.active = {alert.key: alert for alert in self._restored.active}
         self._warm_at: float | None = None
@@ -80,19 +80,19 @@ class Alerting:
             self._rules_replaced = trio.Event()
             await self.evaluate()
             # Before the delivery: a crash may repeat a message, but loses none.
-            await self._save()
+            await self._save_alert_state()
             async with trio.open_nursery() as nursery:
                 for receiver in self._receivers:
-                    nursery.start_soon(self._deliver, receiver)
+                    nursery.start_soon(self._send_alerts_to_receiver, receiver)
                 with trio.move_on_after(self._interval):
                     await self._rules_replaced.wait()
 
-    async def _deliver(self, receiver: receivers.Receiver) -> None:
-        await receiver.update(self._evaluation.firing())
-        await self._save()
+    async def _send_alerts_to_receiver(self, receiver: receivers.AlertReceiver) -> None:
+        await receiver.update(self._evaluation.firing_alerts())
+        await self._save_alert_state()
 
-    async def _save(self) -> None:
-        states = {receiver.id: receiver.state() for receiver in self._receivers}
+    async def _save_alert_state(self) -> None:
+        states = {receiver.id: receiver.persistent_state() for receiver in self._receivers}
         await self._file.save(AlertState(list(self._evaluation.active.values()), states))
 
     def _restore_receivers(self) -> float:
@@ -110,7 +110,9 @@ class Alerting:
         held = {alert.key for alert in self._restored.active} if warming else set()
         now = time.time()
         async with self._stepping:
-            changed = await trio.to_thread.run_sync(self._step, now, self._series(), held)
+            changed = await trio.to_thread.run_sync(
+                self._evaluate_rules_on_metrics, now, self._series(), held
+            )
         for receiver in self._receivers:
             receiver.queue(changed)
         self._evaluated_at = now
@@ -120,12 +122,14 @@ class Alerting:
             log.log(level, "%s: %s", alert.state, alert.summary, extra={"alert": alert.name})
         return changed
 
-    def _step(self, now: float, series: list[Series], held: set[Labels]) -> list[Alert]:
+    def _evaluate_rules_on_metrics(
+        self, now: float, series: list[Series], held: set[Labels]
+    ) -> list[Alert]:
         # What a Prometheus that scrapes this node would add.
         target = {"job": "novacron", "instance": self._node}
         samples = [
             (sample.name, _scraped_labels(sample.labels, target), float(sample.value))
-            for family in exposition.registry_of(series).collect()
+            for family in exposition.build_prometheus_registry(series).collect()
             for sample in family.samples
             if sample.name in self._metrics
         ]

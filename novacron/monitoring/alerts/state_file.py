@@ -28,7 +28,7 @@ class AlertState(Record):
     receivers: dict[str, ReceiverState]  # by id
 
 
-class StateFile:
+class AlertStateFile:
     """The alert state file, written only when an alert begins, fires, ends or is delivered."""
 
     def __init__(self, path: Path) -> None:
@@ -43,10 +43,10 @@ class StateFile:
         try:
             body = documents.decode(self._path.read_bytes())
             receivers = {
-                id: ReceiverState(_parse_alerts(one["unsent"]), one["notified_at"])
+                id: ReceiverState(_parse_stored_alerts(one["unsent"]), one["notified_at"])
                 for id, one in body["receivers"].items()
             }
-            state = AlertState(_parse_alerts(body["active"]), receivers)
+            state = AlertState(_parse_stored_alerts(body["active"]), receivers)
         except FileNotFoundError:
             return AlertState([], {})
         except (OSError, ValueError, KeyError, TypeError) as exc:
@@ -57,11 +57,11 @@ class StateFile:
 
     async def save(self, state: AlertState) -> None:
         """Write *state* if it has changed, even during shutdown. Never raises."""
-        essence = _comparison_key(state)
-        if essence == self._saved and not self.failure:
+        key = _comparison_key(state)
+        if key == self._saved and not self.failure:
             return
         # Before the write: another caller must compare with what will be on the disk.
-        self._saved = essence
+        self._saved = key
         why = f"timed out after {WRITE_TIMEOUT_SECONDS:g} s"
         with trio.move_on_after(WRITE_TIMEOUT_SECONDS) as scope:
             scope.shield = True
@@ -89,18 +89,18 @@ class StateFile:
         write_durably(self._path, documents.encode(body))
 
 
-def _parse_alerts(stored: list[dict[str, Any]]) -> list[Alert]:
+def _parse_stored_alerts(stored: list[dict[str, Any]]) -> list[Alert]:
     return [Alert._read(one) for one in stored]
 
 
 def _comparison_key(state: AlertState) -> object:
     """Return the alert state without annotations, which may change at each evaluation."""
 
-    def keys_of(alerts: list[Alert]) -> object:
+    def alert_comparison_keys(alerts: list[Alert]) -> object:
         return {(alert.key, alert.state, alert.since) for alert in alerts}
 
-    return keys_of(state.active), {
-        id: (keys_of(one.unsent), one.notified_at)
+    return alert_comparison_keys(state.active), {
+        id: (alert_comparison_keys(one.unsent), one.notified_at)
         for id, one in state.receivers.items()
         if one.unsent or one.notified_at is not None
     }

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 
 
-def _humanize(value: float, base: int, prefixes: Sequence[str]) -> str:
+def _format_with_unit_prefix(value: float, base: int, prefixes: Sequence[str]) -> str:
     power = 0
     while base <= abs(value) < math.inf and power + 1 < len(prefixes):
         value, power = value / base, power + 1
@@ -24,8 +24,10 @@ def _humanize_duration(value: float) -> str:
 
 _FORMS: dict[str, Callable[[float], str]] = {
     "": lambda value: repr(value).removesuffix(".0"),
-    "humanize": lambda value: _humanize(value, 1000, ("", *"kMGTP")),
-    "humanize1024": lambda value: _humanize(value, 1024, ("", "ki", "Mi", "Gi", "Ti", "Pi")),
+    "humanize": lambda value: _format_with_unit_prefix(value, 1000, ("", *"kMGTP")),
+    "humanize1024": lambda value: _format_with_unit_prefix(
+        value, 1024, ("", "ki", "Mi", "Gi", "Ti", "Pi")
+    ),
     "humanizePercentage": lambda value: f"{value * 100:.4g}%",
     "humanizeDuration": _humanize_duration,
 }
@@ -34,7 +36,7 @@ _FORMS: dict[str, Callable[[float], str]] = {
 def expand(template: str, labels: Mapping[str, str], value: float) -> str:
     """Expand an alert template with labels and a value. Raises ValueError if unsupported."""
 
-    def replace(action: re.Match[str]) -> str:
+    def expand_placeholder(action: re.Match[str]) -> str:
         subject, _, form = (part.strip() for part in action[1].partition("|"))
         if (label := re.fullmatch(r"\$labels\.(\w+)", subject)) and not form:
             return labels.get(label[1], "")
@@ -46,4 +48,4 @@ def expand(template: str, labels: Mapping[str, str], value: float) -> str:
             f"the template {action[0]} is supported only by Prometheus, not by the node"
         )
 
-    return re.sub(r"(?s)\{\{(.*?)\}\}", replace, template)
+    return re.sub(r"(?s)\{\{(.*?)\}\}", expand_placeholder, template)

@@ -13,7 +13,7 @@ import trio
 from novacron.component import Announcer, Criticality, NodeView, Phase, UndoHandler, UndoLog
 from novacron.data_directory import DataDirectory
 from novacron.database import Database
-from novacron.database.registrations import deregister, register
+from novacron.database.registrations import deregister_node, register_node
 from novacron.durable import remove_durably, write_atomically
 from novacron.environment import Identity
 from novacron.errors import BootError, TransientError
@@ -59,14 +59,14 @@ class Discovery(Announcer):
         self._step = await self._undo.record(
             self.name, "remove_run_file", {"path": str(self._path)}, until_stop=True
         )
-        await self._publish()
+        await self._register_node_addresses()
 
     async def announce(self) -> None:
         """Register the node again if its addresses changed. Raises RegistrationError."""
         if self._published != self._node.addresses:
-            await self._publish()
+            await self._register_node_addresses()
 
-    async def _publish(self) -> None:
+    async def _register_node_addresses(self) -> None:
         addresses = self._node.addresses
         document = {
             "pid": os.getpid(),
@@ -88,7 +88,7 @@ class Discovery(Announcer):
             # Registered once the database is complete, which is soon enough for other nodes.
             return
         self._registered = True
-        await register(
+        await register_node(
             self._database.store,
             self._identity.node_id,
             self._node.boot_id,
@@ -102,7 +102,9 @@ class Discovery(Announcer):
         try:
             if self._registered:
                 self._registered = False
-                await deregister(self._database.store, self._identity.node_id, self._node.boot_id)
+                await deregister_node(
+                    self._database.store, self._identity.node_id, self._node.boot_id
+                )
         finally:
             # Even if the database failed: this process must not appear to be running.
             if self._step is not None:

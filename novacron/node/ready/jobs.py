@@ -52,22 +52,22 @@ class BackgroundJobs(ObservableComponent):
         self._database = database
         self._last: dict[str, str] = {}
 
-    def jobs(self) -> list[Job]:
+    def list_jobs(self) -> list[Job]:
         found = []
         if self._database.store.engine == "sqlite":
             # SQLite's manual asks for it "every few hours" on connections that live long.
-            found.append(Job("database_optimize", 4 * 3600.0, self._optimize))
+            found.append(Job("database_optimize", 4 * 3600.0, self._optimize_sqlite))
         if self._environment is not None:
             # Facts such as link speed and clock synchronisation change in minutes, not seconds.
             found.append(Job("environment_refresh", 300.0, self._environment.refresh))
         return found
 
-    async def _optimize(self) -> None:
+    async def _optimize_sqlite(self) -> None:
         await self._database.store.execute("PRAGMA optimize")
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Start a task for each periodic job."""
-        for job in self.jobs():
+        for job in self.list_jobs():
             nursery.start_soon(self._run_periodically, job)
 
     async def shutdown(self) -> None:
@@ -90,4 +90,4 @@ class BackgroundJobs(ObservableComponent):
 
     def statistics(self) -> Mapping[str, Any]:
         """Return the last outcome of each job."""
-        return {"jobs": {job.name: self._last.get(job.name, "waiting") for job in self.jobs()}}
+        return {"jobs": {job.name: self._last.get(job.name, "waiting") for job in self.list_jobs()}}

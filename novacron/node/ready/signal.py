@@ -39,7 +39,7 @@ class ReadyFile:
         elif self.path.is_dir():
             why = "the path is a directory"
         if why:
-            raise self.error(why)
+            raise self.write_error(why)
 
     def clear(self) -> None:
         """Remove a stale ready file, which would mislead scripts. Raises ReadyFileError."""
@@ -49,9 +49,9 @@ class ReadyFile:
         try:
             remove_durably(self.path)
         except OSError as exc:
-            raise self.error(exc.strerror or str(exc)) from exc
+            raise self.write_error(exc.strerror or str(exc)) from exc
 
-    def error(self, why: str) -> ReadyFileError:
+    def write_error(self, why: str) -> ReadyFileError:
         return ReadyFileError(
             f"cannot write the ready file {self.path}",
             why=why,
@@ -99,7 +99,7 @@ class ReadySignal(Announcer):
         try:
             write_atomically(self._path, json.dumps(document).encode() + b"\n", mode=0o644)
         except OSError as exc:
-            raise self._file.error(exc.strerror or str(exc)) from exc
+            raise self._file.write_error(exc.strerror or str(exc)) from exc
         self._written = True
 
     async def shutdown(self) -> None:

@@ -51,9 +51,9 @@ class SystemHealth(Component):
                 )
             warning = f"{status.name} is not healthy: {result.message}"
             self._node.warn(warning)
-            nursery.start_soon(self._withdraw_when_healthy, status.name, warning)
+            nursery.start_soon(self._withdraw_warning_when_healthy, status.name, warning)
 
-    async def _withdraw_when_healthy(self, name: str, warning: str) -> None:
+    async def _withdraw_warning_when_healthy(self, name: str, warning: str) -> None:
         while True:
             await trio.sleep(RECHECK_SECONDS)
             if all(entry["name"] != name for entry in self._node.degraded()):

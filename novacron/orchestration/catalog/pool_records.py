@@ -38,7 +38,7 @@ async def read_pool_records(pools: Pools, id: str, pool: str) -> list[VmRecord]:
     return sorted(found, key=lambda record: record.order)
 
 
-class PoolRecords:
+class VmRecordsInPools:
     def __init__(self, node: str, records: HostRecords, pools: Pools) -> None:
         self._node = node
         self._records = records
@@ -50,14 +50,14 @@ class PoolRecords:
         written, _ = await load_records(self._records, KIND, _WriteMarker, "pool record")
         self._written = {one.id: one for one in written}
 
-    def is_shared(self, pool: str) -> bool:
+    def is_pool_shared(self, pool: str) -> bool:
         return any(one.name == pool and one.shared for one in self._pools.all())
 
     def written_ids(self) -> list[str]:
         """Return the ids of the VMs for which this node has written a file."""
         return list(self._written)
 
-    def pool_of(self, id: str) -> str:
+    def pool_of_vm(self, id: str) -> str:
         return self._written[id].pool if id in self._written else ""
 
     def has_written(self, id: str, record: VmRecord) -> bool:

@@ -75,7 +75,7 @@ class VmRecord(SharedRecord):
         """The sort key: greater for the newer of two records of one VM."""
         return self.generation, self.changed_at
 
-    def same_content(self, other: VmRecord | None) -> bool:
+    def equals_ignoring_time(self, other: VmRecord | None) -> bool:
         fields = VmRecord.model_fields.keys() - {"changed_at"}
         return other is not None and all(getattr(self, f) == getattr(other, f) for f in fields)
 

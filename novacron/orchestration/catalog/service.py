@@ -17,7 +17,7 @@ import trio
 
 from novacron.database.host_records import HostRecords
 from novacron.errors import NovaCronError
-from novacron.orchestration.catalog.pool_records import PoolRecords
+from novacron.orchestration.catalog.pool_records import VmRecordsInPools
 from novacron.orchestration.catalog.records import VMS, VmRecord
 from novacron.orchestration.catalog.volume_sync import sync_with_volumes
 from novacron.orchestration.containment import contained, keep_running
@@ -35,8 +35,8 @@ from novacron.vm.versions import SPEC_VERSION
 
 if TYPE_CHECKING:
     from novacron.cluster.collections.service import Collections
-    from novacron.cluster.state.component import State
-    from novacron.cluster.state.service import Service
+    from novacron.cluster.state.component import StateComponent
+    from novacron.cluster.state.service import ClusterStateService
 
 log = logging.getLogger("novacron.catalog")
 
@@ -46,7 +46,7 @@ POOL_WRITE_SECONDS: Final = 15.0
 """How long a task waits for the pool's record before it continues anyway."""
 
 
-class Catalog:
+class VmCatalog:
     """Publishes this node's VM records. *holder* returns the id of a VM's replica node."""
 
     def __init__(
@@ -59,7 +59,7 @@ class Catalog:
         tasks: Tasks,
         peers: Peers,
         holder: Callable[[str], str],
-        state: State | None,
+        state: StateComponent | None,
     ) -> None:
         self._own = own
         self._records = records
@@ -70,8 +70,8 @@ class Catalog:
         self._peers = peers
         self._holder = holder
         self._state = state
-        self.pool_records = PoolRecords(own.id, records, pools)
-        self._service: Service | None = None
+        self.pool_records = VmRecordsInPools(own.id, records, pools)
+        self._service: ClusterStateService | None = None
         self.collections: Collections | None = None
         self.connected = trio.Event()
         """Set once :attr:`collections` exists; never on a node that has had no peer."""
@@ -91,9 +91,9 @@ class Catalog:
         """Return the catalog records of all VMs by id: a live view that may be stale."""
         return {} if self.collections is None else self.collections.view(VMS)
 
-    async def service(self) -> Service:
+    async def service(self) -> ClusterStateService:
         """Return the cluster state service. Raises VmUnavailableError on a standalone node."""
-        if self.expects_state():
+        if self.is_in_cluster():
             with trio.move_on_after(RETRY_SECONDS):
                 await self.connected.wait()
         if self._service is None:
@@ -104,7 +104,7 @@ class Catalog:
             )
         return self._service
 
-    def expects_state(self) -> bool:
+    def is_in_cluster(self) -> bool:
         return self._state is not None and not self._state.is_standalone
 
     async def wait_synchronized(self) -> None:
@@ -125,7 +125,7 @@ class Catalog:
         """Return the name of the node with this id, even if it was removed."""
         if node == self._own.id:
             return self._own.name
-        if known := next((one.name for one in self._peers.all() if one.id == node), ""):
+        if known := next((one.name for one in self._peers.all_nodes() if one.id == node), ""):
             return known
         return self._service.network.members.name_of(node) if self._service else node[:8]
 
@@ -154,77 +154,81 @@ class Catalog:
     async def run(self) -> None:
         """Keep the records of this node's VMs current in the cluster state and shared pools."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(keep_running, "track VM changes", self._follow_events)
-            nursery.start_soon(keep_running, "save VM records in pools", self._pool_write_loop)
-            nursery.start_soon(self._update_loop)
+            nursery.start_soon(keep_running, "track VM changes", self._outdate_on_vm_events)
+            nursery.start_soon(
+                keep_running, "save VM records in pools", self._write_pending_pool_records
+            )
+            nursery.start_soon(self._update_outdated_records)
             if self._state is None:
                 return
             self._service = await self._state.wait_started()
             collections = self.collections = self._service.collections
-            collections.subscribe(VMS, self._on_record_changed)
-            collections.subscribe_reload(self._mark_all_outdated)
+            collections.subscribe(VMS, self._outdate_if_own_vm)
+            collections.subscribe_reload(self._queue_all_record_updates)
             self.connected.set()
-            self._mark_all_outdated()
+            self._queue_all_record_updates()
             try:
                 await trio.sleep_forever()
             finally:
-                collections.unsubscribe(self._on_record_changed)
-                collections.unsubscribe(self._mark_all_outdated)
+                collections.unsubscribe(self._outdate_if_own_vm)
+                collections.unsubscribe(self._queue_all_record_updates)
 
-    async def _follow_events(self) -> None:
+    async def _outdate_on_vm_events(self) -> None:
         position = 0
         while True:
             if self._events.lost(position):
-                self._mark_all_outdated()
+                self._queue_all_record_updates()
             else:
                 for id in {event.subject for event in self._events.since(position, "vm", None)}:
-                    self._mark_outdated(id)
+                    self._queue_record_update(id)
             position = self._events.number - 1
             await self._events.wait_after(position)
 
-    def _mark_all_outdated(self) -> None:
+    def _queue_all_record_updates(self) -> None:
         own = {id for id, record in self.view().items() if record.node == self._own.id}
         for id in {*own, *self._inventory.vms, *self._latest, *self.pool_records.written_ids()}:
-            self._mark_outdated(id)
+            self._queue_record_update(id)
 
-    def _on_record_changed(self, id: str) -> None:
+    def _outdate_if_own_vm(self, id: str) -> None:
         record = self.view().get(id)
         if id in self._inventory.vms or (record is not None and record.node == self._own.id):
-            self._mark_outdated(id)
+            self._queue_record_update(id)
 
-    def _mark_outdated(self, id: str) -> None:
+    def _queue_record_update(self, id: str) -> None:
         self._outdated.add(id)
         self._update_requested.set()
 
-    async def _update_loop(self) -> None:
+    async def _update_outdated_records(self) -> None:
         while True:
             while self._outdated:
                 with contained("update a VM's record", id := self._outdated.pop()):
-                    self._update(id)
+                    self._update_vm_record(id)
                 await trio.lowlevel.checkpoint()
             self._update_requested = trio.Event()
             await self._update_requested.wait()
 
-    def _update(self, id: str) -> None:
+    def _update_vm_record(self, id: str) -> None:
         vm = self._inventory.vms.get(id)
         if vm is not None:
             if not _is_publishable(vm):
                 return
             if self.collections is not None:
                 self._latest[id] = self.build_record(vm)
-                self._publish(id, partial(self._merge_record, id))
-            if not self.pool_records.is_shared(vm.pool):
+                self._publish_record_change(id, partial(self._choose_record_to_publish, id))
+            if not self.pool_records.is_pool_shared(vm.pool):
                 return
         self._pending.add(id)
         self._pool_write_requested.set()
 
-    def _publish(self, id: str, change: Callable[[VmRecord | None], VmRecord | None]) -> None:
+    def _publish_record_change(
+        self, id: str, change: Callable[[VmRecord | None], VmRecord | None]
+    ) -> None:
         assert self.collections is not None
         known = self.view().get(id)
         if change(known) is not known:
             self.collections.publish(VMS, id, change)
 
-    def _merge_record(self, id: str, old: VmRecord | None) -> VmRecord | None:
+    def _choose_record_to_publish(self, id: str, old: VmRecord | None) -> VmRecord | None:
         latest = self._latest.get(id)
         if latest is None or id not in self._inventory.vms:
             return old
@@ -233,12 +237,12 @@ class Catalog:
             if undecided or old.generation > latest.generation:
                 return old
         new = latest.for_shared_state()
-        return old if new.same_content(old) else new
+        return old if new.equals_ignoring_time(old) else new
 
-    async def _pool_write_loop(self) -> None:
+    async def _write_pending_pool_records(self) -> None:
         failed: set[str] = set()
 
-        async def reconcile_all(ids: set[str]) -> None:
+        async def reconcile_pool_records(ids: set[str]) -> None:
             while ids:
                 if not await self._reconcile(id := ids.pop()):
                     failed.add(id)
@@ -251,7 +255,7 @@ class Catalog:
             failed.clear()
             async with trio.open_nursery() as nursery:
                 for _ in range(min(len(ids), CONCURRENT_POOL_WRITES)):
-                    nursery.start_soon(reconcile_all, ids)
+                    nursery.start_soon(reconcile_pool_records, ids)
 
     async def _reconcile(self, id: str) -> bool:
         """Reconcile a VM's pool record with the inventory; return False if it must be retried."""
@@ -284,7 +288,7 @@ class Catalog:
     async def save_in_pool(self, id: str) -> None:
         """Update the VM's record in its shared pool, if it has one. Raises VmError."""
         vm = self._inventory.vms.get(id)
-        if vm is None or not _is_publishable(vm) or not self.pool_records.is_shared(vm.pool):
+        if vm is None or not _is_publishable(vm) or not self.pool_records.is_pool_shared(vm.pool):
             return
         if absent := self._pools.absence_error([vm.pool]):
             raise absent.with_traceback(None)
@@ -294,7 +298,7 @@ class Catalog:
             if (vm := self._inventory.vms.get(id)) is None:
                 return
             record = self._latest[id] = self.build_record(vm)
-            if not record.same_content(self._in_pool.get(id)):
+            if not record.equals_ignoring_time(self._in_pool.get(id)):
                 self._in_pool.pop(id, None)
                 await self.pool_records.write(id, vm.pool, record)
                 self._in_pool[id] = record
@@ -339,7 +343,7 @@ class Catalog:
         known = self.view().get(id)
         departed = self._latest.get(id)
         record = departed or (known if known and known.node == self._own.id else None)
-        pool = record.spec["pool"] if record else self.pool_records.pool_of(id)
+        pool = record.spec["pool"] if record else self.pool_records.pool_of_vm(id)
         handed_over = record is not None and record.destination is not None
         has_disks, newer = (
             await self._inspect_pool(id, pool, handed_over=handed_over) if pool else (False, None)
@@ -363,18 +367,18 @@ class Catalog:
         elif has_disks or (departed is None and record.holder):
             successor = record.model_copy(update={"missing": True}).for_shared_state()
 
-        def change(old: VmRecord | None) -> VmRecord | None:
+        def replace_departed_vm_record(old: VmRecord | None) -> VmRecord | None:
             if old is None or old.node != self._own.id or id in self._inventory.vms:
                 return old
             if old.generation > record.generation:
                 return old  # A recovery has brought it back.
-            return old if successor and successor.same_content(old) else successor
+            return old if successor and successor.equals_ignoring_time(old) else successor
 
         # Even if the view lacks the record: its publication may be in flight.
         if departed is not None:
-            self.collections.publish(VMS, id, change)
+            self.collections.publish(VMS, id, replace_departed_vm_record)
         else:
-            self._publish(id, change)
+            self._publish_record_change(id, replace_departed_vm_record)
 
     async def _inspect_pool(
         self, id: str, pool: str, *, handed_over: bool
@@ -383,9 +387,9 @@ class Catalog:
         if all(one.name != pool for one in self._pools.all()):
             return True, None
         await self._pools.require_present([pool])
-        has_disks = await driver_for(self._pools, pool).has_vm(id)
+        has_disks = await driver_for(self._pools, pool).has_vm_directory(id)
         await self._pools.require_present([pool])
-        if not self.pool_records.is_shared(pool):
+        if not self.pool_records.is_pool_shared(pool):
             return has_disks, None
         async with self._pool_locks[id]:
             found = await self.pool_records.read(id, pool) if has_disks else []

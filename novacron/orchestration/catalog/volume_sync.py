@@ -27,7 +27,7 @@ async def sync_with_volumes(pools: Pools, vm: Vm) -> tuple[Vm, list[str]]:
     Raises VmError: a pool is unavailable, or it is unclear which volume holds a disk.
     """
     await pools.require_present(owned_pools(vm))
-    trees = {pool: await driver_for(pools, pool).list_volumes(vm.id) for pool in owned_pools(vm)}
+    trees = {pool: await driver_for(pools, pool).list_vm_volumes(vm.id) for pool in owned_pools(vm)}
     named, notes, disks = volumes_of(vm), [], []
     for disk in vm.disks:
         if disk.kind == "disk":
@@ -52,21 +52,21 @@ async def sync_with_volumes(pools: Pools, vm: Vm) -> tuple[Vm, list[str]]:
     notes += [
         f"no disk uses {name} in pool {pool}; see `novacron pool check`"
         for pool, tree in sorted(trees.items())
-        for name in _leaves(tree)
+        for name in _top_overlays(tree)
         if Volume(pool, name) not in named
     ]
     return vm, notes
 
 
-def _leaves(tree: Tree) -> list[str]:
+def _top_overlays(tree: Tree) -> list[str]:
     return sorted(tree.keys() - set(tree.values()))
 
 
 def _top_volume(vm: Vm, disk: Disk, tree: Tree, named: set[Volume]) -> str:
     """Return the volume with the guest's latest writes; an unused overlay is a safe choice."""
-    unknown = [name for name in _leaves(tree) if Volume(disk.pool, name) not in named]
+    unknown = [name for name in _top_overlays(tree) if Volume(disk.pool, name) not in named]
     if disk.file in tree:
-        tops = [name for name in unknown if disk.file in _chain(tree, name)] or [disk.file]
+        tops = [name for name in unknown if disk.file in _backing_chain(tree, name)] or [disk.file]
     else:
         tops = [name for name in unknown if posixpath.basename(name).startswith(f"{disk.name}_")]
     if len(tops) == 1:
@@ -82,7 +82,7 @@ def _top_volume(vm: Vm, disk: Disk, tree: Tree, named: set[Volume]) -> str:
     )
 
 
-def _chain(tree: Tree, name: str) -> set[str]:
+def _backing_chain(tree: Tree, name: str) -> set[str]:
     found: set[str] = set()
     while name and name not in found:
         found.add(name)

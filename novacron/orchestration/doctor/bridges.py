@@ -20,13 +20,13 @@ from novacron.orchestration.doctor.findings import (
 )
 from novacron.vm.errors import VmError
 from novacron.vm.networks.bridges import Bridges
-from novacron.vm.networks.client import NetworkService
+from novacron.vm.networks.client import NetworkServiceClient
 
 _SIOCGIFFLAGS: Final = 0x8913
 _IFF_UP: Final = 0x1
 
 
-async def check_network_service(service: NetworkService) -> Finding:
+async def check_network_service(service: NetworkServiceClient) -> Finding:
     restart = f"systemctl restart {NETWORK_UNIT}"
     try:
         status = await service.ping()
@@ -42,7 +42,7 @@ async def check_network_service(service: NetworkService) -> Finding:
     return ok(f"allows {', '.join(status.bridges) or 'no bridge'}")
 
 
-async def check_bridge(bridges: Bridges, name: str) -> Finding:
+async def check_bridge_usable(bridges: Bridges, name: str) -> Finding:
     quoted = shlex.quote(name)
     try:
         socket.if_nametoindex(name)
@@ -63,7 +63,7 @@ async def check_bridge(bridges: Bridges, name: str) -> Finding:
             "read the log of the service that creates tap devices",
             f"journalctl -u {NETWORK_UNIT} -n 20",
         )
-    if not _is_up(name):
+    if not _is_interface_up(name):
         return failed(
             "bridge.down",
             f"{name} is down, so its VMs have no network",
@@ -73,7 +73,7 @@ async def check_bridge(bridges: Bridges, name: str) -> Finding:
     return ok("is up, and a tap device could be attached")
 
 
-def _is_up(name: str) -> bool:
+def _is_interface_up(name: str) -> bool:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
         ifreq = fcntl.ioctl(control, _SIOCGIFFLAGS, struct.pack("16s24x", os.fsencode(name)))
     return bool(struct.unpack_from("H", ifreq, 16)[0] & _IFF_UP)

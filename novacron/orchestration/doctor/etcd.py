@@ -19,7 +19,7 @@ from novacron.orchestration.doctor.findings import (
     skipped,
     warning,
 )
-from novacron.orchestration.doctor.versions import ETCD, check_supported
+from novacron.orchestration.doctor.versions import ETCD, check_version_supported
 
 _STATUS: Final = "novacron cluster status"
 
@@ -49,7 +49,7 @@ async def check_etcd(*, in_cluster: bool, external: bool) -> Finding:
     """Check that etcd can run here, unless ``dwcp.ass.endpoints`` names an *external* one."""
     if external:
         return skipped("etcd.external", "not needed: dwcp.ass.endpoints names an external etcd")
-    finding = await _check_program()
+    finding = await _check_etcd_executable()
     if in_cluster or finding.status == "ok":
         return finding
     if finding.code == "etcd.missing":
@@ -57,7 +57,7 @@ async def check_etcd(*, in_cluster: bool, external: bool) -> Finding:
     return finding._replace(status="warning")
 
 
-async def _check_program() -> Finding:
+async def _check_etcd_executable() -> Finding:
     try:
         version = await installed_version()
     except OSError as exc:
@@ -76,7 +76,7 @@ async def _check_program() -> Finding:
             "install etcd; its own service can stay disabled",
             f"apt install {DEBIAN_PACKAGE} && systemctl disable --now etcd",
         )
-    return check_supported(ETCD, version) or ok(f"{version}, and the node can execute it")
+    return check_version_supported(ETCD, version) or ok(f"{version}, and the node can execute it")
 
 
 def check_quorum(cluster: JsonObject, node_id: str, etcd_log: Path | None) -> Finding:

@@ -45,7 +45,7 @@ async def check_huge_pages(host: Host) -> Finding:
     )
 
 
-async def check_clock(host: Host) -> Finding:
+async def check_clock_synchronised(host: Host) -> Finding:
     try:
         clock = await trio.to_thread.run_sync(system.probe_clock, host)
     except NativeError as exc:

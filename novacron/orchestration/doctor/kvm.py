@@ -53,14 +53,14 @@ async def check_kvm(launcher: Launcher, configured: str, in_use: str) -> Finding
             output = (await probe(launcher, str(PROGRAM), "kvm")).output
         if (_parse_microseconds(output) or 0) <= MAX_PROBE_MICROSECONDS:
             break
-    facts = await trio.to_thread.run_sync(_gather_facts, output, await vm_user(launcher))
-    return evaluate_kvm(facts, configured, in_use)
+    facts = await trio.to_thread.run_sync(_gather_kvm_facts, output, await vm_user(launcher))
+    return evaluate_kvm_test(facts, configured, in_use)
 
 
-def evaluate_kvm(facts: KvmFacts, configured: str, in_use: str) -> Finding:
+def evaluate_kvm_test(facts: KvmFacts, configured: str, in_use: str) -> Finding:
     microseconds = _parse_microseconds(facts.output)
     if microseconds is None:
-        problem = _diagnose_failure(facts)
+        problem = _diagnose_kvm_failure(facts)
         if configured == "kvm":
             summary = f"{problem.summary}; vm.accelerator is kvm, so no VM starts"
             return problem._replace(status="failed", summary=summary)
@@ -82,10 +82,10 @@ def evaluate_kvm(facts: KvmFacts, configured: str, in_use: str) -> Finding:
     return ok(f"works for {facts.vm_user} (test guest ran in {microseconds / 1000:.2f} ms)")
 
 
-def _diagnose_failure(facts: KvmFacts) -> Finding:
+def _diagnose_kvm_failure(facts: KvmFacts) -> Finding:
     match facts.output:
         case "open: No such file or directory" | "open: No such device":
-            return _diagnose_missing_device(facts.cpu_flags)
+            return _diagnose_missing_kvm_device(facts.cpu_flags)
         case "open: Permission denied" if facts.device_group is None:
             return warning(
                 "kvm.owner_only",
@@ -119,7 +119,7 @@ def _diagnose_failure(facts: KvmFacts) -> Finding:
     )
 
 
-def _diagnose_missing_device(cpu_flags: frozenset[str]) -> Finding:
+def _diagnose_missing_kvm_device(cpu_flags: frozenset[str]) -> Finding:
     for flag, module in (("vmx", "kvm_intel"), ("svm", "kvm_amd")):
         if flag in cpu_flags:
             return warning(
@@ -143,12 +143,12 @@ def _parse_microseconds(output: str) -> int | None:
     return int(number) if number.isdecimal() else None
 
 
-def _gather_facts(output: str, user: str) -> KvmFacts:
+def _gather_kvm_facts(output: str, user: str) -> KvmFacts:
     flags = parse_cpuinfo(Path("/proc/cpuinfo").read_text())["flags"]
-    return KvmFacts(output, frozenset(flags), _device_group(), user)
+    return KvmFacts(output, frozenset(flags), _group_of_kvm_device(), user)
 
 
-def _device_group() -> str | None:
+def _group_of_kvm_device() -> str | None:
     try:
         status = os.stat(KVM_DEVICE)
     except OSError:

@@ -87,7 +87,7 @@ async def vm_user(launcher: Launcher) -> str:
         return str(uid)
 
 
-async def check_launcher(launcher: Launcher) -> Finding:
+async def check_launcher_running(launcher: Launcher) -> Finding:
     try:
         running, uid = await _ping(launcher)
     except VmError as exc:
@@ -116,7 +116,7 @@ async def check_launcher(launcher: Launcher) -> Finding:
     return ok(f"version {running}, runs VMs as {user}")
 
 
-async def check_limits(launcher: Launcher) -> Finding:
+async def check_cgroup_limits(launcher: Launcher) -> Finding:
     if not await is_reachable(launcher):
         return NEEDS_LAUNCHER
     if (await probe(launcher, "true")).limited:
@@ -129,7 +129,7 @@ async def check_limits(launcher: Launcher) -> Finding:
     )
 
 
-async def check_landlock(launcher: Launcher) -> Finding:
+async def check_landlock_enforced(launcher: Launcher) -> Finding:
     if not await is_reachable(launcher):
         return NEEDS_LAUNCHER
     # Any user may list the root directory, unless Landlock forbids it.

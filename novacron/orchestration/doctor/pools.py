@@ -45,27 +45,27 @@ async def check_pool(
     try:
         await pools.check(pool)
         space = await pools.space(pool)
-        await trio.to_thread.run_sync(_write_as_node, scratch, abandon_on_cancel=True)
+        await trio.to_thread.run_sync(_test_write_as_node_user, scratch, abandon_on_cancel=True)
     except (VmError, OSError) as exc:
         if pools.status(pool).state != "absent":
-            await _remove(scratch)
+            await _remove_scratch_directory(scratch)
         return await trio.to_thread.run_sync(_diagnose_write_error, pool, exc, unit)
     try:
         if not await is_reachable(launcher):
-            return check_space(pool, space, reserved_bytes) or skipped(
+            return check_pool_free_space(pool, space, reserved_bytes) or skipped(
                 "launcher.needed", f"the node can write to {pool.path}; VMs need the launcher"
             )
-        problem = await _write_as_vm(pool, scratch, launcher)
+        problem = await _test_write_as_vm_user(pool, scratch, launcher)
     finally:
-        await _remove(scratch)
+        await _remove_scratch_directory(scratch)
     return (
         problem
-        or check_space(pool, space, reserved_bytes)
+        or check_pool_free_space(pool, space, reserved_bytes)
         or ok(f"{pool.path} is writable, {format_size(space.free_bytes)} free")
     )
 
 
-def check_space(pool: Pool, space: Space, reserved_bytes: int) -> Finding | None:
+def check_pool_free_space(pool: Pool, space: Space, reserved_bytes: int) -> Finding | None:
     free = (
         f"{pool.path} has {format_size(space.free_bytes)} of {format_size(space.size_bytes)} free"
     )
@@ -78,14 +78,14 @@ def check_space(pool: Pool, space: Space, reserved_bytes: int) -> Finding | None
     return None
 
 
-def _write_as_node(place: Path) -> None:
+def _test_write_as_node_user(place: Path) -> None:
     place.mkdir(0o700)
     with (place / "node").open("wb", buffering=0) as file:
         file.write(b"test")
         os.fsync(file.fileno())
 
 
-async def _remove(place: Path) -> None:
+async def _remove_scratch_directory(place: Path) -> None:
     with trio.move_on_after(CLEANUP_SECONDS, shield=True):
         await trio.to_thread.run_sync(shutil.rmtree, place, True, abandon_on_cancel=True)
 
@@ -123,7 +123,7 @@ def _diagnose_write_error(pool: Pool, error: VmError | OSError, unit: str | None
             f"{pool.path} is read-only inside {unit}",
             "make the directory writable in a drop-in, and make the node's user its owner",
             chown,
-            *_allow_write_commands(unit, pool),
+            *_commands_to_make_pool_writable(unit, pool),
         )
     if number == errno.EROFS:
         return failed(
@@ -153,7 +153,7 @@ def _diagnose_write_error(pool: Pool, error: VmError | OSError, unit: str | None
     return failed("pool.unusable", why, "check the path in vm.pools, and its disk or file server")
 
 
-async def _write_as_vm(pool: Pool, place: Path, launcher: Launcher) -> Finding | None:
+async def _test_write_as_vm_user(pool: Pool, place: Path, launcher: Launcher) -> Finding | None:
     file = place / "vm"
     try:
         output = (await probe(launcher, "touch", str(file), directory=place)).output
@@ -170,7 +170,7 @@ async def _write_as_vm(pool: Pool, place: Path, launcher: Launcher) -> Finding |
             "pool.launcher_sandbox",
             summary,
             "make the pool writable in a drop-in for the launcher",
-            *_allow_write_commands(LAUNCHER_UNIT, pool),
+            *_commands_to_make_pool_writable(LAUNCHER_UNIT, pool),
         )
     return failed(
         "pool.vm_access",
@@ -180,7 +180,7 @@ async def _write_as_vm(pool: Pool, place: Path, launcher: Launcher) -> Finding |
     )
 
 
-def _allow_write_commands(unit: str, pool: Pool) -> tuple[str, ...]:
+def _commands_to_make_pool_writable(unit: str, pool: Pool) -> tuple[str, ...]:
     # The dash lets the service start while the pool is not mounted.
     value = f"-{pool.path}".replace("%", "%%")
     if re.search(r"""[\s"'\\]""", value):

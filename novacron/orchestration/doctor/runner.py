@@ -21,16 +21,16 @@ async def run_checks(
     """Run *checks* concurrently and return each name and finding, in the given order."""
     findings: dict[str, Finding] = {}
 
-    async def run(name: str) -> None:
-        findings[name] = await _run_check(name, checks[name], timeout_seconds)
+    async def run_and_store_finding(name: str) -> None:
+        findings[name] = await _run_check_with_timeout(name, checks[name], timeout_seconds)
 
     async with trio.open_nursery() as nursery:
         for name in checks:
-            nursery.start_soon(run, name)
+            nursery.start_soon(run_and_store_finding, name)
     return [(name, findings[name]) for name in checks]
 
 
-async def _run_check(name: str, check: Check, timeout_seconds: float) -> Finding:
+async def _run_check_with_timeout(name: str, check: Check, timeout_seconds: float) -> Finding:
     try:
         with trio.move_on_after(timeout_seconds):
             return await check()

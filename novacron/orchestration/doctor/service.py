@@ -36,12 +36,12 @@ from novacron.orchestration.peers import Node, Peers
 from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.networks.bridges import Bridges
-from novacron.vm.networks.client import NetworkService
+from novacron.vm.networks.client import NetworkServiceClient
 from novacron.vm.qemu.launcher import Launcher
 from novacron.vm.storage.pools import Pools
 
 if TYPE_CHECKING:
-    from novacron.cluster.state.component import State
+    from novacron.cluster.state.component import StateComponent
 
 log = logging.getLogger("novacron.orchestration")
 
@@ -58,7 +58,7 @@ class Doctor:
         hypervisor: Hypervisor,
         storage: Pools,
         peers: Peers,
-        state: State | None,
+        state: StateComponent | None,
     ) -> None:
         self._own = own
         self._node = node
@@ -71,7 +71,7 @@ class Doctor:
         self._launcher = Launcher(settings, data)
         self._trial_vm = TrialVm(own.id, hypervisor, self._launcher, storage)
         self._code_at_start = versions.code_fingerprint(versions.PACKAGE_DIRECTORY)
-        versions.HOST_VERSIONS.serve(peers, self._serve_versions)
+        versions.HOST_VERSIONS.serve(peers, self._send_versions_to_peer)
 
     async def remove_leftovers(self) -> None:
         """Remove the test VM that a crash of the node left behind."""
@@ -81,36 +81,36 @@ class Doctor:
         except (VmError, OSError) as exc:
             log.warning("cannot remove the test VM of novacron doctor: %s", exc)
 
-    async def run(self, timeout_seconds: float) -> JsonObject:
+    async def run_host_checks(self, timeout_seconds: float) -> JsonObject:
         unit = host.own_unit(Host())
-        findings = await run_checks(self._checks(unit), timeout_seconds)
+        findings = await run_checks(self._applicable_checks(unit), timeout_seconds)
         if unit is None:
             findings = [(check, _without_unit_commands(finding)) for check, finding in findings]
         return report(self._own.name, findings)
 
-    def _checks(self, unit: str | None) -> dict[str, Check]:
+    def _applicable_checks(self, unit: str | None) -> dict[str, Check]:
         settings, this_host = self._settings, Host()
-        in_cluster = bool(self._peers.all())
+        in_cluster = bool(self._peers.all_nodes())
         external_etcd = self._state is not None and self._state.uses_external_etcd
         accelerator = self._hypervisor.accelerator_name
         checks: dict[str, Check] = {
-            "node": self._check_node,
-            "python": _check_python,
-            "launcher": partial(launcher.check_launcher, self._launcher),
-            "qemu": self._check_qemu,
+            "node": self._check_node_health,
+            "python": _check_python_version,
+            "launcher": partial(launcher.check_launcher_running, self._launcher),
+            "qemu": self._check_qemu_version,
             "kvm": partial(kvm.check_kvm, self._launcher, settings.accelerator, accelerator),
-            "vm": self._trial_vm.check,
-            "cgroups": partial(launcher.check_limits, self._launcher),
-            "landlock": partial(launcher.check_landlock, self._launcher),
+            "vm": self._trial_vm.check_vm_can_boot,
+            "cgroups": partial(launcher.check_cgroup_limits, self._launcher),
+            "landlock": partial(launcher.check_landlock_enforced, self._launcher),
             "huge-pages": partial(host.check_huge_pages, this_host),
-            "clock": partial(host.check_clock, this_host),
+            "clock": partial(host.check_clock_synchronised, this_host),
             "shutdown": partial(host.check_shutdown, this_host, unit),
             "etcd": partial(etcd.check_etcd, in_cluster=in_cluster, external=external_etcd),
         }
         if in_cluster or external_etcd:
             checks["quorum"] = self._check_quorum
         if in_cluster:
-            checks["peers"] = self._check_peers
+            checks["peers"] = self._check_peer_versions_and_clocks
         for pool in self._pools.all():
             checks[f"pool {pool.name}"] = partial(
                 pools.check_pool,
@@ -121,13 +121,13 @@ class Doctor:
                 unit,
             )
         if settings.bridges and settings.network_service:
-            service = NetworkService(Path(settings.network_service))
+            service = NetworkServiceClient(Path(settings.network_service))
             checks["network-service"] = partial(bridges.check_network_service, service)
         for name in settings.bridges:
-            checks[f"bridge {name}"] = partial(bridges.check_bridge, Bridges(settings), name)
+            checks[f"bridge {name}"] = partial(bridges.check_bridge_usable, Bridges(settings), name)
         return checks
 
-    async def _check_node(self) -> Finding:
+    async def _check_node_health(self) -> Finding:
         installed = await trio.to_thread.run_sync(
             versions.code_fingerprint, versions.PACKAGE_DIRECTORY
         )
@@ -148,12 +148,12 @@ class Doctor:
             )
         return ok(f"NovaCron {__version__}, no component is degraded")
 
-    async def _check_qemu(self) -> Finding:
+    async def _check_qemu_version(self) -> Finding:
         try:
             version = (await self._hypervisor.qemu()).text
         except VmError as exc:
             return from_error("qemu.unusable", exc, "reinstall QEMU")
-        return versions.check_supported(versions.QEMU, version) or ok(version)
+        return versions.check_version_supported(versions.QEMU, version) or ok(version)
 
     async def _check_quorum(self) -> Finding:
         if self._state is None or not self._state.available:
@@ -167,7 +167,7 @@ class Doctor:
         etcd_log = None if self._state.uses_external_etcd else self._data.log / "etcd.log"
         return etcd.check_quorum(cluster, self._own.id, etcd_log)
 
-    async def _check_peers(self) -> Finding:
+    async def _check_peer_versions_and_clocks(self) -> Finding:
         return await versions.check_peers(self._peers, await self._versions())
 
     async def _versions(self) -> dict[str, str | None]:
@@ -179,7 +179,7 @@ class Doctor:
             found["etcd"] = await etcd.installed_version()
         return found
 
-    async def _serve_versions(self, node: str, request: Empty) -> versions.HostVersions:
+    async def _send_versions_to_peer(self, node: str, request: Empty) -> versions.HostVersions:
         return versions.HostVersions(versions=await self._versions(), time=time.time())
 
 
@@ -189,6 +189,6 @@ def _without_unit_commands(finding: Finding) -> Finding:
     return finding._replace(commands=commands)
 
 
-async def _check_python() -> Finding:
+async def _check_python_version() -> Finding:
     version = platform.python_version()
-    return versions.check_supported(versions.PYTHON, version) or ok(version)
+    return versions.check_version_supported(versions.PYTHON, version) or ok(version)

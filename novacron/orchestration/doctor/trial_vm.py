@@ -26,7 +26,7 @@ from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.command_line import CONSOLE_LOG, MONITOR
 from novacron.vm.qemu.launcher import Launcher
 from novacron.vm.qemu.processes import Process, is_running
-from novacron.vm.qemu.qmp import Monitor
+from novacron.vm.qemu.qmp import QmpMonitor
 from novacron.vm.spec import Disk, Nic, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.drivers import driver_for
@@ -71,13 +71,13 @@ class TrialVm:
         self._run_directory = hypervisor.directory(self.id)
         self._lock = trio.Lock()
 
-    async def check(self) -> Finding:
+    async def check_vm_can_boot(self) -> Finding:
         if not await is_reachable(self._launcher):
             return NEEDS_LAUNCHER
         async with self._lock:
             try:
                 await self.remove_leftovers()
-                return await self._run()
+                return await self._boot_and_verify()
             except NovaCronError as exc:
                 return from_error("vm.no_start", exc, "fix the other findings first")
             except OSError as exc:
@@ -96,7 +96,7 @@ class TrialVm:
         if await trio.Path(self._run_directory).exists():
             await self._kill_qemu()
         driver = driver_for(self._pools, LOCAL)
-        if await driver.has_vm(self.id):
+        if await driver.has_vm_directory(self.id):
             await driver.delete_vm(self.id)
         await trio.to_thread.run_sync(shutil.rmtree, self._run_directory, True)
 
@@ -112,7 +112,7 @@ class TrialVm:
             await trio.sleep(POLL_SECONDS)
         return ""
 
-    async def _run(self) -> Finding:
+    async def _boot_and_verify(self) -> Finding:
         facts = await self._hypervisor.capabilities()
         challenge = secrets.token_bytes(_CHALLENGE_BYTES)
         response = bytes((byte & 15) + ord("a") for byte in challenge)
@@ -138,7 +138,7 @@ class TrialVm:
             )
         seconds = trio.current_time() - started_at
         # Without its monitor the node could neither pause nor stop nor migrate a VM.
-        (await Monitor.open(self._run_directory / MONITOR, lambda name, data: None)).close()
+        (await QmpMonitor.open(self._run_directory / MONITOR, lambda name, data: None)).close()
         if response not in await driver_for(self._pools, LOCAL).read_file(disk.file):
             return failed(
                 "vm.disk_not_written",

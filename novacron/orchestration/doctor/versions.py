@@ -46,7 +46,7 @@ ETCD: Final = VersionRange("etcd", (3, 4), (3, 6))
 PYTHON: Final = VersionRange("Python", (3, 11), (3, 14))
 
 
-def check_supported(supported: VersionRange, version: str) -> Finding | None:
+def check_version_supported(supported: VersionRange, version: str) -> Finding | None:
     name, oldest, newest = supported
     numbers = tuple(int(number) for number in re.findall(r"\d+", version)[:2])
     span = " to ".join(".".join(map(str, end)) for end in (oldest, newest))
@@ -80,8 +80,8 @@ async def check_peers(peers: Peers, own: Mapping[str, str | None]) -> Finding:
     """Compare the other nodes' versions with *own*, and their clocks with this host's."""
     problems: dict[str, list[str]] = {"unreachable": [], "clock": [], "versions": []}
 
-    async def compare(node: Node) -> None:
-        asked_at = time.time()
+    async def compare_version_and_clock(node: Node) -> None:
+        sent_at = time.time()
         try:
             with trio.fail_after(PEER_TIMEOUT_SECONDS):
                 theirs = await HOST_VERSIONS.call(
@@ -94,17 +94,17 @@ async def check_peers(peers: Peers, own: Mapping[str, str | None]) -> Finding:
             problems["unreachable"].append(f"{node.name} is unreachable")
             return
         # Their clock was read at some moment between the request and the response.
-        skew = theirs.time - min(max(theirs.time, asked_at), time.time())
+        skew = theirs.time - min(max(theirs.time, sent_at), time.time())
         if abs(skew) > MAX_SKEW_SECONDS:
             direction = "ahead" if skew > 0 else "behind"
             problems["clock"].append(f"the clock of {node.name} is {abs(skew):.0f} s {direction}")
         if different := _differences(own, theirs.versions):
             problems["versions"].append(f"{node.name} has {different}")
 
-    nodes = peers.all()
+    nodes = peers.all_nodes()
     async with trio.open_nursery() as nursery:
         for node in nodes:
-            nursery.start_soon(compare, node)
+            nursery.start_soon(compare_version_and_clock, node)
     remedies = {
         "unreachable": "run `novacron doctor` on each unreachable host",
         "clock": "run a time service on every host",

@@ -9,14 +9,14 @@ from typing import Protocol
 class LocalVms(Protocol):
     """The local VMs, as the fail-over engine sees them."""
 
-    def ids(self) -> Collection[str]: ...
+    def vm_ids(self) -> Collection[str]: ...
 
     def marked_ids(self) -> Collection[str]:
         """Return the ids of the VMs that are durably marked as open to takeover by other nodes."""
 
-    async def mark(self, id: str) -> None: ...
+    async def mark_for_failover(self, id: str) -> None: ...
 
-    async def unmark(self, id: str) -> None: ...
+    async def unmark_for_failover(self, id: str) -> None: ...
 
     def is_busy(self, id: str) -> bool:
         """Return whether a running task is changing the VM's spec."""
@@ -40,7 +40,7 @@ class LocalVms(Protocol):
     async def adopt(self, id: str, description: bytes, lost: str) -> None:
         """Register and mark a VM that is taken over from the node with the id *lost*."""
 
-    async def run(self, id: str) -> None:
+    async def start_if_desired(self, id: str) -> None:
         """Start the VM if it should be running. Raises NovaCronError if it cannot start here."""
 
     async def drop(self, id: str) -> None:
@@ -54,5 +54,5 @@ class LocalVms(Protocol):
         Missing heartbeats of *removed* nodes are expected and not reported.
         """
 
-    def report_frozen(self, *, away: bool) -> None:
+    def report_frozen(self, *, frozen: bool) -> None:
         """Report that the marked VMs are now *frozen*, or have resumed."""

@@ -15,7 +15,7 @@ import trio
 
 from novacron.cluster.fence.core import HEARTBEAT_SECONDS, LEASE_SECONDS, SHUTDOWN_LEASE_SECONDS
 from novacron.cluster.fence.heartbeat import FailureDetector, Heartbeat, boot_time
-from novacron.cluster.fence.owners import UNOWNED, Owner, Owners
+from novacron.cluster.fence.owners import UNOWNED, Owner, ResourceOwners
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.state.store import Delete, Put, Revision, StateStore
 from novacron.errors import NovaCronError
@@ -23,7 +23,7 @@ from novacron.orchestration.catalog.records import TAKEOVERS, takeover_key
 from novacron.orchestration.containment import contained, keep_running
 from novacron.orchestration.failover.contract import LocalVms
 from novacron.orchestration.failover.core import VmView, backoff_seconds, may_take_over, next_step
-from novacron.orchestration.failover.reclaim import Reclaim
+from novacron.orchestration.failover.reclaim import VmReclaimer
 from novacron.vm.errors import VmUnavailableError
 
 log = logging.getLogger("novacron.failover")
@@ -45,7 +45,7 @@ LEAVE_TIMEOUT_SECONDS: Final = 4.0
 """Longer than an election: in an upgrade, the leader may have stopped a moment ago."""
 
 
-async def _never(id: str) -> bool:
+async def _vm_never_leaves(id: str) -> bool:
     return False
 
 
@@ -66,18 +66,18 @@ class Failover:
         why_unavailable: Callable[[], str],
         now: Callable[[], float] = boot_time,
         removed: Callable[[], Collection[str]] = tuple,
-        vm_has_left: Callable[[str], Awaitable[bool]] = _never,
+        vm_has_left: Callable[[str], Awaitable[bool]] = _vm_never_leaves,
     ) -> None:
         self._store = store
         self._node = node
         self._hosted = hosted
         self.why_unavailable = why_unavailable
         self._now = now
-        self._heart = Heartbeat(store, node, self._on_fenced, now)
+        self._heart = Heartbeat(store, node, self._mark_ownership_unconfirmed, now)
         self._removed = removed
         self.detector = FailureDetector(store, node, now, removed)
-        self._owners = Owners(store, node, OWNER_PREFIX)
-        self._reclaim = Reclaim(store, node, hosted, OWNER_PREFIX, now, vm_has_left)
+        self._owners = ResourceOwners(store, node, OWNER_PREFIX)
+        self._reclaim = VmReclaimer(store, node, hosted, OWNER_PREFIX, now, vm_has_left)
         self._vm_has_left = vm_has_left
         self._owned: dict[str, Revision] = {}
         """Fencing tokens of the VMs that this node may run while it holds its lease."""
@@ -107,7 +107,7 @@ class Failover:
         self._owners_read_at = float("-inf")
         self._nursery: trio.Nursery | None = None
 
-    def _on_fenced(self) -> None:
+    def _mark_ownership_unconfirmed(self) -> None:
         self._unconfirmed = True
 
     def has_lease(self) -> bool:
@@ -152,13 +152,13 @@ class Failover:
         Raises VmUnavailableError if no quorum confirms the write.
         """
 
-        def pending() -> bool:
+        def is_spec_unpublished() -> bool:
             published = self._published.get(id, b"")
             return id in self._hosted.marked_ids() and published != self._hosted.encode_spec(id)
 
         self.notify_changed([id])
         with trio.move_on_after(LEASE_SECONDS):
-            while pending():
+            while is_spec_unpublished():
                 await self._reconciled.park()
             return
         raise VmUnavailableError(
@@ -180,7 +180,7 @@ class Failover:
                 await self._confirm_ownership()
         await self._renew_watchdog()
         self._heart.mark_watchdog_updated()
-        self._report_frozen(away=False)
+        self._report_if_freeze_changed(frozen=False)
         self._settled.set()
         self._settled = trio.Event()
 
@@ -196,20 +196,20 @@ class Failover:
     async def _confirm_ownership(self) -> None:
         """Read which VMs this node still owns, after a heartbeat has blocked takeovers."""
         taken = await self._store.list(f"{TAKEN_PREFIX}{self._node}/")
-        await self._read_owners()
+        await self._read_vm_owners()
         failures: list[NovaCronError] = []
         async with trio.open_nursery() as nursery:
             for entry in taken.entries:
-                nursery.start_soon(self._drop_taken_vm, entry.key, failures)
+                nursery.start_soon(self._drop_vm_taken_by_peer, entry.key, failures)
         if failures:
             raise failures[0]
         for id in set(self._hosted.marked_ids()) - self._owned.keys() - self._others.keys():
             # The node was interrupted between marking the VM and claiming it.
             await self._disarm_watchdog(id)
-            await self._hosted.unmark(id)
+            await self._hosted.unmark_for_failover(id)
         self._unconfirmed = False
 
-    async def _drop_taken_vm(self, key: str, failures: list[NovaCronError]) -> None:
+    async def _drop_vm_taken_by_peer(self, key: str, failures: list[NovaCronError]) -> None:
         id = key.rpartition("/")[2]
         try:
             if id in self._hosted.marked_ids() and id not in self._owned:
@@ -218,23 +218,25 @@ class Failover:
         except NovaCronError as exc:
             failures.append(exc)
 
-    async def _read_owners(self) -> None:
+    async def _read_vm_owners(self) -> None:
         found = await self._owners.all()
         self._owned = {id: one.token for id, one in found.items() if one.node == self._node}
         self._others = {id: one for id, one in found.items() if one.node != self._node}
         self._owners_read_at = self._now()
 
-    def _report_frozen(self, *, away: bool) -> None:
-        if away != self._frozen:
-            self._frozen = away
-            self._hosted.report_frozen(away=away)
+    def _report_if_freeze_changed(self, *, frozen: bool) -> None:
+        if frozen != self._frozen:
+            self._frozen = frozen
+            self._hosted.report_frozen(frozen=frozen)
 
     async def run(self) -> None:
         """Renew this node's lease forever, publishing its VMs and watching for lost nodes."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(keep_running, "watch for lost nodes", self._monitor_peers)
-            nursery.start_soon(keep_running, "publish fail-over VMs", self._reconcile_loop)
+            nursery.start_soon(
+                keep_running, "publish fail-over VMs", self._reconcile_changed_vms_forever
+            )
             failure = ""
             while True:
                 began = trio.current_time()
@@ -247,15 +249,15 @@ class Failover:
                         log.warning("cannot renew this node's lease: %s", exc)
                     failure, pause = str(exc), RETRY_SECONDS
                 if self._heart.lease.seconds_left(self._now()) <= 0:
-                    self._report_frozen(away=True)
+                    self._report_if_freeze_changed(frozen=True)
                 await trio.sleep_until(began + pause)
 
     def notify_changed(self, ids: Collection[str] | None = None) -> None:
         """Schedule the changed local VMs for reconciliation; None means all of them."""
-        self._changed.update(self._hosted.ids() if ids is None else ids)
+        self._changed.update(self._hosted.vm_ids() if ids is None else ids)
         self._wakeup.set()
 
-    async def _reconcile_loop(self) -> None:
+    async def _reconcile_changed_vms_forever(self) -> None:
         all_at = trio.current_time()
         while True:
             self._wakeup = trio.Event()
@@ -263,7 +265,7 @@ class Failover:
             if self.has_lease():
                 if trio.current_time() >= all_at:
                     all_at = trio.current_time() + RECONCILE_SECONDS
-                    ids.update(self._hosted.ids(), self._owned)
+                    ids.update(self._hosted.vm_ids(), self._owned)
                 await self.reconcile(ids)
                 self._reconciled.unpark_all()
             else:
@@ -320,16 +322,16 @@ class Failover:
             described = None
         seen = VmView(
             self._node if id in self._owned else None if owner is None else owner.node,
-            here=id in self._hosted.ids(),
+            here=id in self._hosted.vm_ids(),
             busy=self._hosted.is_busy(id),
             protected=described is not None,
             described=self._published.get(id) == described,
         )
         match next_step(self._node, seen, ()):
             case "claim" if described is not None:
-                await self._claim_vm(id, described)
+                await self._claim_vm_ownership(id, described)
             case "describe" if described is not None:
-                await self._publish_spec(id, described)
+                await self._publish_vm_spec(id, described)
             case "release":
                 await self.release_vm(id, id)
             case "adopt":
@@ -337,18 +339,18 @@ class Failover:
             case "yield":
                 await self._yield_to_owner(id)
 
-    async def _claim_vm(self, id: str, described: bytes) -> None:
+    async def _claim_vm_ownership(self, id: str, described: bytes) -> None:
         if await self._vm_has_left(id):
             return
         async with self._owner_lock:
-            if not self.has_lease() or self._hosted.is_busy(id) or id not in self._hosted.ids():
+            if not self.has_lease() or self._hosted.is_busy(id) or id not in self._hosted.vm_ids():
                 return
             if self._hosted.is_running(id) and not await self._hosted.set_watchdog(
                 [id], self._lease_expiry()
             ):
                 # The process has no watchdog, so fail-over applies from the VM's next start.
                 return
-            await self._hosted.mark(id)
+            await self._hosted.mark_for_failover(id)
             description = Put(SPEC_PREFIX + id, described)
             # The node that has recovered it may not have claimed it yet.
             not_recovered = [TAKEOVERS.expect(takeover_key(self._node, id), None)]
@@ -357,7 +359,7 @@ class Failover:
             if token is not None:
                 self._owned[id], self._published[id] = token, described
 
-    async def _publish_spec(self, id: str, described: bytes) -> None:
+    async def _publish_vm_spec(self, id: str, described: bytes) -> None:
         async with self._owner_lock:
             token = self._owned.get(id)
             # If the write gets no response, either version may be stored.
@@ -392,7 +394,7 @@ class Failover:
             if not await self._apply_change(released):
                 self.deadline(id, name)
             await self._disarm_watchdog(id)
-            await self._hosted.unmark(id)
+            await self._hosted.unmark_for_failover(id)
 
     async def _apply_change(self, change: Callable[[], Awaitable[Result]]) -> Result:
         """Apply an ownership change; if it fails or is refused, flag ownership for a recheck."""
@@ -408,8 +410,8 @@ class Failover:
         """Register a VM that this node owns but has no record of, e.g. after a crash."""
         entry = await self._store.get(SPEC_PREFIX + id)
         async with self._owner_lock:
-            if entry is not None and id in self._owned and id not in self._hosted.ids():
-                await self._adopt_and_start(id, entry.value, UNOWNED)
+            if entry is not None and id in self._owned and id not in self._hosted.vm_ids():
+                await self._adopt_and_start_vm(id, entry.value, UNOWNED)
 
     async def current_owners(self) -> dict[str, str]:
         """Return each fail-over VM's owner node id (empty if unowned). Raises StateError."""
@@ -441,11 +443,12 @@ class Failover:
         ):
             return
         async with self._owner_lock:
-            await self._read_owners()
+            await self._read_vm_owners()
         free = {
             id: owner
             for id, owner in self._others.items()
-            if next_step(self._node, VmView(owner.node, id in self._hosted.ids()), lost) == "take"
+            if next_step(self._node, VmView(owner.node, id in self._hosted.vm_ids()), lost)
+            == "take"
         }
         now = self._now()
         self._free_since = {id: self._free_since.get(id, now) for id in free}
@@ -463,17 +466,17 @@ class Failover:
             ranks = await self._hosted.rank_vms(specs, lost)
             for id, rank in ranks.items():
                 if isinstance(rank, str):
-                    self._record_refusal(id, rank)
+                    self._record_takeover_refusal(id, rank)
                 elif may_take_over(rank, self._now() - self._free_since[id]):
                     with contained("take a VM over", id):
-                        await self._take_over(id, free[id], specs[id])
+                        await self._fence_owner_and_take_vm(id, free[id], specs[id])
 
-    def _record_refusal(self, id: str, why: str) -> None:
+    def _record_takeover_refusal(self, id: str, why: str) -> None:
         if self.refusals.get(id) != why:
             log.warning("cannot take over VM from a lost node: %s", why, extra={"vm": id})
         self.refusals[id] = why
 
-    async def _take_over(self, id: str, owner: Owner, described: bytes) -> None:
+    async def _fence_owner_and_take_vm(self, id: str, owner: Owner, described: bytes) -> None:
         fence = None
         if owner.node != UNOWNED:
             fence = await self.detector.fence(owner.node)
@@ -490,9 +493,9 @@ class Failover:
                 return
             self._owned[id], self._published[id] = token, described
             self._others.pop(id, None)
-            await self._adopt_and_start(id, described, owner.node)
+            await self._adopt_and_start_vm(id, described, owner.node)
 
-    async def _adopt_and_start(self, id: str, described: bytes, lost: str) -> None:
+    async def _adopt_and_start_vm(self, id: str, described: bytes, lost: str) -> None:
         assert self._nursery is not None
         if lost == UNOWNED:
             # The VM came via another node, but the lost node's process may still hold its disk
@@ -514,7 +517,7 @@ class Failover:
     async def _start_adopted(self, id: str) -> None:
         """Start a VM that was taken over, or leave it to other nodes if the start fails."""
         try:
-            await self._hosted.run(id)
+            await self._hosted.start_if_desired(id)
             self._failed.pop(id, None)
         except NovaCronError as exc:
             async with self._owner_lock:
@@ -526,12 +529,12 @@ class Failover:
         """Release a VM that cannot run here, so that the next node can take it over."""
         failures = self._failed.get(id, (0, 0.0))[0] + 1
         self._failed[id] = failures, self._now() + backoff_seconds(failures)
-        self._record_refusal(id, str(why))
+        self._record_takeover_refusal(id, str(why))
         token = self._owned.pop(id, None)
         if token is None:
             return
         try:
-            if id in self._hosted.ids():
+            if id in self._hosted.vm_ids():
                 await self._hosted.drop(id)
             await self._apply_change(partial(self._owners.transfer, id, token, UNOWNED))
         except NovaCronError as exc:

@@ -9,7 +9,7 @@ import trio
 from novacron.component import JsonObject
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.orchestration.failover.engine import Failover
-from novacron.orchestration.failover.ownership import Ownership
+from novacron.orchestration.failover.ownership import VmOwnership
 from novacron.orchestration.replication.status import ReplicationStatus
 from novacron.orchestration.vms.failover_checks import failover_blocker
 from novacron.orchestration.vms.inventory import Inventory
@@ -28,7 +28,7 @@ class _Mark(Stored):
     id: str
 
 
-def mark_record(id: str) -> Put:
+def failover_mark_record(id: str) -> Put:
     return Put(MARK_KIND, id, None, _Mark(id=id).model_dump_json())
 
 
@@ -53,7 +53,7 @@ class ClusterFence:
         """Ids of the VMs that other nodes may take over."""
         self.engine: Failover | None = None
         self._connected = trio.Event()
-        self.ownership: Ownership | None = None
+        self.ownership: VmOwnership | None = None
         """Set before any VM is started."""
 
     async def open(self) -> None:
@@ -66,11 +66,11 @@ class ClusterFence:
         self.engine = engine
         self._connected.set()
 
-    async def mark(self, id: str) -> None:
-        await self._records.apply(mark_record(id))
+    async def mark_for_failover(self, id: str) -> None:
+        await self._records.apply(failover_mark_record(id))
         self.marked.add(id)
 
-    async def unmark(self, id: str) -> None:
+    async def unmark_for_failover(self, id: str) -> None:
         await self._records.apply(Remove(MARK_KIND, id))
         self.marked.discard(id)
 
@@ -113,7 +113,7 @@ class ClusterFence:
             return ""
         if why := failover_blocker(vm, self._inventory.images, self._pools.all()):
             return why
-        if vm.replicate_seconds and not self._replication.get(vm.id).holder:
+        if vm.replicate_seconds and not self._replication.record_of_vm(vm.id).holder:
             return "no other node has a replica of the VM yet"
         if self.engine is None:
             return "this node is not connected to a cluster"

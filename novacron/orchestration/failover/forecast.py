@@ -15,7 +15,7 @@ import trio
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import VmRecord
-from novacron.orchestration.catalog.service import Catalog
+from novacron.orchestration.catalog.service import VmCatalog
 from novacron.orchestration.failover.fence import ClusterFence
 from novacron.orchestration.failover.hosted import STOPPED_REPLICA
 from novacron.orchestration.hosts.neighbours import QUERY_TIMEOUT_SECONDS, Neighbour, Neighbours
@@ -24,10 +24,10 @@ from novacron.orchestration.hosts.status import HostStatus
 from novacron.orchestration.hosts.vm_list import RUNNING_STATES
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.peers import Peers, UnknownRequestError
-from novacron.orchestration.pools.proofs import SharingProofs
+from novacron.orchestration.pools.proofs import PoolSharingProofs
 from novacron.orchestration.scheduler.baseline import possible_features
 from novacron.orchestration.scheduler.candidates import build_fleet, host_of, need_of_listed
-from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.vms.admission import VmAdmission
 from novacron.orchestration.vms.failover_checks import failover_blocker
 from novacron.orchestration.vms.service import VmService
 from novacron.placement.hosts import Need
@@ -64,14 +64,14 @@ class Survivor(Record):
     obstacles: Obstacles
 
 
-class Outcome(Record):
+class FailoverOutcome(Record):
     node: str = ""
     """Name of the node that would take the VM over."""
     why: str = ""
     """Why no node would."""
 
 
-class Forecast:
+class FailoverForecast:
     """Simulates node losses to predict which VMs would fail over, and where to.
 
     *refusals* returns why this node has failed to take VMs over, by VM id.
@@ -79,15 +79,15 @@ class Forecast:
 
     def __init__(
         self,
-        catalog: Catalog,
+        catalog: VmCatalog,
         pools: Pools,
-        admission: Admission,
+        admission: VmAdmission,
         vms: VmService,
         fence: ClusterFence,
         host: OwnHost,
         neighbours: Neighbours,
         peers: Peers,
-        proofs: SharingProofs,
+        proofs: PoolSharingProofs,
         refusals: Callable[[], Mapping[str, str]],
         fill_to: float,
     ) -> None:
@@ -103,8 +103,8 @@ class Forecast:
         self._refusals = refusals
         self._fill_to = fill_to
 
-    def serve(self) -> None:
-        OBSTACLES.serve(self._peers, self._list_obstacles)
+    def serve_obstacle_queries(self) -> None:
+        OBSTACLES.serve(self._peers, self._list_takeover_obstacles)
 
     async def simulate_losses(self, voters: Mapping[str, bool]) -> list[JsonObject]:
         """Simulate the loss of each node that is up. *voters* maps voter ids to their health."""
@@ -114,7 +114,9 @@ class Forecast:
             serving = sum(serves for id, serves in voters.items() if id != lost.status.id)
             keeps_quorum = not voters or 2 * serving > len(voters)
             vms = [vm for vm in lost.vms if vm.get("on_node_loss") == "restart"]
-            outcomes = {vm["id"]: Outcome(why=vm["exposed"]) for vm in vms if vm.get("exposed")}
+            outcomes = {
+                vm["id"]: FailoverOutcome(why=vm["exposed"]) for vm in vms if vm.get("exposed")
+            }
             rest = [vm for vm in vms if vm["id"] not in outcomes]
             if keeps_quorum:
                 outcomes |= await self.place_vms(
@@ -122,7 +124,7 @@ class Forecast:
                 )
             else:
                 why = f"the other voters have no quorum without {lost.status.name}"
-                outcomes |= {vm["id"]: Outcome(why=why) for vm in rest}
+                outcomes |= {vm["id"]: FailoverOutcome(why=why) for vm in rest}
             found.append(
                 {
                     "node_id": lost.status.id,
@@ -148,29 +150,29 @@ class Forecast:
         """Return the reachable nodes, with what each lacks for the VMs of *lost* (empty: all)."""
         request = ObstaclesRequest(nodes=tuple(lost))
         up = [one for one in neighbours if one.state == "answers"]
-        answers: dict[str, Obstacles] = {}
+        responses: dict[str, Obstacles] = {}
 
-        async def ask(node: str) -> None:
-            answers[node] = Obstacles(for_all="node is unreachable")
+        async def query_obstacles(node: str) -> None:
+            responses[node] = Obstacles(for_all="node is unreachable")
             with contextlib.suppress(NovaCronError), trio.move_on_after(OBSTACLES_SECONDS):
                 try:
-                    answers[node] = await OBSTACLES.call(self._peers, node, request)
+                    responses[node] = await OBSTACLES.call(self._peers, node, request)
                 except UnknownRequestError:
                     # An older release takes VMs over too; only its capacity is known.
-                    answers[node] = Obstacles()
+                    responses[node] = Obstacles()
 
         async with trio.open_nursery() as nursery:
             for one in up:
-                nursery.start_soon(ask, one.node.id)
-            obstacles = await self._list_obstacles("", request)
+                nursery.start_soon(query_obstacles, one.node.id)
+            obstacles = await self._list_takeover_obstacles("", request)
         return [
             Survivor(await self._host.status(), self._vms.list(), obstacles),
-            *(Survivor(one.host, list(one.vms), answers[one.node.id]) for one in up if one.host),
+            *(Survivor(one.host, list(one.vms), responses[one.node.id]) for one in up if one.host),
         ]
 
     async def place_vms(
         self, vms: Sequence[JsonObject], survivors: Sequence[Survivor]
-    ) -> dict[str, Outcome]:
+    ) -> dict[str, FailoverOutcome]:
         """Return the node on which each of the listed VMs would restart, by VM id."""
         if not vms:
             return {}
@@ -185,16 +187,16 @@ class Forecast:
         for vm in sorted(vms, key=lambda vm: vm["id"]):
             await trio.lowlevel.checkpoint()
             id, runs, need = vm["id"], vm.get("wanted") == "running", _required_resources(vm)
-            wanted_ports = _published_ports([vm] if runs else [])
+            needed_ports = _published_ports([vm] if runs else [])
             if vm.get("replica") and not runs:
-                found[id] = Outcome(why=STOPPED_REPLICA)
+                found[id] = FailoverOutcome(why=STOPPED_REPLICA)
                 continue
             if vm.get("replica"):
                 # Only the replica's holder can run the VM, and does so even if cordoned.
                 able = [one for one in survivors if one.status.name == vm["replica"]["node"]]
                 order, excluded = [one.status.id for one in able], {}
                 for node in order:
-                    free = {name: left[hosts.index(node)] for name, left in hosts.free.items()}
+                    free = {name: left[hosts.host_index(node)] for name, left in hosts.free.items()}
                     excluded[node] = find_shortage(free, need.amounts)
             else:
                 decision = hosts.decide(need)
@@ -206,23 +208,23 @@ class Forecast:
                 or one.obstacles.by_vm.get(id)
                 or (
                     "a port that the VM publishes is in use"
-                    if wanted_ports & ports[one.status.id]
+                    if needed_ports & ports[one.status.id]
                     else ""
                 )
                 for one in able
             }
             names = {one.status.id: one.status.name for one in able}
             if target := next((node for node in order if not reasons[node]), None):
-                hosts.add_vm(need, hosts.index(target))
-                ports[target] |= wanted_ports
-                found[id] = Outcome(node=names[target])
+                hosts.add_vm(need, hosts.host_index(target))
+                ports[target] |= needed_ports
+                found[id] = FailoverOutcome(node=names[target])
             else:
                 why = "; ".join(sorted(f"{names[node]}: {why}" for node, why in reasons.items()))
-                nobody = "no node with its replica" if vm.get("replica") else "no other node"
-                found[id] = Outcome(why=why or f"{nobody} is up")
+                subject = "no node with its replica" if vm.get("replica") else "no other node"
+                found[id] = FailoverOutcome(why=why or f"{subject} is up")
         return found
 
-    async def _list_obstacles(self, caller: str, request: ObstaclesRequest) -> Obstacles:
+    async def _list_takeover_obstacles(self, caller: str, request: ObstaclesRequest) -> Obstacles:
         engine = self._fence.engine
         if engine is None:
             return Obstacles(for_all="node is not connected to the cluster state")

@@ -14,11 +14,11 @@ from pydantic import Field, ValidationError
 from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import Change, HostRecords
 from novacron.errors import NovaCronError
-from novacron.orchestration.catalog.service import Catalog
-from novacron.orchestration.failover.fence import ClusterFence, mark_record
+from novacron.orchestration.catalog.service import VmCatalog
+from novacron.orchestration.failover.fence import ClusterFence, failover_mark_record
 from novacron.orchestration.hosts.neighbours import SHORT_TIMEOUT_SECONDS, Neighbours
 from novacron.orchestration.hosts.own import OwnHost
-from novacron.orchestration.pools.proofs import SharingProofs
+from novacron.orchestration.pools.proofs import PoolSharingProofs
 from novacron.orchestration.replication.service import Replication
 from novacron.orchestration.scheduler.candidates import (
     build_fleet,
@@ -26,10 +26,10 @@ from novacron.orchestration.scheduler.candidates import (
     host_of_neighbour,
     need_of,
 )
-from novacron.orchestration.vms.admission import Admission, Purpose
+from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.failover_checks import failover_blocker
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import VmPower
 from novacron.orchestration.vms.service import VmService
 from novacron.placement.hosts import disk
 from novacron.stored import Stored
@@ -107,17 +107,17 @@ class HostedVms:
         pools: Pools,
         inventory: Inventory,
         tasks: Tasks,
-        admission: Admission,
+        admission: VmAdmission,
         hypervisor: Hypervisor,
-        power: Power,
+        power: VmPower,
         vms: VmService,
         fence: ClusterFence,
         own: OwnHost,
         neighbours: Neighbours,
         replication: Replication,
-        proofs: SharingProofs,
+        proofs: PoolSharingProofs,
         settings: OrchestrationSettings,
-        catalog: Catalog,
+        catalog: VmCatalog,
     ) -> None:
         self._catalog = catalog
         self._records = records
@@ -140,7 +140,7 @@ class HostedVms:
         """Last reported state of each node whose heartbeats are missing."""
         self._starts = trio.CapacityLimiter(settings.parallel_starts)
 
-    def ids(self) -> Collection[str]:
+    def vm_ids(self) -> Collection[str]:
         return self._inventory.vms.keys()
 
     def marked_ids(self) -> Collection[str]:
@@ -182,11 +182,11 @@ class HostedVms:
     def failover_obstacle(self, vm: Vm) -> str:
         return failover_blocker(vm, self._inventory.images, self._pools.all())
 
-    async def mark(self, id: str) -> None:
-        await self._fence.mark(id)
+    async def mark_for_failover(self, id: str) -> None:
+        await self._fence.mark_for_failover(id)
 
-    async def unmark(self, id: str) -> None:
-        await self._fence.unmark(id)
+    async def unmark_for_failover(self, id: str) -> None:
+        await self._fence.unmark_for_failover(id)
 
     async def set_watchdog(self, ids: Collection[str], until: float | None) -> Collection[str]:
         running = [id for id in ids if self.is_running(id)]
@@ -214,12 +214,12 @@ class HostedVms:
                 )
         self._node_states = now
 
-    def report_frozen(self, *, away: bool) -> None:
+    def report_frozen(self, *, frozen: bool) -> None:
         """Mark and log the running fail-over VMs as frozen by fencing, or as resumed."""
         for id in self._fence.marked & self._power.guests.keys():
             guest = self._power.guests[id]
-            guest.set_frozen(FROZEN_REASON if away else "")
-            if away:
+            guest.set_frozen(FROZEN_REASON if frozen else "")
+            if frozen:
                 log.warning("VM frozen: %s", FROZEN_REASON, extra={"vm": guest.name})
             else:
                 log.info("VM resumed", extra={"vm": guest.name})
@@ -264,7 +264,7 @@ class HostedVms:
     async def register(self, described: Description, *, marked: bool) -> None:
         """Register another node's VM on this node; *marked* leaves it open to takeover."""
         vm, id = described.machine, described.machine.id
-        changes: list[Change] = [mark_record(id)] if marked else []
+        changes: list[Change] = [failover_mark_record(id)] if marked else []
         update: dict[str, object] = {"move": None, "restart_needed": False}
         for part in ("kernel", "initrd"):
             image = next((one for one in described.images if one.id == getattr(vm, part)), None)
@@ -289,7 +289,7 @@ class HostedVms:
         self._inventory.cache_image(image)
         return image, [self._inventory.image_to_record(image)]
 
-    async def run(self, id: str) -> None:
+    async def start_if_desired(self, id: str) -> None:
         vm = self._inventory.vms.get(id)
         if vm is None or vm.wanted != "running" or self.is_running(id):
             return
@@ -326,7 +326,7 @@ class HostedVms:
             # A killed process writes nothing, even if a hung disk keeps it from exiting.
             with trio.move_on_after(KILL_WAIT_SECONDS):
                 await guest.settled.wait()
-        await self.unmark(id)
+        await self.unmark_for_failover(id)
         directory = self._hypervisor.directory(id)
         await trio.to_thread.run_sync(lambda: shutil.rmtree(directory, ignore_errors=True))
         if vm is not None:
@@ -356,12 +356,12 @@ class HostedVms:
                 continue
             runs = vm.wanted == "running"
             need = need_of(vm, own, runs=runs)
-            mounted = {disk(pool): 0.0 for pool in _pool_names(vm)}
+            mounted = {disk(pool): 0.0 for pool in _pool_names_of_vm(vm)}
             decision = decided.decide(need._replace(amounts={**need.amounts, **mounted}))
             order = [candidate.host.id for candidate in decision.candidates]
             if order:
                 # Reserve the capacity, or all VMs would go to one node whether they fit or not.
-                decided.add_vm(need, decided.index(order[0]))
+                decided.add_vm(need, decided.host_index(order[0]))
             if own.id not in order:
                 found[id] = decision.excluded.get(own.id, "another node is a better fit")
                 continue
@@ -370,7 +370,7 @@ class HostedVms:
                 await self.check_storage(description)
             except NovaCronError as exc:
                 found[id] = str(exc)
-                decided.remove_vm(need, decided.index(order[0]))
+                decided.remove_vm(need, decided.host_index(order[0]))
             else:
                 found[id] = order.index(own.id)
         return found
@@ -425,5 +425,5 @@ class HostedVms:
                 )
 
 
-def _pool_names(vm: Vm) -> Sequence[str]:
+def _pool_names_of_vm(vm: Vm) -> Sequence[str]:
     return sorted({disk.pool for disk in vm.disks} | {vm.pool})

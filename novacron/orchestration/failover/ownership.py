@@ -17,7 +17,7 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import TAKEOVERS, VMS, Takeover, VmRecord, takeover_key
-from novacron.orchestration.catalog.service import Catalog
+from novacron.orchestration.catalog.service import VmCatalog
 from novacron.orchestration.containment import contained
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.vms.inventory import Inventory
@@ -33,7 +33,7 @@ STATE_WAIT_SECONDS: Final = 20.0
 """After startup, how long a replicated VM waits to learn whether it was recovered."""
 
 
-class Ownership:
+class VmOwnership:
     """Detects and drops local VMs that another node now owns.
 
     Args:
@@ -43,7 +43,7 @@ class Ownership:
 
     def __init__(
         self,
-        catalog: Catalog,
+        catalog: VmCatalog,
         inventory: Inventory,
         pools: Pools,
         tasks: Tasks,
@@ -63,14 +63,15 @@ class Ownership:
         self._suspects: set[str] = set()
         self._wakeup = trio.Event()
 
-    def open(self) -> None:
+    def start_grace_period(self) -> None:
         """Start the time for which replicated VMs wait for the cluster state before starting."""
         self._state_deadline = trio.current_time() + STATE_WAIT_SECONDS
 
     def is_superseded(self, vm: Vm) -> bool:
         """Return whether the cached cluster state shows a newer owner of the VM."""
         return bool(
-            self._find_takeover(vm) or self._record_if_newer(vm, self._catalog.view().get(vm.id))
+            self._find_takeover_record(vm)
+            or self._record_if_superseding(vm, self._catalog.view().get(vm.id))
         )
 
     async def confirm(self, id: str, *, starting: bool) -> None:
@@ -82,7 +83,7 @@ class Ownership:
         vm = self._inventory.vms.get(id)
         if vm is None or _is_migrating(vm):
             return
-        if starting and vm.replicate_seconds and self._catalog.expects_state():
+        if starting and vm.replicate_seconds and self._catalog.is_in_cluster():
             await self._check_replica_unused(vm)
         try:
             node_name = await self.new_owner_name(id)
@@ -91,7 +92,7 @@ class Ownership:
                 raise
             return
         if node_name:
-            self._schedule_check(id)
+            self._schedule_owner_check(id)
             raise VmConflictError(
                 f"{vm.name} is no longer on this node",
                 why=f"the VM moved to {node_name} after this node's record was saved",
@@ -121,7 +122,7 @@ class Ownership:
         vm = self._inventory.vms.get(id)
         if vm is None or _is_migrating(vm):
             return ""
-        newer = self._find_takeover(vm) or await self._find_newer_record(vm)
+        newer = self._find_takeover_record(vm) or await self._find_newer_record(vm)
         return newer.node_name if newer else ""
 
     async def has_left(self, id: str) -> bool:
@@ -136,17 +137,17 @@ class Ownership:
         shared, _ = await collections.read(VMS, id)
         records = [shared] if shared else []
         pool_records = self._catalog.pool_records
-        if pool_records.is_shared(vm.pool) and not self._pools.absence_error([vm.pool]):
+        if pool_records.is_pool_shared(vm.pool) and not self._pools.absence_error([vm.pool]):
             with contextlib.suppress(VmError):
                 records += await pool_records.read(id, vm.pool)
         return any(self._record_supersedes(record, vm) for record in records)
 
-    def _find_takeover(self, vm: Vm) -> Takeover | None:
+    def _find_takeover_record(self, vm: Vm) -> Takeover | None:
         collections = self._catalog.collections
         found = collections and collections.view(TAKEOVERS).get(takeover_key(self._own, vm.id))
         return found if found and found.generation > vm.current_generation() else None
 
-    def _record_if_newer(self, vm: Vm, record: VmRecord | None) -> VmRecord | None:
+    def _record_if_superseding(self, vm: Vm, record: VmRecord | None) -> VmRecord | None:
         if record is None or vm.id in self._marked():
             return None
         return record if self._record_supersedes(record, vm) else None
@@ -158,19 +159,21 @@ class Ownership:
 
     async def _find_newer_record(self, vm: Vm) -> VmRecord | None:
         record = self._catalog.view().get(vm.id)
-        if self._catalog.pool_records.is_shared(vm.pool) and not self._record_if_newer(vm, record):
+        if self._catalog.pool_records.is_pool_shared(vm.pool) and not self._record_if_superseding(
+            vm, record
+        ):
             if absent := self._pools.absence_error([vm.pool]):
                 raise absent.with_traceback(None)
             await self._catalog.refresh_from_pool(vm.id)
             in_pool = await self._catalog.pool_records.read(vm.id, vm.pool)
             record = in_pool[-1] if in_pool else None
-        return self._record_if_newer(self._inventory.vms.get(vm.id, vm), record)
+        return self._record_if_superseding(self._inventory.vms.get(vm.id, vm), record)
 
     async def run(self) -> None:
         """Check suspect local VMs forever, and drop those that another node owns."""
         for vm in self._inventory.vms.values():
-            if self._catalog.pool_records.is_shared(vm.pool):
-                self._schedule_check(vm.id)
+            if self._catalog.pool_records.is_pool_shared(vm.pool):
+                self._schedule_owner_check(vm.id)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_cluster_state)
             while True:
@@ -189,47 +192,47 @@ class Ownership:
         await self._catalog.connected.wait()
         collections = self._catalog.collections
         assert collections is not None
-        collections.subscribe(VMS, self._record_changed)
-        collections.subscribe(TAKEOVERS, self._takeover_changed)
+        collections.subscribe(VMS, self._recheck_if_superseded)
+        collections.subscribe(TAKEOVERS, self._recheck_on_takeover_notice)
         try:
             for id in self._inventory.vms:
-                self._record_changed(id)
+                self._recheck_if_superseded(id)
             for key in collections.view(TAKEOVERS):
-                self._takeover_changed(key)
+                self._recheck_on_takeover_notice(key)
             await trio.sleep_forever()
         finally:
-            collections.unsubscribe(self._record_changed)
-            collections.unsubscribe(self._takeover_changed)
+            collections.unsubscribe(self._recheck_if_superseded)
+            collections.unsubscribe(self._recheck_on_takeover_notice)
 
-    def _record_changed(self, id: str) -> None:
+    def _recheck_if_superseded(self, id: str) -> None:
         if (vm := self._inventory.vms.get(id)) and self.is_superseded(vm):
-            self._schedule_check(id)
+            self._schedule_owner_check(id)
 
-    def _takeover_changed(self, key: str) -> None:
+    def _recheck_on_takeover_notice(self, key: str) -> None:
         node, _, id = key.partition("/")
         if node == self._own:
-            self._schedule_check(id)
+            self._schedule_owner_check(id)
 
-    def _schedule_check(self, id: str) -> None:
+    def _schedule_owner_check(self, id: str) -> None:
         self._suspects.add(id)
         self._wakeup.set()
 
     async def _resolve_owner(self, id: str) -> bool:
         """Drop the VM if another node owns it. Return False if the owner is still unknown."""
         vm = self._inventory.vms.get(id)
-        if vm is not None and self._find_takeover(vm):
+        if vm is not None and self._find_takeover_record(vm):
             await self.drop_vm(id)
         elif vm is not None and not _is_migrating(vm):
             try:
                 newer = await self._find_newer_record(vm)
             except VmError:
                 return False
-            if newer is not None and not await self._confirm_with_peer(vm, newer):
+            if newer is not None and not await self._drop_vm_if_peer_confirms(vm, newer):
                 return False
         self._acknowledge_takeover(id)
         return True
 
-    async def _confirm_with_peer(self, vm: Vm, newer: VmRecord) -> bool:
+    async def _drop_vm_if_peer_confirms(self, vm: Vm, newer: VmRecord) -> bool:
         taken = newer.vm().taken
         if taken is not None and taken.node == self._own:
             await self.drop_vm(vm.id)
@@ -255,7 +258,7 @@ class Ownership:
         collections, key = self._catalog.collections, takeover_key(self._own, id)
         if collections is not None and (seen := collections.view(TAKEOVERS).get(key)):
             vm = self._inventory.vms.get(id)
-            if vm is None or not self._find_takeover(vm):
+            if vm is None or not self._find_takeover_record(vm):
                 collections.publish(TAKEOVERS, key, lambda now: None if now == seen else now)
 
     async def drop_vm(self, id: str) -> None:

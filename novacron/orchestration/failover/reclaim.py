@@ -32,7 +32,7 @@ HEAD_START_SECONDS: Final = 10.0
 """Priority for nodes whose VMs are frozen but still running: theirs are the current copies."""
 
 
-class Reclaim:
+class VmReclaimer:
     """Reclaims this node's fail-over VMs in a new cluster state.
 
     *vm_has_left* returns whether another node has a newer record of the VM with that id.
@@ -61,7 +61,7 @@ class Reclaim:
         Raises StateError if this node must not send the heartbeat yet.
         """
         # Wait at most one heartbeat interval: the caller also reports frozen VMs.
-        if not self._hosted.ids() or await self._store.get(
+        if not self._hosted.vm_ids() or await self._store.get(
             HEARTBEAT_PREFIX + self._node, within=HEARTBEAT_SECONDS
         ):
             return
@@ -70,11 +70,11 @@ class Reclaim:
         unowned = set(self._hosted.marked_ids()) - owned
         if await self._store.get(STARTED_OVER_KEY) is None:
             if unowned:
-                await self._wait_for_operator()
+                await self._require_operator_start_over()
             return
         if unowned and not any(map(self._hosted.is_running, unowned)):
-            self._give_head_start()
-        for id in sorted(set(self._hosted.ids()) - owned):
+            self._defer_to_nodes_with_running_vms()
+        for id in sorted(set(self._hosted.vm_ids()) - owned):
             # After a blackout no copy runs, and the outdated one may come first.
             is_own = not await self._vm_has_left(id) and await self._claim_vm(id)
             if not is_own and id in unowned:
@@ -82,7 +82,7 @@ class Reclaim:
                 await self._hosted.drop(id)
         self._waiting_since = None
 
-    async def _wait_for_operator(self) -> None:
+    async def _require_operator_start_over(self) -> None:
         key = AWAITS_START_OVER_PREFIX + self._node
         if await self._store.get(key) is None:
             await self._store.put(key, b"")
@@ -93,7 +93,7 @@ class Reclaim:
             "recover --start-over",
         )
 
-    def _give_head_start(self) -> None:
+    def _defer_to_nodes_with_running_vms(self) -> None:
         if self._waiting_since is None:
             self._waiting_since = self._now()
         if self._now() - self._waiting_since < HEAD_START_SECONDS:

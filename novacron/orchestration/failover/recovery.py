@@ -27,20 +27,20 @@ from novacron.orchestration.catalog.records import (
     VmRecord,
     takeover_key,
 )
-from novacron.orchestration.catalog.service import Catalog
+from novacron.orchestration.catalog.service import VmCatalog
 from novacron.orchestration.catalog.volume_sync import sync_with_volumes
 from novacron.orchestration.failover.core import RANK_DELAY_SECONDS, backoff_seconds
 from novacron.orchestration.failover.engine import OWNER_PREFIX, SPEC_PREFIX, TAKEN_PREFIX
 from novacron.orchestration.failover.fence import ClusterFence
 from novacron.orchestration.failover.hosted import Description, HostedVms
-from novacron.orchestration.failover.ownership import Ownership
+from novacron.orchestration.failover.ownership import VmOwnership
 from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
 from novacron.orchestration.replication.replica_store import ReplicaStore
 from novacron.orchestration.requests import RecoverVm
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.locks import locked_volume
 from novacron.orchestration.vms.overlays import Overlays
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import VmPower
 from novacron.record import Record
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, check_done
@@ -67,7 +67,7 @@ class ForgetTask(TaskArguments):
     id: str
 
 
-class _Plan(Record):
+class _RecoveryPlan(Record):
     record: VmRecord
     """The newer of the records in the cluster state and in the pool."""
     revision: Revision | None
@@ -80,18 +80,18 @@ class _Plan(Record):
     """Whether a watchdog has stopped the VM's previous QEMU."""
 
 
-class Recovery:
+class VmRecovery:
     def __init__(
         self,
-        catalog: Catalog,
+        catalog: VmCatalog,
         inventory: Inventory,
         pools: Pools,
         tasks: Tasks,
-        power: Power,
+        power: VmPower,
         layers: Overlays,
         fence: ClusterFence,
         hosted: HostedVms,
-        ownership: Ownership,
+        ownership: VmOwnership,
         neighbours: Neighbours,
         replica_store: ReplicaStore,
     ) -> None:
@@ -110,8 +110,8 @@ class Recovery:
         self.refusals: dict[str, str] = {}
         """By VM id: why this node has not recovered a fail-over VM of a removed node."""
         self._wakeup = trio.Event()
-        tasks.register(RecoverTask, self._recover)
-        tasks.register(ForgetTask, self._forget_vm)
+        tasks.register(RecoverTask, self._run_recover_task)
+        tasks.register(ForgetTask, self._delete_vm_from_catalog)
 
     async def submit(self, id: str, request: RecoverVm, caller: str) -> Task:
         """Validate a recovery request and queue its task. A refusal changes nothing."""
@@ -119,7 +119,7 @@ class Recovery:
         if vm is not None and not await self._ownership.new_owner_name(id):
             raise _node_is_up_error(vm.name, self._own.name, "that node is up")
         if request.forget:
-            record, _ = await self._read_record(id)
+            record, _ = await self._read_catalog_record(id)
             await self._check_nodes_down(id, record, confirmed=request.node_is_off)
             return await self._tasks.enqueue(ForgetTask(id=id), record.name, caller=caller)
         arguments = RecoverTask(id=id, node_is_off=request.node_is_off, start=request.start)
@@ -130,14 +130,14 @@ class Recovery:
             arguments, plan.record.name, caller=caller, holds=[id], resumes=True
         )
 
-    async def _collections(self) -> Collections:
+    async def _cluster_collections(self) -> Collections:
         return (await self._catalog.service()).collections
 
-    async def _read_owner(self, id: str) -> Entry | None:
+    async def _read_failover_owner(self, id: str) -> Entry | None:
         return await (await self._catalog.service()).store.get(OWNER_PREFIX + id)
 
-    async def _read_record(self, id: str) -> tuple[VmRecord, Revision | None]:
-        record, revision = await (await self._collections()).read(VMS, id)
+    async def _read_catalog_record(self, id: str) -> tuple[VmRecord, Revision | None]:
+        record, revision = await (await self._cluster_collections()).read(VMS, id)
         if record is None:
             raise VmNotFoundError(
                 f"the cluster has no record of VM {id[:8]}",
@@ -146,15 +146,15 @@ class Recovery:
             )
         return record, revision
 
-    async def _plan_recovery(self, arguments: RecoverTask) -> _Plan:
+    async def _plan_recovery(self, arguments: RecoverTask) -> _RecoveryPlan:
         id = arguments.id
-        shared, revision = await self._read_record(id)
+        shared, revision = await self._read_catalog_record(id)
         record = await self._newest_record(id, shared)
         record = record.model_copy(
             update={"missing": shared.missing and shared.node == record.node}
         )
         confirmed = arguments.node_is_off or self._catalog.is_removed(record.node)
-        owner = await self._read_owner(id)
+        owner = await self._read_failover_owner(id)
         watched = self._is_fenced(record, owner, confirmed=confirmed)
         former_nodes = await self._check_nodes_down(
             id, record, confirmed=arguments.node_is_off or watched
@@ -171,7 +171,7 @@ class Recovery:
             vm, notes = await sync_with_volumes(self._pools, record.vm())
             await self._hosted.check_storage(failover_spec(record, vm))
             if not watched:
-                await self._check_unlocked(vm, record)
+                await self._check_disks_unlocked(vm, record)
         if not arguments.start:
             vm = vm.model_copy(update={"wanted": "stopped"})
         if record.replicated:
@@ -179,12 +179,12 @@ class Recovery:
                 await self._hosted.check_admission(fitted, runs=vm.wanted == "running")
         else:
             await self._hosted.check_admission(vm, runs=vm.wanted == "running")
-        return _Plan(record, revision, vm, notes, former_nodes, owner, watched)
+        return _RecoveryPlan(record, revision, vm, notes, former_nodes, owner, watched)
 
     async def _newest_record(self, id: str, shared: VmRecord) -> VmRecord:
         """Return the pool's VM record if it is newer: the VM may have changed without a quorum."""
         pool = shared.spec["pool"]
-        if not self._catalog.pool_records.is_shared(pool):
+        if not self._catalog.pool_records.is_pool_shared(pool):
             return shared
         in_pool = await self._catalog.pool_records.read(id, pool)
         if in_pool and (in_pool[-1].order >= shared.order or shared.abridged):
@@ -231,7 +231,7 @@ class Recovery:
                 )
         return list(nodes)
 
-    async def _check_unlocked(self, vm: Vm, record: VmRecord) -> None:
+    async def _check_disks_unlocked(self, vm: Vm, record: VmRecord) -> None:
         if volume := await locked_volume(self._pools, vm):
             raise VmConflictError(
                 f"{vm.name} may still be running on {record.node_name}",
@@ -265,7 +265,7 @@ class Recovery:
             notes.append("replicas have no snapshots; the VM's former node keeps them in its trash")
         return vm, notes
 
-    async def _recover(self, context: TaskContext, arguments: RecoverTask) -> None:
+    async def _run_recover_task(self, context: TaskContext, arguments: RecoverTask) -> None:
         notes: list[str] = []
         if arguments.id not in self._inventory.vms:
             context.progress("checking that no other node runs the VM")
@@ -297,7 +297,7 @@ class Recovery:
         }
         await context.commit(result=result | ({"warning": "; ".join(notes)} if notes else {}))
 
-    async def _claim_vm(self, plan: _Plan) -> Vm:
+    async def _claim_vm(self, plan: _RecoveryPlan) -> Vm:
         """Record this node as the VM's owner, in the cluster state and in the VM's pool."""
         id, record = plan.vm.id, plan.record
         update: dict[str, object] = {"generation": next_generation(record.generation), "move": None}
@@ -321,8 +321,8 @@ class Recovery:
         expected.append(VMS.expect(id, plan.revision))
         changes.append(VMS.put(id, claimed.for_shared_state()))
         changes += [TAKEOVERS.put(takeover_key(node, id), takeover) for node in plan.former_nodes]
-        if await (await self._collections()).commit(expected, changes) is None:
-            raise _conflict_error(vm.name)
+        if await (await self._cluster_collections()).commit(expected, changes) is None:
+            raise _concurrent_takeover_error(vm.name)
         if not record.replicated:
             await self._catalog.pool_records.write(id, vm.pool, claimed)
         return vm
@@ -354,10 +354,10 @@ class Recovery:
             vm = vm.model_copy(update={"taken": taken})
             await self._hosted.register(Description(machine=vm), marked=False)
 
-    async def _forget_vm(self, context: TaskContext, arguments: ForgetTask) -> None:
+    async def _delete_vm_from_catalog(self, context: TaskContext, arguments: ForgetTask) -> None:
         id = arguments.id
-        record, revision = await self._read_record(id)
-        owner = await self._read_owner(id)
+        record, revision = await self._read_catalog_record(id)
+        owner = await self._read_failover_owner(id)
         self._is_fenced(record, owner, confirmed=True)
         await self._check_nodes_down(id, record, confirmed=True)
         # The VM's node is not notified: if it returns, the VM reappears.
@@ -366,8 +366,8 @@ class Recovery:
             Expect(OWNER_PREFIX + id, owner.revision if owner else None),
         ]
         changes = [VMS.delete(id), Delete(OWNER_PREFIX + id), Delete(SPEC_PREFIX + id)]
-        if await (await self._collections()).commit(expected, changes) is None:
-            raise _conflict_error(record.name)
+        if await (await self._cluster_collections()).commit(expected, changes) is None:
+            raise _concurrent_takeover_error(record.name)
         await context.commit(result={"id": id, "name": record.name})
 
     def node_removed(self, node: str) -> list[JsonObject]:
@@ -381,7 +381,9 @@ class Recovery:
             if collections is not None and record.obstacle and not record.pool_ids:
                 collections.publish(VMS, id, lambda now: None if now and now.node == node else now)
         self._wakeup.set()
-        return sorted(starmap(_removal_outcome, records.items()), key=lambda vm: vm["name"].lower())
+        return sorted(
+            starmap(_vm_fate_after_node_removal, records.items()), key=lambda vm: vm["name"].lower()
+        )
 
     async def run(self) -> None:
         """Recover the fail-over VMs of removed nodes that the fail-over engine skips.
@@ -389,9 +391,9 @@ class Recovery:
         These are VMs that were busy with a task, and stopped VMs with a replica.
         """
         await self._catalog.connected.wait()
-        collections = await self._collections()
-        collections.subscribe(VMS, self._record_changed)
-        collections.subscribe(MEMBERS, self._member_changed)
+        collections = await self._cluster_collections()
+        collections.subscribe(VMS, self._wake_if_recovery_needed)
+        collections.subscribe(MEMBERS, self._wake_on_member_change)
         try:
             rounds = 0
             while True:
@@ -403,35 +405,35 @@ class Recovery:
                 ]
                 self.refusals = {id: why for id, why in self.refusals.items() if id in due}
                 rounds = rounds + 1 if due else 0
-                await self._recover_all(due)
+                await self._recover_vms_by_rank(due)
                 with trio.move_on_after(backoff_seconds(rounds) or float("inf")):
                     await self._wakeup.wait()
                     rounds = 0
                     await trio.sleep(DEBOUNCE_SECONDS)
         finally:
-            collections.unsubscribe(self._record_changed)
-            collections.unsubscribe(self._member_changed)
+            collections.unsubscribe(self._wake_if_recovery_needed)
+            collections.unsubscribe(self._wake_on_member_change)
 
-    def _member_changed(self, node: str) -> None:
+    def _wake_on_member_change(self, node: str) -> None:
         self._wakeup.set()
 
     def _needs_recovery(self, record: VmRecord) -> bool:
         return record.fails_over and not record.obstacle and self._catalog.is_removed(record.node)
 
-    def _record_changed(self, id: str) -> None:
+    def _wake_if_recovery_needed(self, id: str) -> None:
         if (record := self._catalog.view().get(id)) and self._needs_recovery(record):
             self._wakeup.set()
 
-    async def _recover_all(self, ids: Sequence[str]) -> None:
+    async def _recover_vms_by_rank(self, ids: Sequence[str]) -> None:
         ranks: dict[str, int | str] = {}
         described = {}
         for id in ids:
             try:
-                record, _ = await self._read_record(id)
+                record, _ = await self._read_catalog_record(id)
                 stopped_replica = record.replicated and record.spec["wanted"] != "running"
                 if not self._needs_recovery(record) or id in self._inventory.vms:
                     continue
-                if not stopped_replica and await self._read_owner(id):
+                if not stopped_replica and await self._read_failover_owner(id):
                     continue
                 plan = await self._plan_recovery(RecoverTask(id=id))
             except NovaCronError as exc:
@@ -468,7 +470,7 @@ def failover_spec(record: VmRecord, vm: Vm) -> Description:
     )
 
 
-def _removal_outcome(id: str, record: VmRecord) -> JsonObject:
+def _vm_fate_after_node_removal(id: str, record: VmRecord) -> JsonObject:
     fate = "lost" if record.obstacle else "restarts" if record.fails_over else "recoverable"
     return {"id": id, "name": record.name, "fate": fate, "why": record.obstacle}
 
@@ -485,7 +487,7 @@ def _node_is_up_error(name: str, node_name: str, why: str) -> VmConflictError:
     )
 
 
-def _conflict_error(name: str) -> VmConflictError:
+def _concurrent_takeover_error(name: str) -> VmConflictError:
     return VmConflictError(
         f"cannot recover {name}",
         why="another node has taken over or changed the VM in the meantime",

@@ -10,17 +10,17 @@ import trio
 from novacron.component import JsonObject
 from novacron.environment.host_files import HostFiles as Host
 from novacron.environment.probes.system import probe_virtualisation
-from novacron.orchestration.catalog.service import Catalog
+from novacron.orchestration.catalog.service import VmCatalog
 from novacron.orchestration.containment import keep_running
 from novacron.orchestration.failover.engine import Failover
 from novacron.orchestration.failover.fence import QUORUM_WAIT_SECONDS, ClusterFence
-from novacron.orchestration.failover.forecast import Forecast
+from novacron.orchestration.failover.forecast import FailoverForecast
 from novacron.orchestration.failover.hosted import POWER_TASKS, HostedVms
-from novacron.orchestration.failover.ownership import Ownership
-from novacron.orchestration.failover.recovery import Recovery
+from novacron.orchestration.failover.ownership import VmOwnership
+from novacron.orchestration.failover.recovery import VmRecovery
 from novacron.orchestration.failover.stranded import StrandedVms
 from novacron.orchestration.hosts.neighbours import Neighbours
-from novacron.orchestration.pools.proofs import SharingProofs
+from novacron.orchestration.pools.proofs import PoolSharingProofs
 from novacron.orchestration.replication.service import Replication
 from novacron.orchestration.vms.failover_checks import fencing_gaps
 from novacron.orchestration.vms.inventory import Inventory
@@ -29,8 +29,8 @@ from novacron.tasks.events import Events
 from novacron.tasks.queue import Task
 
 if TYPE_CHECKING:
-    from novacron.cluster.state.component import State
-    from novacron.cluster.state.service import Service
+    from novacron.cluster.state.component import StateComponent
+    from novacron.cluster.state.service import ClusterStateService
 
 MIN_VOTERS: Final = 3
 
@@ -46,13 +46,13 @@ class FailoverService:
         hosted: HostedVms,
         neighbours: Neighbours,
         replication: Replication,
-        proofs: SharingProofs,
-        catalog: Catalog,
-        ownership: Ownership,
-        recovery: Recovery,
-        forecast: Forecast,
+        proofs: PoolSharingProofs,
+        catalog: VmCatalog,
+        ownership: VmOwnership,
+        recovery: VmRecovery,
+        forecast: FailoverForecast,
         stranded: StrandedVms,
-        state: State | None,
+        state: StateComponent | None,
         wait_for_peer: Callable[[], Awaitable[None]],
     ) -> None:
         self._events = events
@@ -75,9 +75,9 @@ class FailoverService:
         """Initialise fail-over. Call after the node's records have been loaded."""
         self._replication.open()
         await self._catalog.pool_records.open()
-        self._ownership.open()
+        self._ownership.start_grace_period()
         self._fence.ownership = self._ownership
-        self.forecast.serve()
+        self.forecast.serve_obstacle_queries()
         self._hypervisor = (await trio.to_thread.run_sync(probe_virtualisation, Host()))["kind"]
 
     async def run(self) -> None:
@@ -87,9 +87,9 @@ class FailoverService:
             nursery.start_soon(keep_running, "publish VM records", self._catalog.run)
             nursery.start_soon(keep_running, "drop VMs that other nodes own", self._ownership.run)
             nursery.start_soon(keep_running, "recover VMs of removed nodes", self.recovery.run)
-            await self._run_engine()
+            await self._run_failover_engine()
 
-    async def _run_engine(self) -> None:
+    async def _run_failover_engine(self) -> None:
         if self._state is None:
             return
         if not self._hosted.marked_ids():
@@ -160,14 +160,14 @@ class FailoverService:
             await self._fence.engine.detector.fence(node, confirmed=True)
 
 
-def why_no_failover(service: Service) -> str:
+def why_no_failover(service: ClusterStateService) -> str:
     """Return why the cluster state cannot tolerate a node loss, or an empty string if it can."""
     if service.external:
         return ""
     if service.mode.forced:
         return service.mode.gossip_reason
-    keepers = service.voter_list.current
-    count = len(keepers.nodes) if keepers is not None else 0
-    if keepers is not None and keepers.engine == "etcd" and count >= MIN_VOTERS:
+    voters = service.voter_list.current
+    count = len(voters.nodes) if voters is not None else 0
+    if voters is not None and voters.engine == "etcd" and count >= MIN_VOTERS:
         return ""
     return f"at least {MIN_VOTERS} voters are needed to tolerate a node loss, but the cluster has {count}"

@@ -11,9 +11,9 @@ import trio
 from novacron.cluster.state.errors import StateError
 from novacron.component import JsonObject
 from novacron.orchestration.catalog.records import VmRecord
-from novacron.orchestration.catalog.service import Catalog
+from novacron.orchestration.catalog.service import VmCatalog
 from novacron.orchestration.failover.fence import ClusterFence
-from novacron.orchestration.failover.forecast import Forecast, Outcome
+from novacron.orchestration.failover.forecast import FailoverForecast, FailoverOutcome
 from novacron.orchestration.failover.hosted import STOPPED_REPLICA
 from novacron.orchestration.hosts.neighbours import (
     QUERY_TIMEOUT_SECONDS,
@@ -23,7 +23,7 @@ from novacron.orchestration.hosts.neighbours import (
 )
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import VmPower
 from novacron.orchestration.vms.views import details, summary
 from novacron.tasks.references import find
 from novacron.vm.errors import VmError, VmInvalidError, VmUnresponsiveError
@@ -36,13 +36,13 @@ AWAITING_LEASE: Final = (
 class StrandedVms:
     def __init__(
         self,
-        catalog: Catalog,
+        catalog: VmCatalog,
         inventory: Inventory,
-        power: Power,
+        power: VmPower,
         fence: ClusterFence,
         neighbours: Neighbours,
         peers: Peers,
-        forecast: Forecast,
+        forecast: FailoverForecast,
     ) -> None:
         self._catalog = catalog
         self._inventory = inventory
@@ -85,7 +85,7 @@ class StrandedVms:
         Raises VmInvalidError if the reference is ambiguous.
         """
 
-        def matching(records: Mapping[str, VmRecord]) -> dict[str, VmRecord]:
+        def records_matching_reference(records: Mapping[str, VmRecord]) -> dict[str, VmRecord]:
             return {
                 id: record
                 for id, record in records.items()
@@ -95,10 +95,14 @@ class StrandedVms:
 
         seen = self._peers.round_trips()
         in_touch = [one for one in self._neighbours.cached() if one.node.id in seen]
-        if not matching(self._stranded_records(in_touch) if live_first else self._catalog.view()):
+        if not records_matching_reference(
+            self._stranded_records(in_touch) if live_first else self._catalog.view()
+        ):
             return None
         neighbours = await self._neighbours.query_all()
-        found = matching(self._stranded_records(neighbours, by_session=live_first))
+        found = records_matching_reference(
+            self._stranded_records(neighbours, by_session=live_first)
+        )
         if live_first and self._matches_live_vm(reference, node, neighbours):
             return None
         if len(found) > 1:
@@ -142,8 +146,8 @@ class StrandedVms:
         """Return the error for an operation that needs a stranded VM's node."""
         record = self._catalog.view()[id]
         return VmUnresponsiveError(
-            f"{record.name} is on {record.node_name}, which {self._node_state(record)}",
-            remedy=self._remedy(record),
+            f"{record.name} is on {record.node_name}, which {self._why_node_lacks_vm(record)}",
+            remedy=self._recovery_advice(record),
         )
 
     async def list(self, neighbours: Sequence[Neighbour]) -> list[JsonObject]:
@@ -152,17 +156,17 @@ class StrandedVms:
         listed = {}
         for id, record in records.items():
             with suppress(VmError):
-                listed[id] = self._summary(record)
+                listed[id] = self._vm_list_entry(record)
         protected = [id for id in listed if records[id].fails_over]
         owners = await self._read_owners() if protected else None
         waits = {id: self._why_no_takeover(id, records[id], owners) for id in protected}
-        outcomes: Mapping[str, Outcome] = {}
+        outcomes: Mapping[str, FailoverOutcome] = {}
         if free := [id for id, why in waits.items() if not why and not records[id].obstacle]:
             nodes: Collection[str] = {records[id].node for id in free}
             survivors = await self._forecast.query_survivors(neighbours, nodes)
             outcomes = await self._forecast.place_vms([listed[id] for id in free], survivors)
         for id, vm in listed.items():
-            record, outcome = records[id], outcomes.get(id, Outcome())
+            record, outcome = records[id], outcomes.get(id, FailoverOutcome())
             if record.obstacle:
                 waiting = f"no other node can run the VM: {record.obstacle}"
             elif outcome.node:
@@ -170,12 +174,14 @@ class StrandedVms:
             elif outcome.why:
                 waiting = f"the VM cannot fail over: {outcome.why}"
                 if outcome.why == STOPPED_REPLICA:
-                    waiting = f"{outcome.why}; {self._remedy(record)}"
+                    waiting = f"{outcome.why}; {self._recovery_advice(record)}"
             elif waits.get(id) == AWAITING_LEASE:
                 waiting = AWAITING_LEASE
             else:
-                waiting = f"{waits.get(id, 'fail-over is not enabled')}; {self._remedy(record)}"
-            vm["why"] = f"{record.node_name} {self._node_state(record)}; {waiting}"
+                waiting = (
+                    f"{waits.get(id, 'fail-over is not enabled')}; {self._recovery_advice(record)}"
+                )
+            vm["why"] = f"{record.node_name} {self._why_node_lacks_vm(record)}; {waiting}"
             vm["stranded"] = True
         return [*listed.values()]
 
@@ -190,7 +196,7 @@ class StrandedVms:
                 return listed | details(record.vm(), None, {}, "") | rest
         return None
 
-    def _summary(self, record: VmRecord) -> JsonObject:
+    def _vm_list_entry(self, record: VmRecord) -> JsonObject:
         replica = None
         if record.replicated:
             holder = self._catalog.name_of(record.holder) or None
@@ -229,7 +235,7 @@ class StrandedVms:
             return AWAITING_LEASE
         return ""
 
-    def _remedy(self, record: VmRecord) -> str:
+    def _recovery_advice(self, record: VmRecord) -> str:
         if record.obstacle and record.missing:
             return f"import a backup, and remove this entry: novacron vm recover {record.name} --forget"
         if record.obstacle:
@@ -240,7 +246,7 @@ class StrandedVms:
             return f"recover the VM: {command}"
         return f"if {record.node_name} is off: {command} --node-is-off"
 
-    def _node_state(self, record: VmRecord) -> str:
+    def _why_node_lacks_vm(self, record: VmRecord) -> str:
         if self._catalog.is_removed(record.node):
             return "was removed"
         return "has no record of the VM" if record.missing else "is unreachable"

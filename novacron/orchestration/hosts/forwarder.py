@@ -34,7 +34,11 @@ from novacron.orchestration.hosts.calls import (
     ForwardedRequest,
     ForwardedResponse,
 )
-from novacron.orchestration.hosts.missing import MissingNode, missing_from_error, timed_out
+from novacron.orchestration.hosts.missing import (
+    MissingNode,
+    missing_from_error,
+    missing_from_timeout,
+)
 from novacron.orchestration.hosts.neighbours import QUERY_TIMEOUT_SECONDS, Neighbours
 from novacron.orchestration.peer_calls import Empty, PeerCall
 from novacron.orchestration.peers import ERRORS_BY_CODE, Node, Peers, UnknownRequestError
@@ -46,7 +50,7 @@ from novacron.vm.errors import VmError, VmUnavailableError, VmUnresponsiveError
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
-    from novacron.orchestration.hosts.names import NameRegistry
+    from novacron.orchestration.hosts.names import VmNameRegistry
     from novacron.orchestration.vms.service import VmService
     from novacron.orchestration.vms.trash.service import Trash
     from novacron.tasks.queue import Tasks
@@ -81,7 +85,7 @@ class Forwarder:
         self,
         peers: Peers,
         neighbours: Neighbours,
-        names: NameRegistry,
+        names: VmNameRegistry,
         vms: VmService,
         tasks: Tasks,
         trash: Trash,
@@ -108,7 +112,7 @@ class Forwarder:
             return None if found.id == self._neighbours.own.id else found
         if vm := getattr(request, "vm", None):
             await self._names.check_unambiguous(vm)
-            if self._vms.has(vm) or not self._peers.all():
+            if self._vms.has(vm) or not self._peers.all_nodes():
                 return None
             neighbour = await self._neighbours.find_owner(vm, self._names.still_has_name)
             return neighbour.node if neighbour else None
@@ -119,10 +123,10 @@ class Forwarder:
         return None
 
     async def _owner_of_trash_entry(self, reference: str, principal: Principal) -> Node | None:
-        if self._trash.has(reference) or not self._peers.all():
+        if self._trash.has_entry(reference) or not self._peers.all_nodes():
             return None
-        for node, answer in await self.broadcast("trash.list", Empty(), principal):
-            if any(entry["id"].startswith(reference.lower()) for entry in answer["entries"]):
+        for node, response in await self.broadcast("trash.list", Empty(), principal):
+            if any(entry["id"].startswith(reference.lower()) for entry in response["entries"]):
                 return node
         return None
 
@@ -146,16 +150,16 @@ class Forwarder:
             await trio.sleep(min(wait, POLL_INTERVAL_SECONDS))
             request = request.model_copy(update={"wait": 0.0})
         async with limiter:
-            answer: JsonObject = await self._call_peer(
+            response: JsonObject = await self._call_peer(
                 node,
                 CALL,
-                _build_request(operation, request, principal),
+                _build_forwarded_request(operation, request, principal),
                 TIMEOUT_SECONDS + extra_seconds,
             )
-        for task in (answer.get("task"), *(answer.get("tasks") or ())):
+        for task in (response.get("task"), *(response.get("tasks") or ())):
             if isinstance(task, dict) and "id" in task:
                 self._cache_task_owner(task["id"], node)
-        return answer
+        return response
 
     async def broadcast(
         self, operation: str, request: BaseModel, principal: Principal
@@ -171,18 +175,18 @@ class Forwarder:
         found: list[tuple[Node, JsonObject]] = []
         missing: list[MissingNode] = []
 
-        async def ask(node: Node) -> None:
-            answer = await self.try_forward(
+        async def forward_to_node(node: Node) -> None:
+            response = await self.try_forward(
                 node, operation, request, principal, QUERY_TIMEOUT_SECONDS
             )
-            if isinstance(answer, MissingNode):
-                missing.append(answer)
+            if isinstance(response, MissingNode):
+                missing.append(response)
             else:
-                found.append((node, answer))
+                found.append((node, response))
 
         async with trio.open_nursery() as nursery:
-            for node in self._peers.all():
-                nursery.start_soon(ask, node)
+            for node in self._peers.all_nodes():
+                nursery.start_soon(forward_to_node, node)
         return found, sorted(missing, key=lambda one: one.node.name)
 
     async def try_forward(
@@ -201,14 +205,14 @@ class Forwarder:
                 return await self.forward(node, operation, request, principal)
             except NovaCronError as exc:
                 return missing_from_error(node, exc)
-        return timed_out(node, timeout_seconds)
+        return missing_from_timeout(node, timeout_seconds)
 
     async def open(
         self, node: Node, stream: str, request: BaseModel, principal: Principal
     ) -> ByteStream:
         """Open an API *stream* on *node*. Raises the same errors as :meth:`forward`."""
         response = await self._call_peer(
-            node, STREAM, _build_request(stream, request, principal), TIMEOUT_SECONDS
+            node, STREAM, _build_forwarded_request(stream, request, principal), TIMEOUT_SECONDS
         )
         return await self._peers.open_stream(node.id, str(response["service"]), WINDOW_BYTES)
 
@@ -250,7 +254,7 @@ class Forwarder:
 
         Raises VmUnresponsiveError if *reference* is a full id that an unreachable node may have.
         """
-        if self._own_tasks.has(reference) or not self._peers.all():
+        if self._own_tasks.has(reference) or not self._peers.all_nodes():
             return None
         if reference in self._tasks:
             return self._tasks[reference]
@@ -271,7 +275,9 @@ class Forwarder:
         return found[0][0] if found else None
 
 
-def _build_request(name: str, request: BaseModel, principal: Principal) -> ForwardedRequest:
+def _build_forwarded_request(
+    name: str, request: BaseModel, principal: Principal
+) -> ForwardedRequest:
     return ForwardedRequest(
         name=name,
         # The target fills in omitted fields: its release may have different defaults.

@@ -21,7 +21,7 @@ class MissingNode(Record):
     refused: bool = False
     """Whether a retry would get the same error, e.g. for an object that the node lacks."""
 
-    def view(self) -> JsonObject:
+    def to_json(self) -> JsonObject:
         return {
             "node_id": self.node.id,
             "name": self.node.name,
@@ -30,7 +30,7 @@ class MissingNode(Record):
         }
 
 
-def timed_out(node: Node, timeout_seconds: float) -> MissingNode:
+def missing_from_timeout(node: Node, timeout_seconds: float) -> MissingNode:
     return MissingNode(node, "unreachable", f"no response within {timeout_seconds:g} s")
 
 

@@ -21,13 +21,13 @@ from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours, ambiguous_name
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.names import Names
+from novacron.orchestration.vms.names import VmNameGuard
 from novacron.record import Record
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.spec import Vm
 
 if TYPE_CHECKING:
-    from novacron.cluster.state.service import Service
+    from novacron.cluster.state.service import ClusterStateService
 
 log = logging.getLogger("novacron.orchestration")
 
@@ -61,18 +61,18 @@ class _Claim(Record):
     """silent: the node is unreachable. missing: the node lost the record; the VM is recoverable."""
 
 
-class NameRegistry:
-    """Implements :class:`novacron.orchestration.vms.names.ClusterNames`."""
+class VmNameRegistry:
+    """Implements :class:`novacron.orchestration.vms.names.ClusterVmNames`."""
 
     def __init__(
-        self, inventory: Inventory, names: Names, neighbours: Neighbours, peers: Peers
+        self, inventory: Inventory, names: VmNameGuard, neighbours: Neighbours, peers: Peers
     ) -> None:
         self._peers = peers
         self._inventory = inventory
         self._names = names
         self._neighbours = neighbours
         self._own = Holder(node=neighbours.own.id, node_name=neighbours.own.name)
-        self._service: Service | None = None
+        self._service: ClusterStateService | None = None
         self._arrived: dict[str, set[str]] = {}
         """By key, the VMs whose entries this node takes over, once only: after a fail-over two
         nodes may have the same VM on record, and would overwrite each other forever."""
@@ -140,7 +140,7 @@ class NameRegistry:
         silent = {claim.vm_id: claim.node for claim in claims if claim.state == "silent"}
         if not silent and claims and claims[0].state == "missing":
             raise _name_taken_error(name, claims[0])
-        if not silent and (claims or self._inventory.with_name(name)):
+        if not silent and (claims or self._inventory.vms_named(name)):
             node = claims[0].node if claims else self._neighbours.own
             raise VmConflictError(
                 f"cannot release the name {name}",
@@ -150,13 +150,13 @@ class NameRegistry:
         if not silent:
             raise VmNotFoundError(f"cannot release the name {name}", why="no VM has this name")
 
-        def without_silent(old: VmName | None) -> VmName | None:
-            kept = {} if old is None else old.vms
-            return _with_holders(
+        def without_unreachable_holders(old: VmName | None) -> VmName | None:
+            holders = {} if old is None else old.vms
+            return _name_record_with_holders(
                 old,
                 {
                     id: one
-                    for id, one in kept.items()
+                    for id, one in holders.items()
                     if id not in silent or one.node != silent[id].id
                 },
             )
@@ -165,14 +165,16 @@ class NameRegistry:
         if self._service is not None:
             collections, key = self._service.collections, name.lower()
             try:
-                await collections.update(VM_NAMES, key, without_silent, within=RESERVE_SECONDS)
+                await collections.update(
+                    VM_NAMES, key, without_unreachable_holders, within=RESERVE_SECONDS
+                )
             except NovaCronError:
-                collections.publish(VM_NAMES, key, without_silent)
+                collections.publish(VM_NAMES, key, without_unreachable_holders)
         return {"name": name, "vms": [{"id": id, "node": one.name} for id, one in silent.items()]}
 
     async def check_unambiguous(self, name: str) -> None:
         """Raise VmInvalidError if several VMs have the name and not all are on this node."""
-        vms = [(vm.id, name, self._own.node_name) for vm in self._inventory.with_name(name)]
+        vms = [(vm.id, name, self._own.node_name) for vm in self._inventory.vms_named(name)]
         suspects = self._possible_holders(name)
         if suspects and len(vms) + len(suspects) > 1:
             claims = await self._query_claims(name, self._cached_entry(name))
@@ -212,14 +214,14 @@ class NameRegistry:
         found = (
             {id for id, one in record.vms.items() if self._holds_name(id, one)} if record else set()
         )
-        found.update(self._missing_claims(name))
+        found.update(self._claims_of_recoverable_vms(name))
         for one in self._neighbours.cached():
-            for vm in one.vms.named(name):
+            for vm in one.vms.vms_named(name):
                 if one.state == "answers" or self.still_has_name(one, vm["id"], name):
                     found.add(vm["id"])
         return {id for id in found if id not in self._inventory.vms}
 
-    def _missing_claims(self, name: str) -> dict[str, _Claim]:
+    def _claims_of_recoverable_vms(self, name: str) -> dict[str, _Claim]:
         records = self._service.collections.view(VMS) if self._service else {}
         return {
             id: _Claim(id, Node(record.node, record.node_name), "missing")
@@ -231,7 +233,7 @@ class NameRegistry:
         """Query all nodes for claims to a name, since an entry's VM may have moved."""
         search = await self._neighbours.search(name)
         self._released = {pair for pair in self._released if pair[0] not in search.answered}
-        claims = self._missing_claims(name)
+        claims = self._claims_of_recoverable_vms(name)
         for id, holder in record.vms.items() if record else ():
             if holder.node not in search.answered and self._holds_name(id, holder):
                 node = Node(holder.node, holder.node_name or holder.node[:8])
@@ -261,22 +263,22 @@ class NameRegistry:
             and not service.mode.gossip_reason
         )
 
-    async def run(self, service: Service) -> None:
+    async def run(self, service: ClusterStateService) -> None:
         """Keep this node's name entries in sync. Call after the inventory is loaded."""
         collections = service.collections
         self._service = service
         collections.subscribe(VM_NAMES, self.reconcile)
-        collections.subscribe(VMS, self._catalog_changed)
-        collections.subscribe_reload(self._reconcile_all)
-        self._inventory.observers.append(self._vm_changed)
+        collections.subscribe(VMS, self._track_missing_vm)
+        collections.subscribe_reload(self._reconcile_all_names)
+        self._inventory.observers.append(self._reconcile_on_name_change)
         try:
             self._missing = {id for id, record in collections.view(VMS).items() if record.missing}
             if collections.synchronized.is_set():
-                self._reconcile_all()
+                self._reconcile_all_names()
             await trio.sleep_forever()
         finally:
-            self._inventory.observers.remove(self._vm_changed)
-            for callback in (self.reconcile, self._catalog_changed, self._reconcile_all):
+            self._inventory.observers.remove(self._reconcile_on_name_change)
+            for callback in (self.reconcile, self._track_missing_vm, self._reconcile_all_names):
                 collections.unsubscribe(callback)
             self._service = None
 
@@ -298,18 +300,18 @@ class NameRegistry:
             for id, holder in (old.vms.items() if old else ())
             if id == reserved or (holder.node != self._own.node and id not in arrived)
         }
-        for vm in filter(_is_here, self._inventory.with_name(key)):
+        for vm in filter(_is_here, self._inventory.vms_named(key)):
             vms.setdefault(vm.id, self._own)
-        return _with_holders(old, vms)
+        return _name_record_with_holders(old, vms)
 
-    def _reconcile_all(self) -> None:
+    def _reconcile_all_names(self) -> None:
         assert self._service is not None
         for vm in self._inventory.vms.values():
-            self._vm_changed(None, vm)
+            self._reconcile_on_name_change(None, vm)
         for key in list(self._service.collections.view(VM_NAMES)):
             self.reconcile(key)
 
-    def _catalog_changed(self, vm_id: str) -> None:
+    def _track_missing_vm(self, vm_id: str) -> None:
         assert self._service is not None
         record = self._service.collections.view(VMS).get(vm_id)
         if record is not None and record.missing:
@@ -317,7 +319,7 @@ class NameRegistry:
         else:
             self._missing.discard(vm_id)
 
-    def _vm_changed(self, before: Vm | None, after: Vm | None) -> None:
+    def _reconcile_on_name_change(self, before: Vm | None, after: Vm | None) -> None:
         old, new = (vm.name.lower() if vm and _is_here(vm) else None for vm in (before, after))
         if old == new:
             return
@@ -333,7 +335,7 @@ def _is_here(vm: Vm) -> bool:
     return vm.move is None or vm.move.state != "arriving"
 
 
-def _with_holders(old: VmName | None, vms: dict[str, Holder]) -> VmName | None:
+def _name_record_with_holders(old: VmName | None, vms: dict[str, Holder]) -> VmName | None:
     if not vms:
         return None
     return VmName(vms=vms) if old is None else old.model_copy(update={"vms": vms})

@@ -88,7 +88,7 @@ class _Report(Record):
     vms: VmList
 
 
-Answer = HostReport | Room | NovaCronError
+QueryResult = HostReport | Room | NovaCronError
 
 
 class Neighbours:
@@ -104,7 +104,7 @@ class Neighbours:
         self._reports: dict[str, _Report] = {}
         """The last gossiped report of each node."""
         self._started_at = time.monotonic()
-        HOST_READ.serve(peers, self._serve_query)
+        HOST_READ.serve(peers, self._serve_host_query)
 
     async def run(self) -> None:
         """Poll the other nodes in the background to keep their cached state current."""
@@ -120,7 +120,7 @@ class Neighbours:
                     # Gossip carries the changes that raise no event.
                     changes_only = True if id in self._reports else None
                     questions[id] = HostQuery(number=one.number or None, changes_only=changes_only)
-            await self._refresh(POLL_TIMEOUT_SECONDS, questions)
+            await self._refresh_node_states(POLL_TIMEOUT_SECONDS, questions)
             await trio.sleep(POLL_INTERVAL_SECONDS)
 
     def receive_report(self, id: str, report: HostReport | None) -> None:
@@ -130,10 +130,10 @@ class Neighbours:
             return
         vms = self._reports[id].vms if id in self._reports else VmList()
         self._reports[id] = _parse_report(report, vms)
-        self._apply_report(id)
+        self._apply_gossiped_report(id)
 
-    def _apply_report(self, id: str) -> None:
-        node = next((node for node in self._peers.all() if node.id == id), None)
+    def _apply_gossiped_report(self, id: str) -> None:
+        node = next((node for node in self._peers.all_nodes() if node.id == id), None)
         if node is None:
             return
         before, report = self._known.get(id, Neighbour(node, "silent")), self._reports[id]
@@ -150,7 +150,7 @@ class Neighbours:
         """Return the last known state of the other nodes, sorted by name, without querying them."""
         found = [
             self._known.get(node.id, Neighbour(node, "silent", "not queried yet"))
-            for node in self._peers.all()
+            for node in self._peers.all_nodes()
         ]
         return sorted(found, key=lambda one: (one.node.name.lower(), one.node.id))
 
@@ -165,7 +165,9 @@ class Neighbours:
         self, timeout_seconds: float = QUERY_TIMEOUT_SECONDS
     ) -> Sequence[Neighbour]:
         """Query all other nodes and return their state, waiting at most *timeout_seconds*."""
-        await self._refresh(timeout_seconds, {node.id: HostQuery() for node in self._peers.all()})
+        await self._refresh_node_states(
+            timeout_seconds, {node.id: HostQuery() for node in self._peers.all_nodes()}
+        )
         return self.cached()
 
     async def query_changes(self) -> Sequence[Neighbour]:
@@ -174,26 +176,30 @@ class Neighbours:
             one.node.id: HostQuery(number=one.number or None, changes_only=True)
             for one in self.cached()
         }
-        await self._refresh(QUERY_TIMEOUT_SECONDS, questions)
+        await self._refresh_node_states(QUERY_TIMEOUT_SECONDS, questions)
         return self.cached()
 
-    async def _refresh(self, timeout_seconds: float, questions: Mapping[str, HostQuery]) -> None:
+    async def _refresh_node_states(
+        self, timeout_seconds: float, questions: Mapping[str, HostQuery]
+    ) -> None:
         earlier = dict(self._reports)
         # A delta applies to the version that was requested, whatever arrives meanwhile.
         lists = {id: one.vms for id, one in self._known.items()}
-        answers = await self._query_nodes(questions, timeout_seconds)
+        responses = await self._query_nodes(questions, timeout_seconds)
         self._known = {
-            node.id: self._state_from_response(node, answers[node.id], lists.get(node.id, VmList()))
-            if node.id in answers
+            node.id: self._state_from_response(
+                node, responses[node.id], lists.get(node.id, VmList())
+            )
+            if node.id in responses
             else self._known[node.id]._replace(node=node)
-            for node in self._peers.all()
-            if node.id in answers or node.id in self._known
+            for node in self._peers.all_nodes()
+            if node.id in responses or node.id in self._known
         }
         for id, one in self._known.items():
             # Gossip that arrived during the wait may be newer than a response.
             report = self._reports.get(id)
             if report and report is not earlier.get(id) and report.number > one.number:
-                self._apply_report(id)
+                self._apply_gossiped_report(id)
         states = Counter(one.state for one in self._known.values())
         for state, status in STATUS.items():
             NODES.set(states[state], status)
@@ -201,14 +207,14 @@ class Neighbours:
         if unheard:
             await self._query_indirectly(unheard)
 
-    def _state_from_response(self, node: Node, answer: Answer, vms: VmList) -> Neighbour:
+    def _state_from_response(self, node: Node, response: QueryResult, vms: VmList) -> Neighbour:
         before = self._known.get(node.id, Neighbour(node, "silent"))
-        if isinstance(answer, NovaCronError):
-            why = answer.why if isinstance(answer, UnknownRequestError) else str(answer)
+        if isinstance(response, NovaCronError):
+            why = response.why if isinstance(response, UnknownRequestError) else str(response)
             return before._replace(node=node, state="silent", why=why)
-        if isinstance(answer, Room):
-            return _legacy_neighbour(node, answer)
-        return self._state_from_report(node, _parse_report(answer, vms))
+        if isinstance(response, Room):
+            return _neighbour_of_old_release(node, response)
+        return self._state_from_report(node, _parse_report(response, vms))
 
     def _state_from_report(self, node: Node, report: _Report) -> Neighbour:
         if isinstance(report.host, str):
@@ -220,8 +226,8 @@ class Neighbours:
         """Ask reachable peers about the nodes that have not responded since this one started."""
         others = [id for id, one in self._known.items() if one.state == "answers"]
         question = HostQuery(about=tuple(unheard))
-        answers = await self._query_nodes(dict.fromkeys(others, question), SHORT_TIMEOUT_SECONDS)
-        reports = [answer for answer in answers.values() if isinstance(answer, HostReport)]
+        responses = await self._query_nodes(dict.fromkeys(others, question), SHORT_TIMEOUT_SECONDS)
+        reports = [answer for answer in responses.values() if isinstance(answer, HostReport)]
         for heard in (heard for report in reports for heard in report.about or ()):
             one = self._known.get(heard.id)
             if one is not None and heard.heard_at > (one.heard_at or 0.0):
@@ -231,7 +237,7 @@ class Neighbours:
                         one = one._replace(host=read_host(heard.host), vms=VmList(heard.vms))
                     self._known[one.node.id] = one._replace(heard_at=heard.heard_at)
 
-    async def _serve_query(self, node: str, query: HostQuery) -> HostReport:
+    async def _serve_host_query(self, node: str, query: HostQuery) -> HostReport:
         if query.about is None:
             return await self._report(query)
         known = [self._known[id] for id in query.about if id in self._known]
@@ -250,30 +256,30 @@ class Neighbours:
 
     async def _query_nodes(
         self, questions: Mapping[str, HostQuery], timeout_seconds: float
-    ) -> dict[str, Answer]:
+    ) -> dict[str, QueryResult]:
         """Query nodes concurrently; return each one's response or error, by node id."""
-        answers: dict[str, Answer] = {}
+        responses: dict[str, QueryResult] = {}
         seen = self._peers.round_trips()
 
-        async def ask(id: str, question: HostQuery) -> None:
+        async def query_with_timeout(id: str, question: HostQuery) -> None:
             before = self._known.get(id)
-            gone = before is not None and before.state == "silent" and id not in seen
-            within = (
+            is_down = before is not None and before.state == "silent" and id not in seen
+            limit_seconds = (
                 min(timeout_seconds, SHORT_TIMEOUT_SECONDS)
-                if gone and timeout_seconds <= QUERY_TIMEOUT_SECONDS
+                if is_down and timeout_seconds <= QUERY_TIMEOUT_SECONDS
                 else timeout_seconds
             )
-            answers[id] = VmUnresponsiveError(f"no response within {within:g} s")
-            with trio.move_on_after(within):
+            responses[id] = VmUnresponsiveError(f"no response within {limit_seconds:g} s")
+            with trio.move_on_after(limit_seconds):
                 try:
-                    answers[id] = await self._query_node(id, question)
+                    responses[id] = await self._query_node(id, question)
                 except NovaCronError as exc:
-                    answers[id] = exc
+                    responses[id] = exc
 
         async with trio.open_nursery() as nursery:
             for id, question in questions.items():
-                nursery.start_soon(ask, id, question)
-        return answers
+                nursery.start_soon(query_with_timeout, id, question)
+        return responses
 
     async def _query_node(self, id: str, question: HostQuery) -> HostReport | Room:
         try:
@@ -287,32 +293,32 @@ class Neighbours:
 
         Raises VmNotFoundError if none matches, VmInvalidError if several do.
         """
-        return find_node([self.own, *self._peers.all()], reference)
+        return find_node([self.own, *self._peers.all_nodes()], reference)
 
     async def search(self, reference: str) -> Search:
         """Query all nodes for the VMs that match a name or id."""
-        answers = await self._query_nodes(
-            {node.id: HostQuery(find=reference) for node in self._peers.all()},
+        responses = await self._query_nodes(
+            {node.id: HostQuery(find=reference) for node in self._peers.all_nodes()},
             QUERY_TIMEOUT_SECONDS,
         )
         found: dict[str, tuple[Neighbour, str]] = {}
         reserving, answered = {}, set()
         # A migrating VM may be on two nodes; the one that responds wins.
-        asked = [one for one in self.cached() if one.node.id in answers]
+        queried = [one for one in self.cached() if one.node.id in responses]
         for one in sorted(
-            asked, key=lambda one: not isinstance(answers[one.node.id], NovaCronError)
+            queried, key=lambda one: not isinstance(responses[one.node.id], NovaCronError)
         ):
-            answer = answers[one.node.id]
-            if isinstance(answer, NovaCronError):
-                one = one._replace(state="silent", why=str(answer))
+            response = responses[one.node.id]
+            if isinstance(response, NovaCronError):
+                one = one._replace(state="silent", why=str(response))
                 matching = [vm for vm in one.vms if matches_vm(reference, vm)]
-            elif isinstance(answer, Room):
+            elif isinstance(response, Room):
                 matching = []
             else:
-                one, matching = one._replace(state="answers"), answer.vms or []
+                one, matching = one._replace(state="answers"), response.vms or []
                 answered.add(one.node.id)
-                if answer.reserving is not None:
-                    reserving[answer.reserving] = one.node
+                if response.reserving is not None:
+                    reserving[response.reserving] = one.node
             found |= {vm["id"]: (one, vm["name"]) for vm in matching}
         return Search(found, reserving, answered)
 
@@ -337,8 +343,8 @@ class Neighbours:
                 return one
         search = await self.search(reference)
         found = search.found
-        wanted = reference.lower()
-        found = {id: pair for id, pair in found.items() if pair[1].lower() == wanted} or found
+        lowered = reference.lower()
+        found = {id: pair for id, pair in found.items() if pair[1].lower() == lowered} or found
         found = {
             id: (one, name)
             for id, (one, name) in found.items()
@@ -389,14 +395,14 @@ class Neighbours:
 
 def find_node(nodes: Sequence[Node], reference: str) -> Node:
     """Return the one of *nodes* with that name, id or id prefix."""
-    wanted = reference.lower()
+    lowered = reference.lower()
     found = (
-        [node for node in nodes if node.id == wanted]
-        or [node for node in nodes if node.name.lower() == wanted]
+        [node for node in nodes if node.id == lowered]
+        or [node for node in nodes if node.name.lower() == lowered]
         or [
             node
             for node in nodes
-            if len(wanted) >= MIN_ID_PREFIX_LENGTH and node.id.startswith(wanted)
+            if len(lowered) >= MIN_ID_PREFIX_LENGTH and node.id.startswith(lowered)
         ]
     )
     if len(found) == 1:
@@ -416,9 +422,9 @@ def find_node(nodes: Sequence[Node], reference: str) -> Node:
 
 def matches_vm(reference: str, vm: Mapping[str, str]) -> bool:
     """Return whether *reference* is the VM's name, id or id prefix."""
-    wanted = reference.lower()
-    return vm["name"].lower() == wanted or (
-        len(wanted) >= MIN_ID_PREFIX_LENGTH and vm["id"].startswith(wanted)
+    lowered = reference.lower()
+    return vm["name"].lower() == lowered or (
+        len(lowered) >= MIN_ID_PREFIX_LENGTH and vm["id"].startswith(lowered)
     )
 
 
@@ -427,14 +433,14 @@ def _parse_report(report: HostReport, vms: VmList) -> _Report:
     if report.vms is not None:
         vms = VmList(report.vms)
     elif report.changed or report.removed:
-        vms = vms.updated(report.changed or (), report.removed or ())
+        vms = vms.with_changes(report.changed or (), report.removed or ())
     try:
         return _Report(read_host(report.host or {}), report.number, vms)
     except (TypeError, ValueError, KeyError) as exc:
         return _Report(f"invalid host report: {exc}", report.number, vms)
 
 
-def _legacy_neighbour(node: Node, room: Room) -> Neighbour:
+def _neighbour_of_old_release(node: Node, room: Room) -> Neighbour:
     host = HostStatus(
         node.id,
         node.name,

@@ -23,9 +23,9 @@ from novacron.orchestration.hosts.status import (
 )
 from novacron.orchestration.hosts.vm_list import VmList
 from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.vms.admission import VmAdmission
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import VmPower
 from novacron.orchestration.vms.service import VmService
 from novacron.tasks.events import Events
 from novacron.tasks.queue import Tasks
@@ -49,9 +49,9 @@ class OwnHost:
         pools: Pools,
         inventory: Inventory,
         tasks: Tasks,
-        admission: Admission,
+        admission: VmAdmission,
         hypervisor: Hypervisor,
-        power: Power,
+        power: VmPower,
         vms: VmService,
         peers: Peers,
         labels: Mapping[str, str],
@@ -94,7 +94,7 @@ class OwnHost:
     def vms(self) -> VmList:
         """Return this node's VMs, each as of its last event."""
         changes = self._changes_since(self._vms_number)
-        self._vms = self._vms.updated(*changes) if changes else VmList(self._vm_service.list())
+        self._vms = self._vms.with_changes(*changes) if changes else VmList(self._vm_service.list())
         self._vms_number = self._events.number
         return self._vms
 
@@ -118,7 +118,7 @@ class OwnHost:
         with trio.move_on_after(POOL_TIMEOUT_SECONDS):
             async with trio.open_nursery() as nursery:
                 for pool in self._pools.all():
-                    nursery.start_soon(self._measure_pool, pool)
+                    nursery.start_soon(self._measure_pool_space, pool)
         return HostStatus(
             id=self._node.id,
             name=self._node.name,
@@ -149,7 +149,7 @@ class OwnHost:
             **self._admission.view(self._power.running()),
         )
 
-    async def _measure_pool(self, pool: Pool) -> None:
+    async def _measure_pool_space(self, pool: Pool) -> None:
         try:
             space = await self._pools.space(pool)
         except NovaCronError:

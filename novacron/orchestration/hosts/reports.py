@@ -15,7 +15,7 @@ from typing import Final
 import trio
 
 from novacron.cluster.state.errors import StateCompactedError, StateError
-from novacron.cluster.state.gossip.store import PREFIX, owner_of, prefix_of
+from novacron.cluster.state.gossip.store import PREFIX, owner_of_gossip_key, prefix_of
 from novacron.cluster.state.store import Change, Delete, Entry, Put, StateStore
 from novacron.component import JsonObject
 from novacron.orchestration.hosts.calls import HostQuery, HostReport
@@ -31,7 +31,7 @@ VM: Final = "vm/"
 NUMBER: Final = "number"
 
 
-class Reports:
+class HostGossip:
     """Publishes this node's gossip reports and receives those of other nodes."""
 
     def __init__(
@@ -57,7 +57,7 @@ class Reports:
 
     async def _publish_loop(self) -> None:
         """Publish VMs on each event, and all periodically: some fields change without an event."""
-        written = await self._read_records(self._neighbours.own.id)
+        written = await self._read_gossip_records(self._neighbours.own.id)
         number, complete_at = None, trio.current_time()
         while True:
             if trio.current_time() >= complete_at:
@@ -112,7 +112,7 @@ class Reports:
                 else:
                     written[key] = value
 
-    async def _read_records(self, node: str) -> dict[str, bytes]:
+    async def _read_gossip_records(self, node: str) -> dict[str, bytes]:
         listing = await self._store.list(prefix_of(node), "eventual")
         return {entry.key.removeprefix(prefix_of(node)): entry.value for entry in listing.entries}
 
@@ -125,7 +125,7 @@ class Reports:
             while True:
                 numbered = set()
                 for key, value, _ in changes:
-                    node = owner_of(key)
+                    node = owner_of_gossip_key(key)
                     name = key.removeprefix(prefix_of(node))
                     if node in unread:
                         unread[node][name] = value
@@ -135,7 +135,9 @@ class Reports:
                     if node in unread:
                         report = _parse_records(unread.pop(node), complete=False)
                     else:
-                        report = _parse_records(await self._read_records(node), complete=True)
+                        report = _parse_records(
+                            await self._read_gossip_records(node), complete=True
+                        )
                     if report is not None:
                         unread[node] = {HOST: json.dumps(report.host).encode()}
                     self._neighbours.receive_report(node, report)

@@ -19,7 +19,7 @@ class VmList:
     def __init__(self, vms: Iterable[JsonObject] = ()) -> None:
         self._by_id: dict[str, JsonObject] = {}
         self._index: dict[tuple[str, str], frozenset[str]] = {}
-        self._apply(vms, ())
+        self._apply_changes(vms, ())
 
     def __iter__(self) -> Iterator[JsonObject]:
         return iter(self._by_id.values())
@@ -30,48 +30,51 @@ class VmList:
     def get(self, id: str) -> JsonObject | None:
         return self._by_id.get(id)
 
-    def named(self, name: str) -> list[JsonObject]:
-        return self._indexed("name", name.lower())
+    def vms_named(self, name: str) -> list[JsonObject]:
+        return self._lookup_in_index("name", name.lower())
 
     def running(self) -> list[JsonObject]:
-        return self._indexed("running")
+        return self._lookup_in_index("running")
 
     def relevant_to(self, name: str, related: Iterable[str]) -> list[JsonObject]:
         """Return the VMs that affect placing VM *name*, whose affinity rules name *related*."""
-        found = [*self._indexed("away_from", name.lower()), *self._indexed("network")]
-        found += [vm for other in related for vm in self.named(other)]
+        found = [
+            *self._lookup_in_index("away_from", name.lower()),
+            *self._lookup_in_index("network"),
+        ]
+        found += [vm for other in related for vm in self.vms_named(other)]
         return list({vm["id"]: vm for vm in found}.values())
 
-    def updated(self, changed: Iterable[JsonObject], removed: Iterable[str]) -> VmList:
+    def with_changes(self, changed: Iterable[JsonObject], removed: Iterable[str]) -> VmList:
         new = VmList()
         new._by_id, new._index = self._by_id.copy(), self._index.copy()
-        new._apply(changed, removed)
+        new._apply_changes(changed, removed)
         return new
 
-    def _indexed(self, field: str, value: str = "") -> list[JsonObject]:
+    def _lookup_in_index(self, field: str, value: str = "") -> list[JsonObject]:
         return [self._by_id[id] for id in sorted(self._index.get((field, value), ()))]
 
-    def _apply(self, changed: Iterable[JsonObject], removed: Iterable[str]) -> None:
+    def _apply_changes(self, changed: Iterable[JsonObject], removed: Iterable[str]) -> None:
         new = {vm["id"]: vm for vm in changed}
         touched: dict[tuple[str, str], set[str]] = {}
 
-        def ids_under(key: tuple[str, str]) -> set[str]:
+        def vm_ids_for_index_key(key: tuple[str, str]) -> set[str]:
             if key not in touched:
                 touched[key] = set(self._index.pop(key, ()))
             return touched[key]
 
         for id in (*removed, *new):
             if (old := self._by_id.pop(id, None)) is not None:
-                for key in _index_keys(old):
-                    ids_under(key).discard(id)
+                for key in _index_keys_of_vm(old):
+                    vm_ids_for_index_key(key).discard(id)
         for id, vm in new.items():
             self._by_id[id] = vm
-            for key in _index_keys(vm):
-                ids_under(key).add(id)
+            for key in _index_keys_of_vm(vm):
+                vm_ids_for_index_key(key).add(id)
         self._index.update((key, frozenset(ids)) for key, ids in touched.items() if ids)
 
 
-def _index_keys(vm: JsonObject) -> Iterator[tuple[str, str]]:
+def _index_keys_of_vm(vm: JsonObject) -> Iterator[tuple[str, str]]:
     yield "name", vm["name"].lower()
     if isinstance(away_from := vm.get("away_from"), list | tuple):
         for name in away_from:

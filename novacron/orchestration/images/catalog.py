@@ -30,7 +30,7 @@ from novacron.vm.storage.pools import Pool, Pools
 
 if TYPE_CHECKING:
     from novacron.cluster.collections.service import Collections
-    from novacron.cluster.state.component import State
+    from novacron.cluster.state.component import StateComponent
 
 COMMIT_ATTEMPTS: Final = 50
 """All nodes that mount a pool change the record of a new image at once, and one wins each round."""
@@ -62,7 +62,7 @@ class ImageCatalog:
         self._inventory = inventory
         self._pools = pools
         self._peers = peers
-        self._state: State | None = None
+        self._state: StateComponent | None = None
         self._neighbours: Neighbours | None = None
         self._connected = trio.Event()
         self.collections: Collections | None = None
@@ -72,10 +72,10 @@ class ImageCatalog:
         self._outdated: set[str] = set()
         self._outdated_added = trio.Event()
 
-    def join(self, neighbours: Neighbours) -> None:
+    def set_neighbours(self, neighbours: Neighbours) -> None:
         self._neighbours, self.own = neighbours, neighbours.own
 
-    async def connect(self, state: State) -> Collections:
+    async def connect(self, state: StateComponent) -> Collections:
         """Wait until the cluster state has started, and return its collections."""
         self._state = state
         self.collections = (await state.wait_started()).collections
@@ -118,9 +118,9 @@ class ImageCatalog:
 
     def members(self) -> set[str]:
         """Return the ids of all cluster members, whether up or down."""
-        return {self.own.id, *(node.id for node in self._peers.all())}
+        return {self.own.id, *(node.id for node in self._peers.all_nodes())}
 
-    def has_published(self, node_id: str) -> bool:
+    def node_has_published_images(self, node_id: str) -> bool:
         return node_id in self.view(POOLS)
 
     def nodes_with_pool(self, pool_id: str) -> dict[str, str]:
@@ -141,17 +141,17 @@ class ImageCatalog:
 
     def pool_id(self, image: Image) -> str:
         """Return the identity of the pool of a local *image*, or empty if it is not shared."""
-        pool = self._shared_by_name(image.pool)
+        pool = self._shared_pool_named(image.pool)
         return self._pools.status(pool).id if pool else ""
 
-    def _shared_by_name(self, name: str) -> Pool | None:
+    def _shared_pool_named(self, name: str) -> Pool | None:
         return next((pool for pool in self._pools.all() if pool.name == name and pool.shared), None)
 
-    def file(self, image: Image) -> ImageFile | None:
+    def file_record(self, image: Image) -> ImageFile | None:
         content = self.view(IMAGES).get(image.sha256)
         return content.files.get(image.id) if content else None
 
-    def is_held(self, image: Image) -> bool:
+    def is_held_for_deletion(self, image: Image) -> bool:
         return self.held_until.get(image.id, float("-inf")) > trio.current_time()
 
     def neighbours(self) -> Sequence[Neighbour]:
@@ -181,7 +181,7 @@ class ImageCatalog:
         contents = self.view(IMAGES) if contents is None else contents
         local = [*self._inventory.images.values(), *(self.arriving.values() if importing else ())]
         older = _reported_images(
-            one for one in self.neighbours() if not self.has_published(one.node.id)
+            one for one in self.neighbours() if not self.node_has_published_images(one.node.id)
         )
         by_node = {self.own: local, **older, **(listed or {})}
         found: dict[tuple[str, str], Copy] = {}
@@ -190,7 +190,7 @@ class ImageCatalog:
                 content = contents.get(image.sha256)
                 file = content.files.get(image.id) if content else None
                 if file is None:
-                    shared = self._shared_by_name(image.pool) is not None
+                    shared = self._shared_pool_named(image.pool) is not None
                     found[image.id, node.id] = Copy(image, node, node.name, shared)
                 elif file.state != "deleting":
                     named = file.image.model_copy(update={"pool": image.pool or file.image.pool})
@@ -229,14 +229,14 @@ class ImageCatalog:
             changes: list[Put | Delete] = [
                 IMAGES.put(sha256, new) if files else IMAGES.delete(sha256)
             ]
-            for name in old.names() - new.names():
+            for name in old.image_names() - new.image_names():
                 claim, at = await collections.read(IMAGE_NAMES, name, within=STATE_TIMEOUT_SECONDS)
                 if claim is not None and claim.sha256 == sha256:
                     expected.append(IMAGE_NAMES.expect(name, at))
                     changes.append(IMAGE_NAMES.delete(name))
             if await collections.commit(expected, changes, within=STATE_TIMEOUT_SECONDS):
                 return new
-        raise contention_error()
+        raise concurrent_change_error()
 
     def new_file(self, image: Image) -> ImageFile:
         """Build the cluster's file record for a local *image*."""
@@ -252,7 +252,7 @@ class ImageCatalog:
         return self.collections
 
 
-def contention_error() -> StateUnavailableError:
+def concurrent_change_error() -> StateUnavailableError:
     return StateUnavailableError(
         "cannot change the cluster's record of an image",
         why="too many concurrent changes by other nodes",

@@ -21,7 +21,7 @@ from novacron.orchestration.hosts.forwarder import Forwarder
 from novacron.orchestration.images.catalog import Copy, ImageCatalog
 from novacron.orchestration.images.reconciler import ImageReconciler
 from novacron.orchestration.images.records import ImageFile
-from novacron.orchestration.images.survey import ImageSurvey, ImageUser, SurveyResult
+from novacron.orchestration.images.survey import ImageSurvey, ImageSurveyResult, ImageUser
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import OfImage, OfVm
@@ -73,22 +73,22 @@ class ImageDeletion:
         self._survey = survey
         self._forwarder = forwarder
         self._peers = peers
-        HOLD.serve(peers, self._hold)
-        RELEASE.serve(peers, self._release)
+        HOLD.serve(peers, self._hold_images_if_unused)
+        RELEASE.serve(peers, self._release_hold_and_reconcile)
 
     async def delete_local(self, reference: str, principal: Principal) -> JsonObject:
         """Delete this node's copy of an image; in a shared pool, that deletes it for all nodes."""
         image = self._inventory.image(reference)
-        file = self._catalog.file(image)
+        file = self._catalog.file_record(image)
         shared = self._pools.get(image.pool).shared or (file is not None and bool(file.pool_id))
         await self._catalog.connected()
         # Even while the cluster state is starting, other nodes may be using a shared file.
-        alone = not (self._catalog.is_connecting and self._peers.all())
+        alone = not (self._catalog.is_connecting and self._peers.all_nodes())
         if not shared or (self._catalog.collections is None and alone):
             return await self._local.delete(image.id)
         found = await self._survey.collect(principal)
         if copies := [copy for copy in found.copies if copy.image.id == image.id]:
-            await self._delete(copies, found, principal)
+            await self._delete_copies_if_unused(copies, found, principal)
         return {"deleted": image.id}
 
     async def delete_everywhere(self, reference: str, principal: Principal) -> JsonObject:
@@ -96,18 +96,18 @@ class ImageDeletion:
         found = await self._survey.collect(principal)
         copies = self._survey.group(reference, found)
         only_here = all(copy.node == self._catalog.own and not copy.shared for copy in copies)
-        if self._catalog.collections is None and not self._peers.all():
+        if self._catalog.collections is None and not self._peers.all_nodes():
             return await self._local.delete(copies[0].image.id)
         try:
-            await self._delete(copies, found, principal)
+            await self._delete_copies_if_unused(copies, found, principal)
         except StateUnavailableError:
             if not only_here:
                 raise
             await self._local.delete(copies[0].image.id)
         return {"deleted": copies[0].image.id}
 
-    async def _delete(
-        self, copies: Sequence[Copy], found: SurveyResult, principal: Principal
+    async def _delete_copies_if_unused(
+        self, copies: Sequence[Copy], found: ImageSurveyResult, principal: Principal
     ) -> None:
         image, own = copies[0].image, self._catalog.own
         for copy in copies:
@@ -122,37 +122,39 @@ class ImageDeletion:
                 remedy="retry later, or use --node NODE to delete one node's copy outside shared pools",
             ) from exc
         request = ImagesRequest(images=tuple({one.image.id: one.image for one in copies}.values()))
-        nodes = [own, *self._peers.all()]
+        nodes = [own, *self._peers.all_nodes()]
         held: dict[Node, UsersResponse] = {}
         try:
             held = await self._call_each(HOLD, nodes, request)
             silent = [node for node in nodes[1:] if node not in held]
-            older = [node for node in silent if not self._catalog.has_published(node.id)]
-            asked = {node.id for node in held}
+            older = [
+                node for node in silent if not self._catalog.node_has_published_images(node.id)
+            ]
+            responded = {node.id for node in held}
             users = [
                 user
-                for user in found.users_of(copies)
-                if user.recoverable or user.node.id not in asked
+                for user in found.users_of_copies(copies)
+                if user.recoverable or user.node.id not in responded
             ]
             for node in older:
                 users += await self._users_on_old_node(node, copies, found, principal)
-            _check_unused(image, held, users)
+            _check_image_unused(image, held, users)
             for copy in copies:
                 if copy.node in older:
-                    await self._delete_on_old_node(copy, principal)
+                    await self._delete_on_older_release(copy, principal)
             marked = [copy for copy in copies if copy.node not in older]
             await self._catalog.change(image.sha256, partial(self._mark_deleting, marked))
         finally:
             with trio.CancelScope(shield=True):
                 released = await self._call_each(RELEASE, list(held), request)
-        _check_unused(image, released, ())
+        _check_image_unused(image, released, ())
 
     def _mark_deleting(self, copies: Sequence[Copy], files: dict[str, ImageFile]) -> None:
         for image, node, importer, _ in copies:
             file = files.get(image.id) or ImageFile(image=image, importer=importer, nodes={})
             # A node that mounts the pool may have adopted it without a quorum.
             nodes = file.nodes | {node.id: node.name} | self._catalog.nodes_with_pool(file.pool_id)
-            files[image.id] = file.changed(state="deleting", nodes=nodes)
+            files[image.id] = file.with_fields(state="deleting", nodes=nodes)
 
     async def _call_each(
         self,
@@ -164,10 +166,14 @@ class ImageDeletion:
         responses: dict[Node, UsersResponse] = {}
         seen = self._peers.round_trips()
 
-        async def ask(node: Node) -> None:
+        async def call_node(node: Node) -> None:
             with contextlib.suppress(NovaCronError):
                 if node == self._catalog.own:
-                    serve = self._hold if call is HOLD else self._release
+                    serve = (
+                        self._hold_images_if_unused
+                        if call is HOLD
+                        else self._release_hold_and_reconcile
+                    )
                     responses[node] = await serve(node.id, request)
                     return
                 timeout_seconds = (
@@ -178,11 +184,11 @@ class ImageDeletion:
 
         async with trio.open_nursery() as nursery:
             for node in nodes:
-                nursery.start_soon(ask, node)
+                nursery.start_soon(call_node, node)
         return responses
 
     async def _users_on_old_node(
-        self, node: Node, copies: Sequence[Copy], found: SurveyResult, principal: Principal
+        self, node: Node, copies: Sequence[Copy], found: ImageSurveyResult, principal: Principal
     ) -> list[ImageUser]:
         """Return an older node's VMs that use a shared image, whose record it may lack."""
         shared = {copy.image.id for copy in copies if copy.shared}
@@ -207,12 +213,12 @@ class ImageDeletion:
                     users.append(ImageUser(vm["name"], node))
         return users
 
-    async def _delete_on_old_node(self, copy: Copy, principal: Principal) -> None:
+    async def _delete_on_older_release(self, copy: Copy, principal: Principal) -> None:
         with contextlib.suppress(VmNotFoundError):
             request = OfImage(image=copy.image.id)
             await self._forwarder.forward(copy.node, "image.delete", request, principal)
 
-    async def _hold(self, node: str, request: ImagesRequest) -> UsersResponse:
+    async def _hold_images_if_unused(self, node: str, request: ImagesRequest) -> UsersResponse:
         images = [self._inventory.images.get(image.id, image) for image in request.images]
         users = [user for image in images for user in await self._local.users(image)]
         if users:
@@ -223,7 +229,7 @@ class ImageDeletion:
         backing = [user for image in here for user in await self._local.backing_users(image)]
         return UsersResponse(backing_users=tuple(backing))
 
-    async def _release(self, node: str, request: ImagesRequest) -> UsersResponse:
+    async def _release_hold_and_reconcile(self, node: str, request: ImagesRequest) -> UsersResponse:
         try:
             users = await self._reconciler.reconcile(request.images[0].sha256, fresh=True)
         finally:
@@ -232,7 +238,7 @@ class ImageDeletion:
         return UsersResponse(users=tuple(users))
 
 
-def _check_unused(
+def _check_image_unused(
     image: Image, responses: dict[Node, UsersResponse], others: Sequence[ImageUser]
 ) -> None:
     users = {
@@ -241,4 +247,4 @@ def _check_unused(
     }
     backing = {user for response in responses.values() for user in response.backing_users}
     if users or backing:
-        raise ImageInUseError.of(image.name, sorted(map(str, users)) or sorted(backing))
+        raise ImageInUseError.from_users(image.name, sorted(map(str, users)) or sorted(backing))

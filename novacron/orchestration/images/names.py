@@ -19,7 +19,7 @@ from novacron.orchestration.images.catalog import (
     Copy,
     ImageCatalog,
     Listed,
-    contention_error,
+    concurrent_change_error,
 )
 from novacron.orchestration.images.records import (
     IMAGE_NAMES,
@@ -48,8 +48,8 @@ class ClusterImageNames:
     def check(self, name: str, pool: str) -> None:
         """Raise VmConflictError if an image imported on this node has this name."""
         for image in self._inventory.images.values():
-            if image.name.lower() == name.lower() and not self._is_adopted(image, pool):
-                raise _local_name_error(image)
+            if image.name.lower() == name.lower() and not self._was_imported_elsewhere(image, pool):
+                raise _name_taken_locally_error(image)
 
     async def find_duplicate(self, image: Image) -> Image | None:
         for known in list(self._inventory.images.values()):
@@ -60,7 +60,7 @@ class ClusterImageNames:
             )
             if (
                 same
-                and self._is_adopted(known, image.pool)
+                and self._was_imported_elsewhere(known, image.pool)
                 and await self._is_confirmed_ready(known)
             ):
                 return known
@@ -72,10 +72,14 @@ class ClusterImageNames:
             file = (await self._catalog.read(image.sha256)).files.get(image.id)
         except StateError:
             return False
-        return file is not None and file.state == "ready" and not self._catalog.is_held(image)
+        return (
+            file is not None
+            and file.state == "ready"
+            and not self._catalog.is_held_for_deletion(image)
+        )
 
-    def _is_adopted(self, image: Image, pool: str) -> bool:
-        file = self._catalog.file(image)
+    def _was_imported_elsewhere(self, image: Image, pool: str) -> bool:
+        file = self._catalog.file_record(image)
         return image.pool == pool and file is not None and file.importer != self._catalog.own.name
 
     @contextlib.asynccontextmanager
@@ -96,7 +100,7 @@ class ClusterImageNames:
                 if not rivals:
                     break
                 if exact:
-                    raise _cluster_name_error(rivals)
+                    raise _name_taken_in_cluster_error(rivals)
             yield named
         finally:
             self._catalog.arriving.pop(image.id, None)
@@ -106,7 +110,7 @@ class ClusterImageNames:
         """Return an error if another local image has the name of *image*."""
         for known in (*self._inventory.images.values(), *self._catalog.arriving.values()):
             if known.name.lower() == image.name.lower() and known.id != image.id:
-                return _local_name_error(known)
+                return _name_taken_locally_error(known)
         return None
 
     async def _claim(
@@ -115,22 +119,22 @@ class ClusterImageNames:
         """Claim the image's name; return any conflicts, and *collections* if it has a quorum."""
         if collections is not None:
             try:
-                return await self._commit_claim(collections, image, listed), collections
+                return await self._commit_name_claim(collections, image, listed), collections
             except StateError as exc:
                 log.warning("cannot reserve the image name %s in the cluster: %s", image.name, exc)
         return _conflicting_copies(image, self._catalog.copies(listed, importing=True)), None
 
-    async def _commit_claim(
+    async def _commit_name_claim(
         self, collections: Collections, image: Image, listed: Listed
     ) -> Sequence[Copy]:
-        key, within = image.name.lower(), STATE_TIMEOUT_SECONDS
+        key, timeout_seconds = image.name.lower(), STATE_TIMEOUT_SECONDS
         for _ in range(COMMIT_ATTEMPTS):
-            claim, claimed_at = await collections.read(IMAGE_NAMES, key, within=within)
-            stored, stored_at = await collections.read(IMAGES, image.sha256, within=within)
+            claim, claimed_at = await collections.read(IMAGE_NAMES, key, within=timeout_seconds)
+            stored, stored_at = await collections.read(IMAGES, image.sha256, within=timeout_seconds)
             content = stored or ImageContent()
             view = collections.view(IMAGES)
             # Images that an upgrade has published have no record in the collection of names.
-            hashes = {sha256 for sha256, one in view.items() if key in one.names()}
+            hashes = {sha256 for sha256, one in view.items() if key in one.image_names()}
             hashes |= {claim.sha256} if claim else set()
             current = {one: await self._catalog.read(one) for one in hashes - {image.sha256}}
             if current:
@@ -141,7 +145,7 @@ class ClusterImageNames:
             copies = self._catalog.copies(listed, contents=contents, importing=True)
             if rivals := _conflicting_copies(image, copies):
                 return rivals
-            file = self._catalog.new_file(image).changed(state="importing")
+            file = self._catalog.new_file(image).with_fields(state="importing")
             content = content.model_copy(update={"files": content.files | {image.id: file}})
             if await collections.commit(
                 [IMAGE_NAMES.expect(key, claimed_at), IMAGES.expect(image.sha256, stored_at)],
@@ -149,10 +153,10 @@ class ClusterImageNames:
                     IMAGE_NAMES.put(key, ImageName(sha256=image.sha256)),
                     IMAGES.put(image.sha256, content),
                 ],
-                within=within,
+                within=timeout_seconds,
             ):
                 return ()
-        raise contention_error()
+        raise concurrent_change_error()
 
 
 def _conflicting_copies(image: Image, copies: Sequence[Copy]) -> Sequence[Copy]:
@@ -165,14 +169,14 @@ def _conflicting_copies(image: Image, copies: Sequence[Copy]) -> Sequence[Copy]:
     return () if any(copy.image.sha256 == image.sha256 for copy in named) else named
 
 
-def _local_name_error(image: Image) -> VmConflictError:
+def _name_taken_locally_error(image: Image) -> VmConflictError:
     return VmConflictError(
         f"image {image.name} already exists",
         remedy=f"choose another name with --name; `novacron image show {image.name}` shows the existing image",
     )
 
 
-def _cluster_name_error(rivals: Sequence[Copy]) -> VmConflictError:
+def _name_taken_in_cluster_error(rivals: Sequence[Copy]) -> VmConflictError:
     name, nodes = rivals[0].image.name, ", ".join(sorted({copy.node.name for copy in rivals}))
     return VmConflictError(
         f"image {name} already exists",

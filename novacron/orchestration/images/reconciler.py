@@ -74,7 +74,7 @@ class ImageReconciler:
                 else:
                     delay_seconds = FIRST_RETRY_SECONDS
                     # Last: from then on other nodes rely on the published images alone.
-                    self._publish_pools(collections)
+                    self._publish_mounted_pools(collections)
         finally:
             collections.unsubscribe(catalog.mark_outdated)
             collections.unsubscribe(catalog.mark_all_outdated)
@@ -92,7 +92,7 @@ class ImageReconciler:
                 log.warning("cannot reconcile image %s: %s", sha256[:12], exc)
         return set()
 
-    def _publish_pools(self, collections: Collections) -> None:
+    def _publish_mounted_pools(self, collections: Collections) -> None:
         own = self._catalog.own
         pools = tuple(
             MountedPool(name=pool.name, id=self._pools.status(pool).id, shared=pool.shared)
@@ -114,18 +114,20 @@ class ImageReconciler:
                 content = await self._catalog.read(sha256)
             for file in content.files.values():
                 if file.state == "ready":
-                    await self._adopt(file)
+                    await self._adopt_shared_image(file)
             files = dict(content.files)
-            self._register(sha256, files)
+            self._add_own_copies_to_record(sha256, files)
             if files != content.files:
-                content = await self._catalog.change(sha256, partial(self._register, sha256))
+                content = await self._catalog.change(
+                    sha256, partial(self._add_own_copies_to_record, sha256)
+                )
             users: list[str] = []
             for file in content.files.values():
                 if file.state == "deleting":
-                    users += await self._release(file)
+                    users += await self._release_deleted_image(file)
             return users
 
-    def _register(self, sha256: str, files: dict[str, ImageFile]) -> None:
+    def _add_own_copies_to_record(self, sha256: str, files: dict[str, ImageFile]) -> None:
         own = self._catalog.own
         for image in self._inventory.images.values():
             if image.sha256 != sha256:
@@ -137,23 +139,23 @@ class ImageReconciler:
                 if file.nodes.keys() != {own.id}:
                     pool_id = file.pool_id or pool_id
                 nodes = file.nodes | {own.id: own.name}
-                files[image.id] = file.changed(state="ready", nodes=nodes, pool_id=pool_id)
+                files[image.id] = file.with_fields(state="ready", nodes=nodes, pool_id=pool_id)
         for id, file in list(files.items()):
             if own.id not in file.nodes or id in self._inventory.images:
                 continue
             # A node that has lost its records adopts a shared image again.
             stale = file.state == "importing" or (file.state == "ready" and not file.pool_id)
             if stale and id not in self._catalog.arriving:
-                self._unregister(id, files)
+                self._remove_own_copy_from_record(id, files)
 
-    def _unregister(self, id: str, files: dict[str, ImageFile]) -> None:
+    def _remove_own_copy_from_record(self, id: str, files: dict[str, ImageFile]) -> None:
         if file := files.get(id):
             nodes = {
                 node: name for node, name in file.nodes.items() if node != self._catalog.own.id
             }
             # The record of a deleted shared file stays until some node has removed the file.
             if nodes or (file.pool_id and file.state == "deleting"):
-                files[id] = file.changed(nodes=nodes)
+                files[id] = file.with_fields(nodes=nodes)
             else:
                 del files[id]
 
@@ -166,9 +168,9 @@ class ImageReconciler:
             with contextlib.suppress(StateError):
                 content = await self._catalog.read(sha256)
         if (file := content.files.get(id)) and file.state != "deleting":
-            await self._adopt(file)
+            await self._adopt_shared_image(file)
 
-    async def _adopt(self, file: ImageFile) -> None:
+    async def _adopt_shared_image(self, file: ImageFile) -> None:
         id, arriving = file.image.id, self._catalog.arriving
         if not file.pool_id or id in self._inventory.images:
             return
@@ -199,7 +201,7 @@ class ImageReconciler:
         found = self._catalog.shared_pool(pool_id)
         return None if found is None or self._pools.absence_error([found.name]) else found
 
-    async def _release(self, file: ImageFile) -> list[str]:
+    async def _release_deleted_image(self, file: ImageFile) -> list[str]:
         own, id, sha256 = self._catalog.own.id, file.image.id, file.image.sha256
         image = self._inventory.images.get(id)
         try:
@@ -209,9 +211,11 @@ class ImageReconciler:
                 await self._local.release(image or file.image)
             elif file.pool_id and (users := self._inventory.users(id)):
                 # A VM was taken over after this node had released the image.
-                raise ImageInUseError.of(file.image.name, users)
+                raise ImageInUseError.from_users(file.image.name, users)
             if own in file.nodes:
-                left = await self._catalog.change(sha256, partial(self._unregister, id))
+                left = await self._catalog.change(
+                    sha256, partial(self._remove_own_copy_from_record, id)
+                )
                 if id not in left.files:
                     return []
                 file = left.files[id]
@@ -227,7 +231,7 @@ class ImageReconciler:
     async def _remove(self, file: ImageFile) -> None:
         """Delete a shared image file that all members have released, unless it is still in use."""
 
-        def forget(files: dict[str, ImageFile]) -> None:
+        def drop_file_record(files: dict[str, ImageFile]) -> None:
             files.pop(file.image.id, None)
 
         if pool := await self._find_mounted_pool(file.pool_id):
@@ -235,11 +239,11 @@ class ImageReconciler:
             async with self._pools.changing(pool):
                 users = [use.user for use in self._uses.recoverable() if image.id in use.images]
                 if users := users or list(await self._local.backing_users(image)):
-                    raise ImageInUseError.of(image.name, users)
+                    raise ImageInUseError.from_users(image.name, users)
                 await store.remove(pool, image.id)
-            await self._catalog.change(image.sha256, forget)
+            await self._catalog.change(image.sha256, drop_file_record)
 
     def _cancel_deletion(self, id: str, files: dict[str, ImageFile]) -> None:
         if file := files.get(id):
             own = self._catalog.own
-            files[id] = file.changed(state="ready", nodes=file.nodes | {own.id: own.name})
+            files[id] = file.with_fields(state="ready", nodes=file.nodes | {own.id: own.name})

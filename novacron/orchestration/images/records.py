@@ -28,7 +28,7 @@ class ImageFile(SharedRecord):
     state: Literal["importing", "ready", "deleting"] = "ready"
     """An importing file only reserves its name."""
 
-    def changed(self, **fields: object) -> ImageFile:
+    def with_fields(self, **fields: object) -> ImageFile:
         return self.model_copy(update=fields)
 
 
@@ -38,7 +38,7 @@ class ImageContent(SharedRecord):
     files: dict[str, ImageFile] = Field(default_factory=dict)
     """By image id."""
 
-    def names(self) -> set[str]:
+    def image_names(self) -> set[str]:
         return {file.image.name.lower() for file in self.files.values()}
 
 

@@ -20,7 +20,7 @@ from novacron.tasks.events import Events
 from novacron.vm.storage.pools import Pools
 
 if TYPE_CHECKING:
-    from novacron.cluster.state.component import State
+    from novacron.cluster.state.component import StateComponent
 
 
 class ClusterImages:
@@ -46,24 +46,24 @@ class ClusterImages:
             inventory, pools, local, catalog, self.reconciler, self.survey, forwarder, peers
         )
 
-    async def run(self, state: State | None) -> None:
+    async def run(self, state: StateComponent | None) -> None:
         """Keep this node's images and their uses synchronised with the cluster state."""
         if state is None:
             return
         collections = await self.catalog.connect(state)
         position = self._events.number - 1
-        self._uses.start(collections)
+        self._uses.start_publishing(collections)
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.reconciler.run, collections)
-                nursery.start_soon(self._follow_events, position)
+                nursery.start_soon(self._publish_changes_on_events, position)
                 while True:
                     await self._pools.wait_changed()
                     self.catalog.mark_all_outdated()
         finally:
-            self._uses.stop(collections)
+            self._uses.stop_publishing(collections)
 
-    async def _follow_events(self, position: int) -> None:
+    async def _publish_changes_on_events(self, position: int) -> None:
         while True:
             await self._events.wait_after(position)
             if self._events.lost(position):
@@ -76,14 +76,14 @@ class ClusterImages:
                     if vm := self._inventory.vms.get(event.subject):
                         for id in filter(None, images_of(vm)):
                             if id not in self._inventory.images:
-                                self._outdate_file(id)
+                                self._mark_image_outdated(id)
                 elif image := self._inventory.images.get(event.subject):
                     self.catalog.mark_outdated(image.sha256)
                 else:
-                    self._outdate_file(event.subject)
+                    self._mark_image_outdated(event.subject)
             position = self._events.number - 1
 
-    def _outdate_file(self, image_id: str) -> None:
+    def _mark_image_outdated(self, image_id: str) -> None:
         contents = self.catalog.view(IMAGES).items()
         self.catalog.mark_outdated(*(key for key, one in contents if image_id in one.files))
 

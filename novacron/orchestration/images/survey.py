@@ -36,14 +36,14 @@ class ImageUser(Record):
         return f"{self.name} ({'recoverable from ' * self.recoverable}{self.node.name})"
 
 
-class SurveyResult(Record):
+class ImageSurveyResult(Record):
     copies: Sequence[Copy]
     users: Mapping[str, set[ImageUser]]
     """By image id."""
     answered: set[str]
     """The ids of the other nodes that have listed their images."""
 
-    def users_of(self, copies: Sequence[Copy]) -> list[ImageUser]:
+    def users_of_copies(self, copies: Sequence[Copy]) -> list[ImageUser]:
         return sorted({user for copy in copies for user in self.users.get(copy.image.id, ())})
 
 
@@ -56,7 +56,7 @@ class ImageSurvey:
         self._uses = uses
         self._forwarder = forwarder
 
-    async def collect(self, principal: Principal) -> SurveyResult:
+    async def collect(self, principal: Principal) -> ImageSurveyResult:
         """Query all nodes for their images and the images' users."""
         await self._catalog.connected()
         listed: dict[Node, list[Image]] = {}
@@ -89,9 +89,9 @@ class ImageSurvey:
                 user = ImageUser(use.user, Node(use.node, use.node_name), recoverable=lost)
                 for id in use.images:
                     users.setdefault(id, set()).add(user)
-        return SurveyResult(self._catalog.copies(listed), users, answered)
+        return ImageSurveyResult(self._catalog.copies(listed), users, answered)
 
-    def group(self, reference: str, found: SurveyResult) -> list[Copy]:
+    def group(self, reference: str, found: ImageSurveyResult) -> list[Copy]:
         """Return all copies of the image *reference*. Raises VmNotFoundError, VmInvalidError."""
         try:
             meant = resolve(reference, found.copies)
@@ -103,23 +103,23 @@ class ImageSurvey:
             meant = resolve(names[reference.lower()], found.copies)
         return next(group for group in group_copies(found.copies) if meant[0] in group)
 
-    async def list_all(self, request: ListImages, principal: Principal) -> JsonObject:
+    async def list_cluster_images(self, request: ListImages, principal: Principal) -> JsonObject:
         found = await self.collect(principal)
         return {
             "images": [
-                self._view(group, found)
+                self._image_group_as_json(group, found)
                 for group in group_copies(found.copies)
                 if request.kind in (None, group[0].image.kind)
                 and request.sha256 in (None, group[0].image.sha256)
             ]
         }
 
-    async def view(self, reference: str, principal: Principal) -> JsonObject:
+    async def describe_image(self, reference: str, principal: Principal) -> JsonObject:
         found = await self.collect(principal)
-        return self._view(self.group(reference, found), found)
+        return self._image_group_as_json(self.group(reference, found), found)
 
-    def _view(self, group: Sequence[Copy], found: SurveyResult) -> JsonObject:
-        users, members = found.users_of(group), self._catalog.members()
+    def _image_group_as_json(self, group: Sequence[Copy], found: ImageSurveyResult) -> JsonObject:
+        users, members = found.users_of_copies(group), self._catalog.members()
         files: dict[str, JsonObject] = {}
         for copy in group:
             empty = {

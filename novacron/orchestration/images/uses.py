@@ -16,7 +16,7 @@ from novacron.orchestration.catalog.records import VMS, VmRecord
 from novacron.orchestration.images.catalog import ImageCatalog
 from novacron.orchestration.images.records import IMAGE_USES, ImageUse
 from novacron.orchestration.vms.inventory import Inventory, images_of
-from novacron.orchestration.vms.trash.entries import entries_of_folder
+from novacron.orchestration.vms.trash.entries import trash_entries_of_folder
 from novacron.orchestration.vms.trash.store import TrashStore
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ _ID: Final = re.compile(r'"(?:image|kernel|initrd)": "([0-9a-f-]{36})"')
 class ReplicaImages(Protocol):
     on_change: list[Callable[[str], None]]
 
-    def ids(self) -> Iterable[str]:
+    def vm_ids(self) -> Iterable[str]:
         """Return the ids of the VMs that have a replica here."""
 
     def needs(self, vm_id: str) -> tuple[str, set[str]]:
@@ -62,12 +62,16 @@ class ImageUses:
             for key, use in self._catalog.view(IMAGE_USES).items()
             if use.node != own and use.node in members
         }
-        return others | {key: use for key in self._keys() if (use := self._use(key))}
+        return others | {
+            key: use for key in self._local_record_keys() if (use := self._build_use_record(key))
+        }
 
     def recoverable(self) -> list[ImageUse]:
         """Return the image uses of VMs that no node hosts, but ``vm recover`` can restore."""
         members = self._catalog.members()
-        return self._in_vm_catalog(lambda record: record.missing or record.node not in members)
+        return self._uses_from_vm_catalog(
+            lambda record: record.missing or record.node not in members
+        )
 
     def of_unreachable(self, nodes: set[str]) -> list[ImageUse]:
         """Return the image uses of the VMs on unreachable *nodes* that another node can take over.
@@ -75,9 +79,11 @@ class ImageUses:
         Their use records may be missing: a migration's destination deletes its own if the source
         dies.
         """
-        return self._in_vm_catalog(lambda record: record.node in nodes and not record.missing)
+        return self._uses_from_vm_catalog(
+            lambda record: record.node in nodes and not record.missing
+        )
 
-    def _in_vm_catalog(self, matches: Callable[[VmRecord], bool]) -> list[ImageUse]:
+    def _uses_from_vm_catalog(self, matches: Callable[[VmRecord], bool]) -> list[ImageUse]:
         found = []
         for record in self._catalog.view(VMS).values():
             if matches(record) and not record.obstacle:
@@ -93,23 +99,23 @@ class ImageUses:
                 )
         return found
 
-    def _keys(self) -> list[str]:
+    def _local_record_keys(self) -> list[str]:
         return [
-            *(self._key(VM, id) for id in self._inventory.vms),
-            *(self._key(TRASH, id) for id in self._trash.folders),
-            *(self._key(REPLICA, id) for id in self._replicas.ids()),
+            *(self._record_key(VM, id) for id in self._inventory.vms),
+            *(self._record_key(TRASH, id) for id in self._trash.folders),
+            *(self._record_key(REPLICA, id) for id in self._replicas.vm_ids()),
         ]
 
-    def _key(self, kind: str, id: str) -> str:
+    def _record_key(self, kind: str, id: str) -> str:
         return f"{kind}/{id}" if kind == VM else f"{kind}/{id}/{self._catalog.own.id}"
 
-    def _use(self, key: str) -> ImageUse | None:
+    def _build_use_record(self, key: str) -> ImageUse | None:
         kind, id, *_ = key.split("/")
         user, ids = "", set[str | None]()
         if kind == VM and (vm := self._inventory.vms.get(id)):
             user, ids = vm.name, images_of(vm)
         elif kind == TRASH and (folder := self._trash.folders.get(id)) and folder.vm:
-            entries = ", ".join(entry.id[:8] for entry in entries_of_folder(folder))
+            entries = ", ".join(entry.id[:8] for entry in trash_entries_of_folder(folder))
             user, ids = f"the trash entry {entries}", images_of(folder.vm)
         elif kind == REPLICA:
             name, hashes = self._replicas.needs(id)
@@ -120,33 +126,36 @@ class ImageUses:
         own = self._catalog.own
         return ImageUse(user=user, node=own.id, node_name=own.name, images=images)
 
-    def start(self, collections: Collections) -> None:
-        collections.subscribe(IMAGE_USES, self._record_changed)
+    def start_publishing(self, collections: Collections) -> None:
+        collections.subscribe(IMAGE_USES, self._republish_if_deleted)
         collections.subscribe_reload(self.publish_all)
         self.publish_all()
 
-    def stop(self, collections: Collections) -> None:
-        collections.unsubscribe(self._record_changed)
+    def stop_publishing(self, collections: Collections) -> None:
+        collections.unsubscribe(self._republish_if_deleted)
         collections.unsubscribe(self.publish_all)
 
     def changed(self, kind: str, id: str) -> None:
         """Publish the image uses of a VM, trash folder or replica that has changed."""
         if self._catalog.collections is not None:
-            key = self._key(kind, id)
-            if (use := self._use(key)) != self._published.get(key):
-                self._publish(key, use)
+            key = self._record_key(kind, id)
+            if (use := self._build_use_record(key)) != self._published.get(key):
+                self._publish_use_record(key, use)
 
     def publish_all(self) -> None:
         view, own = self._catalog.view(IMAGE_USES), self._catalog.own.id
-        for key in {*self._keys(), *(key for key, use in view.items() if use.node == own)}:
-            self._publish(key, self._use(key))
+        for key in {
+            *self._local_record_keys(),
+            *(key for key, use in view.items() if use.node == own),
+        }:
+            self._publish_use_record(key, self._build_use_record(key))
 
-    def _record_changed(self, key: str) -> None:
+    def _republish_if_deleted(self, key: str) -> None:
         # The other end of a migration or fail-over overwrote this node's record, then deleted it.
         if key in self._published and key not in self._catalog.view(IMAGE_USES):
-            self._publish(key, self._published[key])
+            self._publish_use_record(key, self._published[key])
 
-    def _publish(self, key: str, use: ImageUse | None) -> None:
+    def _publish_use_record(self, key: str, use: ImageUse | None) -> None:
         collections = self._catalog.collections
         assert collections is not None
         # A publication that is pending must be replaced, even if the view agrees with *use*.
@@ -156,8 +165,10 @@ class ImageUses:
         else:
             self._published[key] = use
         if not unchanged or collections.view(IMAGE_USES).get(key) != use:
-            collections.publish(IMAGE_USES, key, partial(self._replace, use))
+            collections.publish(IMAGE_USES, key, partial(self._choose_record_to_store, use))
 
-    def _replace(self, use: ImageUse | None, old: ImageUse | None) -> ImageUse | None:
+    def _choose_record_to_store(
+        self, use: ImageUse | None, old: ImageUse | None
+    ) -> ImageUse | None:
         foreign = old is not None and old.node != self._catalog.own.id
         return old if use is None and foreign else use

@@ -11,7 +11,7 @@ from novacron.observe import Gauge
 from novacron.orchestration.metrics.usage import SAMPLE_INTERVAL_SECONDS
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import VmPower
 from novacron.tasks.events import Events
 from novacron.tasks.queue import Tasks
 from novacron.vm.storage.pools import Pool, Pools
@@ -52,7 +52,7 @@ class FaultMetrics:
         pools: Pools,
         inventory: Inventory,
         tasks: Tasks,
-        power: Power,
+        power: VmPower,
         fence: Fence,
     ) -> None:
         self._events = events
@@ -69,11 +69,11 @@ class FaultMetrics:
                 nursery.start_soon(self._poll_pool_space, pool)
             while True:
                 position = self._events.number - 1
-                self._update()
+                self._update_vm_gauges()
                 await self._events.read(position, SAMPLE_INTERVAL_SECONDS, "vm")
                 await trio.sleep(MIN_UPDATE_INTERVAL_SECONDS)
 
-    def _update(self) -> None:
+    def _update_vm_gauges(self) -> None:
         for gauge in (_down, _crashed, _taken, _copied, _interval):
             gauge.values.clear()
         busy = self._tasks.all_busy()

@@ -9,7 +9,7 @@ import msgpack  # type: ignore[import-untyped]
 
 from novacron.component import JsonObject
 
-HOST = "host"
+HOST_SUBJECT = "host"
 FIGURES = ("cpu_percent", "memory_bytes", "read_bps", "written_bps", "received_bps", "sent_bps")
 SPANS = {"hour": (30, 120), "day": (300, 288)}
 """Seconds per step, and the number of steps: 10 KB per VM."""
@@ -17,57 +17,61 @@ SPANS = {"hour": (30, 120), "day": (300, 288)}
 _GAP = array("f", [math.nan])
 
 
-class _Series:
+class _UsageSeries:
     """A fixed-length series of means, newest last."""
 
-    __slots__ = ("last", "means", "samples")
+    __slots__ = ("last_step", "means", "samples")
 
-    def __init__(self, means: array[float], last: int = 0, samples: int = 0) -> None:
+    def __init__(self, means: array[float], last_step: int = 0, samples: int = 0) -> None:
         self.means = means
-        self.last = last
+        self.last_step = last_step
         """Number of the newest step since the epoch."""
         self.samples = samples
         """The number of samples in the newest step."""
 
-    def add(self, step: int, value: float) -> None:
-        if step != self.last:
-            self.means, self.last, self.samples = self.shifted_to(step), step, 0
+    def add_sample(self, step: int, value: float) -> None:
+        if step != self.last_step:
+            self.means, self.last_step, self.samples = self.means_ending_at(step), step, 0
         before = self.means[-1] if self.samples else 0.0
         self.samples += 1
         self.means[-1] = before + (value - before) / self.samples
 
-    def shifted_to(self, step: int) -> array[float]:
-        shift = min(abs(step - self.last), len(self.means))
-        if step < self.last:  # The clock was set back.
+    def means_ending_at(self, step: int) -> array[float]:
+        shift = min(abs(step - self.last_step), len(self.means))
+        if step < self.last_step:  # The clock was set back.
             return _GAP * shift + self.means[:-shift]
         return self.means[shift:] + _GAP * shift
 
-    def fill_gaps(self, other: _Series) -> None:
-        if other.last > self.last:
-            self.means, self.last, self.samples = self.shifted_to(other.last), other.last, 0
+    def fill_gaps(self, other: _UsageSeries) -> None:
+        if other.last_step > self.last_step:
+            self.means, self.last_step, self.samples = (
+                self.means_ending_at(other.last_step),
+                other.last_step,
+                0,
+            )
         if math.isnan(self.means[-1]):
-            self.samples = other.samples if other.last == self.last else 0
-        pairs = zip(self.means, other.shifted_to(self.last), strict=True)
+            self.samples = other.samples if other.last_step == self.last_step else 0
+        pairs = zip(self.means, other.means_ending_at(self.last_step), strict=True)
         self.means = array("f", (theirs if math.isnan(own) else own for own, theirs in pairs))
 
 
-class History:
-    """Usage series by subject (a VM id or :data:`HOST`). Times are seconds since the epoch."""
+class UsageSampleHistory:
+    """Usage series by subject (a VM id or :data:`HOST_SUBJECT`). Times are seconds since the epoch."""
 
     def __init__(self) -> None:
-        self._series: dict[tuple[str, str, str], _Series] = {}
+        self._series: dict[tuple[str, str, str], _UsageSeries] = {}
 
-    def add(self, subject: str, figure: str, value: float, now: float) -> None:
+    def add_sample(self, subject: str, figure: str, value: float, now: float) -> None:
         for span, (seconds, steps) in SPANS.items():
-            series = self._series.setdefault((subject, figure, span), _Series(_GAP * steps))
-            series.add(int(now // seconds), value)
+            series = self._series.setdefault((subject, figure, span), _UsageSeries(_GAP * steps))
+            series.add_sample(int(now // seconds), value)
 
-    def view(self, subject: str, span: str, now: float) -> JsonObject:
+    def samples_as_json(self, subject: str, span: str, now: float) -> JsonObject:
         seconds, steps = SPANS[span]
         last = int(now // seconds)
-        never = _Series(_GAP * steps)
+        never = _UsageSeries(_GAP * steps)
         columns = [
-            self._series.get((subject, name, span), never).shifted_to(last) for name in FIGURES
+            self._series.get((subject, name, span), never).means_ending_at(last) for name in FIGURES
         ]
         samples = []
         for step, row in enumerate(zip(*columns, strict=True), last - steps + 1):
@@ -85,13 +89,13 @@ class History:
         """Drop the series that have no data within their span."""
         for key, series in list(self._series.items()):
             seconds, steps = SPANS[key[2]]
-            if now // seconds - series.last >= steps:
+            if now // seconds - series.last_step >= steps:
                 del self._series[key]
 
     def dump(self, only: str | None = None) -> bytes:
         """Serialise the history of all subjects, or of *only* one."""
         rows = [
-            (*key, series.means.tobytes(), series.last, series.samples)
+            (*key, series.means.tobytes(), series.last_step, series.samples)
             for key, series in self._series.items()
             if only in (None, key[0])
         ]
@@ -105,7 +109,7 @@ class History:
                 if len(means) != SPANS[span][1] or samples < 0 or any(map(math.isinf, means)):
                     raise ValueError("a series is corrupt")
                 if only in (None, subject):
-                    series = _Series(means, int(last), int(samples))
+                    series = _UsageSeries(means, int(last), int(samples))
                     if known := self._series.get((subject, figure, span)):
                         series.fill_gaps(known)
                     self._series[subject, figure, span] = series

@@ -16,8 +16,8 @@ from novacron import observe
 from novacron.component import JsonObject
 from novacron.durable import write_atomically
 from novacron.orchestration.containment import contained
-from novacron.orchestration.metrics.history import HOST, History
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.metrics.history import HOST_SUBJECT, UsageSampleHistory
+from novacron.orchestration.vms.power import VmPower
 from novacron.vm.errors import VmError
 from novacron.vm.qemu.guest import HEARTBEAT_TIMEOUT_SECONDS, Guest
 
@@ -61,12 +61,12 @@ Reading = tuple[float, float]
 """A total reported by the guest, and its age in seconds."""
 
 
-class Usage:
+class UsageSampler:
     """Periodically samples every VM. An unresponsive VM costs only its own timeout."""
 
-    def __init__(self, power: Power, file: Path) -> None:
+    def __init__(self, power: VmPower, file: Path) -> None:
         self._file = file
-        self._history = History()
+        self._history = UsageSampleHistory()
         self._unsaved = False
         self._power = power
         self._last: dict[tuple[str, str], tuple[float, float]] = {}
@@ -79,7 +79,7 @@ class Usage:
 
     async def run(self) -> None:
         """Sample the usage of the host and its VMs forever, saving the history periodically."""
-        await self._load()
+        await self._load_history_once()
         for number in itertools.count(1):
             await self.sample_vms()
             await trio.sleep(SAMPLE_INTERVAL_SECONDS)
@@ -88,7 +88,7 @@ class Usage:
             if number % SAMPLES_PER_SAVE == 0:
                 await self.save()
 
-    async def _load(self) -> None:
+    async def _load_history_once(self) -> None:
         async with self._using_file:
             if self._loaded:
                 return
@@ -109,11 +109,11 @@ class Usage:
         self._drop_stopped({guest.name for guest in guests})
         async with trio.open_nursery() as nursery:
             for guest in guests:
-                nursery.start_soon(self._sample, guest)
+                nursery.start_soon(self._sample_vm_logging_errors, guest)
 
-    def view(self, span: str, subject: str = HOST) -> JsonObject:
+    def view(self, span: str, subject: str = HOST_SUBJECT) -> JsonObject:
         """Return the usage history of the host, or of the VM with id *subject*."""
-        return self._history.view(subject, span, time.time())
+        return self._history.samples_as_json(subject, span, time.time())
 
     async def save(self) -> None:
         """Save the usage history for the next run of the node."""
@@ -129,12 +129,12 @@ class Usage:
 
     async def export_history(self, id: str) -> bytes:
         """Serialise one VM's usage history, for :meth:`import_history` on another node."""
-        await self._load()
+        await self._load_history_once()
         return self._history.dump(id)
 
     async def import_history(self, id: str, graphs: bytes) -> None:
         """Merge a migrated VM's usage history. Raises ValueError if it is corrupt."""
-        await self._load()
+        await self._load_history_once()
         self._history.load(graphs, id)
         self._unsaved = True
         await self.save()
@@ -146,8 +146,8 @@ class Usage:
             fresh["cpu"], _ = await trio.to_thread.run_sync(_read_process_usage, guest.process.pid)
         with contextlib.suppress(VmError), trio.move_on_after(HEARTBEAT_TIMEOUT_SECONDS):
             await guest.wait_connected(HEARTBEAT_TIMEOUT_SECONDS)
-            fresh |= await _disk_totals(guest)
-        run, counters, readings = _run_key(guest), {}, {}
+            fresh |= await _query_disk_io_bytes(guest)
+        run, counters, readings = _qemu_process_key(guest), {}, {}
         for what in _COUNTERS:
             counters[what] = self._offset(guest, what)
             last, then = self._last.get((run, what), (0.0, None))
@@ -162,18 +162,18 @@ class Usage:
         at_launch = dict.fromkeys(_QEMU_COUNTERS, (0.0, guest.process_seconds))
         for what, (total, age_seconds) in {**readings, **at_launch}.items():
             self._last.setdefault(
-                (_run_key(guest), what), (total, trio.current_time() - age_seconds)
+                (_qemu_process_key(guest), what), (total, trio.current_time() - age_seconds)
             )
 
     async def _sample_host(self) -> None:
         # Where /proc hides the disks, psutil raises a kind of RuntimeError.
         with contextlib.suppress(OSError, RuntimeError, ValueError):
             memory, totals = await trio.to_thread.run_sync(_read_host_usage)
-            self._history.add(HOST, "memory_bytes", memory, time.time())
+            self._history.add_sample(HOST_SUBJECT, "memory_bytes", memory, time.time())
             for what, total in totals.items():
-                self._record_total(HOST, HOST, what, total)
+                self._record_total(HOST_SUBJECT, HOST_SUBJECT, what, total)
 
-    async def _sample(self, guest: Guest) -> None:
+    async def _sample_vm_logging_errors(self, guest: Guest) -> None:
         with contained("sample the usage of a VM", guest.name):
             await self._sample_vm(guest)
 
@@ -182,34 +182,34 @@ class Usage:
             seconds, resident = await trio.to_thread.run_sync(
                 _read_process_usage, guest.process.pid
             )
-            self._record_vm_total(guest, "cpu", seconds)
+            self._record_vm_counter(guest, "cpu", seconds)
             _memory.set(resident, guest.name)
-            self._history.add(guest.id, "memory_bytes", resident, time.time())
+            self._history.add_sample(guest.id, "memory_bytes", resident, time.time())
         _restarts.set(self._power.restarts.get(guest.id, 0), guest.name)
         with contextlib.suppress(VmError):
-            for what, total in (await _disk_totals(guest)).items():
-                self._record_vm_total(guest, what, total)
+            for what, total in (await _query_disk_io_bytes(guest)).items():
+                self._record_vm_counter(guest, what, total)
         with contextlib.suppress(VmError):
             await self._sample_network(guest)
         # Even if only a reading from before a migration is known, as for a paused guest.
         for what, counter in _COUNTERS.items():
-            if last := self._last.get((_run_key(guest), what)):
+            if last := self._last.get((_qemu_process_key(guest), what)):
                 counter.values[(guest.name,)] = self._offset(guest, what) + last[0]
 
     async def _sample_network(self, guest: Guest) -> None:
         interfaces = await guest.agent.interfaces()
-        self._record_vm_total(guest, "received", sum(one.received for one in interfaces))
-        self._record_vm_total(guest, "sent", sum(one.sent for one in interfaces))
+        self._record_vm_counter(guest, "received", sum(one.received for one in interfaces))
+        self._record_vm_counter(guest, "sent", sum(one.sent for one in interfaces))
         if guest.bridged:
             guest.addresses = [address for one in interfaces for address in one.addresses]
 
-    def _record_vm_total(self, guest: Guest, what: str, total: float) -> None:
-        self._record_total(guest.id, _run_key(guest), what, total)
+    def _record_vm_counter(self, guest: Guest, what: str, total: float) -> None:
+        self._record_total(guest.id, _qemu_process_key(guest), what, total)
 
     def _offset(self, guest: Guest, what: str) -> float:
         """Return how far a counter is ahead of the total that QEMU or the guest reports."""
         carried = (guest.carried_counters or {}).get(what, 0.0)
-        return carried + self._before_resets.get((_run_key(guest), what), 0.0)
+        return carried + self._before_resets.get((_qemu_process_key(guest), what), 0.0)
 
     def _record_total(self, subject: str, run: str, what: str, total: float) -> None:
         """Record the rate since the last sample; a total that decreased was reset."""
@@ -220,7 +220,9 @@ class Usage:
             self._before_resets[run, what] = self._before_resets.get((run, what), 0.0) + last
         elif now > then:
             figure, scale = ("cpu_percent", 100) if what == "cpu" else (f"{what}_bps", 1)
-            self._history.add(subject, figure, scale * (total - last) / (now - then), time.time())
+            self._history.add_sample(
+                subject, figure, scale * (total - last) / (now - then), time.time()
+            )
 
     def _drop_stopped(self, running: set[str]) -> None:
         """Remove the metrics of VMs that are not running; their counters restart with them."""
@@ -228,17 +230,17 @@ class Usage:
             for family in (_cpu, _memory, _read, _written, _received, _sent, _restarts):
                 family.values.pop((name,), None)
         self._shown = running
-        alive = {HOST, *map(_run_key, self._power.guests.values())}
+        alive = {HOST_SUBJECT, *map(_qemu_process_key, self._power.guests.values())}
         for key in [key for key in self._last if key[0] not in alive]:
             del self._last[key]
             self._before_resets.pop(key, None)
 
 
-def _run_key(guest: Guest) -> str:
+def _qemu_process_key(guest: Guest) -> str:
     return f"{guest.id}:{guest.process.pid}"
 
 
-async def _disk_totals(guest: Guest) -> dict[str, float]:
+async def _query_disk_io_bytes(guest: Guest) -> dict[str, float]:
     blocks = await guest.execute("query-blockstats", wait_while_busy=False)
     return {
         "read": sum(one["stats"]["rd_bytes"] for one in blocks),

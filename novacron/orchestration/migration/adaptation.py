@@ -16,7 +16,7 @@ from novacron.vm.storage.pools import LOCAL, Pool
 from novacron.vm.storage.transfer import SnapshotFile
 
 
-class Adaptation:
+class StorageMapping:
     """Maps the source's pools and images to their equivalents on this node.
 
     :attr:`shared_pools` has the local name of each source pool that this node also mounts.
@@ -89,40 +89,42 @@ class Adaptation:
         """Return the VM's spec with this node's pools and images."""
         machine = self._offer.machine
         return machine.model_copy(
-            update=self._hardware_changes(machine)
+            update=self._local_disks_and_boot_images(machine)
             | {
                 "pool": self.pool(machine.pool),
                 "taken": None,
                 "earlier_takeover": machine.last_takeover(),
-                "snapshots": tuple(self._adapt_snapshot(one) for one in machine.snapshots),
+                "snapshots": tuple(self._map_snapshot_to_local(one) for one in machine.snapshots),
             }
         )
 
     def next_hardware(self, vm: Vm) -> Hardware:
         """Return the hardware for the migrated VM's next start, including pending edits."""
-        kept = {disk.id for disk in self._offer.next.disks}
+        remaining_ids = {disk.id for disk in self._offer.next.disks}
         return self._offer.next.model_copy(
             update={
-                "disks": tuple(disk for disk in vm.disks if disk.id in kept),
+                "disks": tuple(disk for disk in vm.disks if disk.id in remaining_ids),
                 "kernel": vm.kernel,
                 "initrd": vm.initrd,
             }
         )
 
-    def _adapt_snapshot(self, snapshot: Snapshot) -> Snapshot:
+    def _map_snapshot_to_local(self, snapshot: Snapshot) -> Snapshot:
         if snapshot.hardware is None:
             return snapshot
-        hardware = snapshot.hardware.model_copy(update=self._hardware_changes(snapshot.hardware))
+        hardware = snapshot.hardware.model_copy(
+            update=self._local_disks_and_boot_images(snapshot.hardware)
+        )
         return snapshot.model_copy(update={"hardware": hardware})
 
-    def _hardware_changes(self, hardware: Hardware) -> dict[str, Any]:
-        changes: dict[str, Any] = {"disks": tuple(map(self._adapt_disk, hardware.disks))}
+    def _local_disks_and_boot_images(self, hardware: Hardware) -> dict[str, Any]:
+        changes: dict[str, Any] = {"disks": tuple(map(self._map_disk_to_local, hardware.disks))}
         for part in ("kernel", "initrd"):
             if found := self.image(getattr(hardware, part)):
                 changes[part] = found.id
         return changes
 
-    def _adapt_disk(self, disk: Disk) -> Disk:
+    def _map_disk_to_local(self, disk: Disk) -> Disk:
         if disk.pool in self.shared_pools and disk.kind != "cdrom":
             return disk.model_copy(update={"pool": self.pool(disk.pool)})
         image = self.image(disk.image)

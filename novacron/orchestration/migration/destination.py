@@ -15,7 +15,7 @@ from novacron.dwcp import guest_memory
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.errors import NativeError, NovaCronError
 from novacron.orchestration.migration import forecast
-from novacron.orchestration.migration.adaptation import Adaptation
+from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.files import FileReceiver
 from novacron.orchestration.migration.messages import (
     FOUND,
@@ -37,16 +37,16 @@ from novacron.orchestration.migration.messages import (
 )
 from novacron.orchestration.migration.mirrors import exports_of
 from novacron.orchestration.migration.offer import Offer
-from novacron.orchestration.migration.preflight import Preflight
-from novacron.orchestration.migration.receipts import Receipts
+from novacron.orchestration.migration.preflight import MigrationPreflight
+from novacron.orchestration.migration.receipts import MigrationReceipts
 from novacron.orchestration.migration.records import Arrive, EndArrival
 from novacron.orchestration.peers import Peers
-from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.vms.admission import VmAdmission
 from novacron.orchestration.vms.images import Images
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import VmPower
 from novacron.orchestration.vms.power_commands import StartTask
-from novacron.orchestration.vms.provisioner import Provisioner
+from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.tasks.queue import ENDED, Task, TaskContext, Tasks
 from novacron.tasks.record import check_done
 from novacron.vm.devices.registry import drive_of
@@ -69,7 +69,7 @@ POLL_INTERVAL_SECONDS = 1.0
 PAGE_POLL_INTERVAL_SECONDS = 0.015
 
 
-class _Arrival:
+class _IncomingMigration:
     """One incoming migration: the source's requests and their outcomes."""
 
     def __init__(self, offer: Offer, files: FileReceiver, node: str, node_name: str) -> None:
@@ -91,7 +91,7 @@ class _Arrival:
 
     def pages_from_images(self) -> int:
         """Return how many guest memory pages were read from local images."""
-        return self.memory_stream.counts().found_pages if self.memory_stream is not None else 0
+        return self.memory_stream.page_counts().found_pages if self.memory_stream is not None else 0
 
 
 class MigrationDestination:
@@ -100,11 +100,11 @@ class MigrationDestination:
         inventory: Inventory,
         pools: Pools,
         hypervisor: Hypervisor,
-        power: Power,
-        admission: Admission,
+        power: VmPower,
+        admission: VmAdmission,
         tasks: Tasks,
         images: Images,
-        provisioner: Provisioner,
+        provisioner: VmProvisioner,
         peers: Peers,
         records: HostRecords,
     ) -> None:
@@ -116,29 +116,29 @@ class MigrationDestination:
         self._images = images
         self._provisioner = provisioner
         self._peers = peers
-        self._preflight = Preflight(inventory, pools, hypervisor, power, admission)
-        self._receipts = Receipts(records)
-        self._arrivals: dict[str, _Arrival] = {}
+        self._preflight = MigrationPreflight(inventory, pools, hypervisor, power, admission)
+        self._receipts = MigrationReceipts(records)
+        self._arrivals: dict[str, _IncomingMigration] = {}
         tasks.register(Arrive, self._receive_vm)
         tasks.register_undo(EndArrival, self._end_arrival, safe_later=True)
-        OFFER.serve(peers, self._serve_offer)
-        PREPARE.serve(peers, self._serve_prepare)
-        TAKE.serve(peers, self._serve_take)
+        OFFER.serve(peers, self._handle_migration_offer)
+        PREPARE.serve(peers, self._handle_prepare_request)
+        TAKE.serve(peers, self._handle_takeover_request)
         FOUND.serve(peers, self._serve_found)
-        WITHDRAW.serve(peers, self._serve_withdraw)
+        WITHDRAW.serve(peers, self._handle_abort_request)
 
-    async def _serve_offer(self, node: str, offer: Offer) -> OfferResponse:
+    async def _handle_migration_offer(self, node: str, offer: Offer) -> OfferResponse:
         await self._abort_stale_attempts(node, offer)
-        adaptation = self._adapt_offer(offer)
+        adaptation = self._map_offer_to_local(offer)
         vm = adaptation.local_vm()
         checks = await self._preflight.run(offer, adaptation)
         if offer.report:
-            self._peers.stop_streams(forecast.SERVICE)
+            self._peers.stop_serving_streams(forecast.SERVICE)
             self._peers.serve_streams(forecast.SERVICE, forecast.serve_rate_probe)
         elif refusal := next((check.error for check in checks if check.error), None):
             raise refusal
         response = OfferResponse(
-            checks=tuple(check.result() for check in checks),
+            checks=tuple(check.to_peer_message() for check in checks),
             disk_bytes=sum(adaptation.disk_bytes().values()),
             missing=tuple(image.id for image in adaptation.missing_images()),
             files=tuple((file.pool, file.file) for file in adaptation.snapshot_files()),
@@ -153,9 +153,9 @@ class MigrationDestination:
             self._tasks,
             offer,
             caller,
-            partial(self._adapt_offer, offer),
+            partial(self._map_offer_to_local, offer),
         )
-        arrival = _Arrival(offer, files, node, offer.node_name or node[:8])
+        arrival = _IncomingMigration(offer, files, node, offer.node_name or node[:8])
         self._arrivals[offer.move] = arrival
         try:
             task = await self._tasks.enqueue(
@@ -180,21 +180,21 @@ class MigrationDestination:
             if (arrival.node, arrival.offer.machine.id) == (node, offer.machine.id):
                 request = LeavingRequest(move=arrival.offer.move)
                 if not (await LEAVING.call(self._peers, node, request)).under_way:
-                    await self._abort_arrival(arrival)
+                    await self._abort_incoming_migration(arrival)
 
-    async def _abort_arrival(self, arrival: _Arrival) -> None:
+    async def _abort_incoming_migration(self, arrival: _IncomingMigration) -> None:
         if arrival.task and self._tasks.view(arrival.task)["state"] not in ENDED:
             with contextlib.suppress(VmConflictError):
                 await self._tasks.cancel(arrival.task)
         # A task that was still waiting has not cleaned up.
-        await self._clean_up_arrival(arrival)
+        await self._clean_up_incoming(arrival)
 
-    async def _clean_up_arrival(self, arrival: _Arrival) -> None:
+    async def _clean_up_incoming(self, arrival: _IncomingMigration) -> None:
         with trio.CancelScope(shield=True):
             await arrival.files.close()
         self._arrivals.pop(arrival.offer.move, None)
 
-    def _get_arrival(self, node: str, move: str) -> _Arrival:
+    def _get_incoming_migration(self, node: str, move: str) -> _IncomingMigration:
         arrival = self._arrivals.get(move)
         if arrival is None or arrival.node != node:
             raise VmNotFoundError(
@@ -202,25 +202,25 @@ class MigrationDestination:
             )
         return arrival
 
-    async def _wait_for(self, arrival: _Arrival, step: trio.Event) -> None:
+    async def _wait_for(self, arrival: _IncomingMigration, step: trio.Event) -> None:
         """Wait for a *step* of an incoming migration. Raises VmError if the migration fails."""
         task = await _race(step.wait, partial(self._tasks.wait_ended, arrival.task))
         if not step.is_set():
             assert isinstance(task, Task)
             check_done(task)
 
-    async def _serve_prepare(self, node: str, request: PrepareRequest) -> PrepareResponse:
-        arrival = self._get_arrival(node, request.move)
+    async def _handle_prepare_request(self, node: str, request: PrepareRequest) -> PrepareResponse:
+        arrival = self._get_incoming_migration(node, request.move)
         arrival.images = list(request.images[: guest_memory.MAX_IMAGES])
         arrival.prepare_requested.set()
         await self._wait_for(arrival, arrival.prepared)
         assert arrival.prepare_response is not None
         return arrival.prepare_response
 
-    async def _serve_take(self, node: str, request: TakeRequest) -> TakeResponse:
-        if request.move not in self._arrivals and await self._has_arrived(request):
+    async def _handle_takeover_request(self, node: str, request: TakeRequest) -> TakeResponse:
+        if request.move not in self._arrivals and await self._has_vm_arrived(request):
             return TakeResponse()
-        arrival = self._get_arrival(node, request.move)
+        arrival = self._get_incoming_migration(node, request.move)
         arrival.was_running = request.goes_on
         arrival.take_requested.set()
         await self._wait_for(arrival, arrival.taken)
@@ -228,33 +228,35 @@ class MigrationDestination:
 
     async def _serve_found(self, node: str, request: FoundRequest) -> FoundResponse:
         """Respond once more pages have been read from images than the source knows of."""
-        arrival = self._get_arrival(node, request.move)
+        arrival = self._get_incoming_migration(node, request.move)
         with trio.move_on_after(POLL_INTERVAL_SECONDS):
             while arrival.pages_from_images() <= request.read:  # noqa: ASYNC110 - no event from C
                 await trio.sleep(PAGE_POLL_INTERVAL_SECONDS)
         return FoundResponse(read=arrival.pages_from_images())
 
-    async def _serve_withdraw(self, node: str, request: MigrationRef) -> WithdrawResponse:
+    async def _handle_abort_request(self, node: str, request: MigrationRef) -> WithdrawResponse:
         arrival = self._arrivals.get(request.move)
         if (
             arrival is not None
             and arrival.node == node
             and not self._is_recorded_as_arrived(request)
         ):
-            await self._abort_arrival(arrival)
-        return WithdrawResponse(taken=await self._has_arrived(request))
+            await self._abort_incoming_migration(arrival)
+        return WithdrawResponse(taken=await self._has_vm_arrived(request))
 
-    async def _has_arrived(self, request: MigrationRef) -> bool:
+    async def _has_vm_arrived(self, request: MigrationRef) -> bool:
         # An earlier release stored no receipt.
-        return self._is_recorded_as_arrived(request) or await self._receipts.has(request.move)
+        return self._is_recorded_as_arrived(request) or await self._receipts.has_receipt(
+            request.move
+        )
 
     def _is_recorded_as_arrived(self, request: MigrationRef) -> bool:
         vm = self._inventory.vms.get(request.id)
         move = vm.move if vm is not None else None
         return move is not None and (move.id, move.state) == (request.move, "arrived")
 
-    def _adapt_offer(self, offer: Offer) -> Adaptation:
-        return Adaptation(offer, self._inventory.images.values(), self._pools.all())
+    def _map_offer_to_local(self, offer: Offer) -> StorageMapping:
+        return StorageMapping(offer, self._inventory.images.values(), self._pools.all())
 
     async def _receive_vm(self, task: TaskContext, arguments: Arrive) -> None:
         arrival = self._arrivals.get(arguments.move)
@@ -267,7 +269,7 @@ class MigrationDestination:
         try:
             task.progress(f"waiting for {arrival.node_name}")
             await self._wait_on_source(arrival, arrival.prepare_requested.wait)
-            adaptation = self._adapt_offer(offer)
+            adaptation = self._map_offer_to_local(offer)
             # Sending images and snapshots may have taken hours.
             for check in await self._preflight.run(offer, adaptation, files_received=True):
                 if check.error is not None:
@@ -320,13 +322,13 @@ class MigrationDestination:
             arrival.prepared.set()
             task.progress(f"migrating from {arrival.node_name}")
             await self._wait_on_source(arrival, partial(self._wait_for_handover, arrival, guest))
-            asked_at = trio.current_time()
+            requested_at = trio.current_time()
             await self._take_over(arrival, vm, guest)
-            resumed_after = max(0.0, guest.resumed_at - asked_at)
+            resumed_after = max(0.0, guest.resumed_at - requested_at)
             arrival.take_response = TakeResponse(goes_on_after=resumed_after)
             arrival.taken.set()
-            await self._release_claims(vm, move)
-            await self._receipts.prune()
+            await self._release_directory_claims(vm, move)
+            await self._receipts.delete_oldest()
             arrived = self._inventory.find_vm(vm.id)
             if arrived.wanted == "running" and arrived.id not in self._power.guests:
                 task.progress("starting the VM")
@@ -335,19 +337,19 @@ class MigrationDestination:
             await task.commit(result=result)
         finally:
             for service in services:
-                self._peers.stop_streams(service)
-            await self._clean_up_arrival(arrival)
+                self._peers.stop_serving_streams(service)
+            await self._clean_up_incoming(arrival)
 
     def _target_pools(self, vm: Vm, move: Move) -> list[Pool]:
         names = transfer.owned_pools(vm).difference(move.shared)
         return [self._pools.get(name) for name in sorted(names)]
 
-    async def _release_claims(self, vm: Vm, move: Move) -> None:
+    async def _release_directory_claims(self, vm: Vm, move: Move) -> None:
         for pool in self._target_pools(vm, move):
             await transfer.release_claim(self._pools, pool, vm.id, move.id)
 
     async def _open_images(
-        self, ids: list[str], adaptation: Adaptation, guest: Guest
+        self, ids: list[str], adaptation: StorageMapping, guest: Guest
     ) -> dict[str, str]:
         """Return the QEMU block node of each of the source's images that is open here, by id."""
         if not ids:
@@ -359,7 +361,9 @@ class MigrationDestination:
                 found |= {id: node} if node else {}
         return found
 
-    async def _receive_memory(self, arrival: _Arrival, guest: Guest, stream: ByteStream) -> None:
+    async def _receive_memory(
+        self, arrival: _IncomingMigration, guest: Guest, stream: ByteStream
+    ) -> None:
         async def report_corrupt_image(number: int, why: NativeError) -> None:
             image = arrival.images[number]
             request = LeavingRequest(move=arrival.offer.move, damaged=image, why=str(why))
@@ -374,30 +378,30 @@ class MigrationDestination:
                 mirroring.connections(guest, len(arrival.images)) as images,
                 guest_memory.receive_memory(
                     stream, memory, images, report_corrupt_image
-                ) as passage,
+                ) as memory_stream,
             ):
-                arrival.memory_stream = passage
+                arrival.memory_stream = memory_stream
                 with contextlib.suppress(VmError):
                     # QEMU reports a failure here to the migration task.
-                    await migration.receive(guest, passage.fileno())
-                    passage.close_qemu_socket()
+                    await migration.receive(guest, memory_stream.fileno())
+                    memory_stream.close_qemu_socket()
                     await migration.wait_completed(guest)
         finally:
             os.close(memory)
 
-    async def _wait_for_handover(self, arrival: _Arrival, guest: Guest) -> None:
+    async def _wait_for_handover(self, arrival: _IncomingMigration, guest: Guest) -> None:
         await _race(arrival.take_requested.wait, guest.ended.wait)
         if guest.ended.is_set():
             why = await trio.to_thread.run_sync(self._hypervisor.last_error, guest.id)
             raise VmError(f"QEMU exited while waiting to receive {guest.name}", why=why)
 
     async def _wait_on_source(
-        self, arrival: _Arrival, wait: Callable[[], Awaitable[object]]
+        self, arrival: _IncomingMigration, wait: Callable[[], Awaitable[object]]
     ) -> None:
         """Await *wait*, but raise VmError if the source is unreachable or has aborted."""
         why = f"no response from {arrival.node_name} for {PEER_TIMEOUT_SECONDS:g} s"
 
-        async def watch_source() -> None:
+        async def poll_source_until_lost() -> None:
             nonlocal why
             until = trio.current_time() + PEER_TIMEOUT_SECONDS
             while trio.current_time() < until:
@@ -411,15 +415,15 @@ class MigrationDestination:
 
         waited = trio.Event()
 
-        async def run() -> None:
+        async def wait_and_set_event() -> None:
             await wait()
             waited.set()
 
-        await _race(run, watch_source)
+        await _race(wait_and_set_event, poll_source_until_lost)
         if not waited.is_set():
             raise VmError(f"incoming migration of {arrival.offer.machine.name} failed", why=why)
 
-    async def _take_over(self, arrival: _Arrival, vm: Vm, guest: Guest) -> None:
+    async def _take_over(self, arrival: _IncomingMigration, vm: Vm, guest: Guest) -> None:
         """Take over the migrated VM and resume it. Saving its record is the commit point."""
         move = vm.move
         assert move is not None
@@ -431,7 +435,7 @@ class MigrationDestination:
             await migration.wait_completed(guest)
         wanted = arrival.offer.machine.wanted
         arrived = {"wanted": wanted, "move": move.model_copy(update={"state": "arrived"})}
-        vm = vm.with_hardware(self._adapt_offer(arrival.offer).next_hardware(vm))
+        vm = vm.with_hardware(self._map_offer_to_local(arrival.offer).next_hardware(vm))
         if arrival.was_running:
             # If the node crashes after saving the record, it resumes the guest on restart.
             await trio.to_thread.run_sync((guest.directory / overlays.PAUSE_MARKER).touch)
@@ -440,9 +444,9 @@ class MigrationDestination:
         await self._inventory.modify(
             vm.id, lambda _: vm, store=partial(self._receipts.store, move.id)
         )
-        await self._resume(guest, running=arrival.offer.running)
+        await self._resume_guest_or_stop_qemu(guest, running=arrival.offer.running)
 
-    async def _resume(self, guest: Guest, *, running: bool) -> None:
+    async def _resume_guest_or_stop_qemu(self, guest: Guest, *, running: bool) -> None:
         if running:
             await overlays.recover_guest(guest)
             await migration.announce_self(guest)
@@ -462,8 +466,8 @@ class MigrationDestination:
             if (guest := self._power.guests.get(step.id)) is not None:
                 with contextlib.suppress(VmUnresponsiveError):  # Its restart policy decides then.
                     await guest.wait_connected(overlays.IO_TIMEOUT_SECONDS)
-                    await self._resume(guest, running=step.running)
-            await self._release_claims(vm, vm.move)
+                    await self._resume_guest_or_stop_qemu(guest, running=step.running)
+            await self._release_directory_claims(vm, vm.move)
             if vm.wanted == "running" and step.id not in self._power.guests:
                 start = StartTask(id=step.id)
                 await self._tasks.enqueue(start, vm.name, holds=[step.id], resumes=True)
@@ -487,10 +491,10 @@ async def _race(*waits: Callable[[], Awaitable[object]]) -> object:
     found: list[object] = []
     async with trio.open_nursery() as nursery:
 
-        async def run(wait: Callable[[], Awaitable[object]]) -> None:
+        async def run_and_cancel_others(wait: Callable[[], Awaitable[object]]) -> None:
             found.append(await wait())
             nursery.cancel_scope.cancel()
 
         for wait in waits:
-            nursery.start_soon(run, wait)
+            nursery.start_soon(run_and_cancel_others, wait)
     return found[0]

@@ -28,7 +28,7 @@ class DestinationWatch:
         """Whether the destination awaits disks and memory. Until then, calls report its failure."""
         self.failure: VmError | None = None
 
-    def stop(self) -> None:
+    def stop_watching(self) -> None:
         self._scope.cancel()
 
     async def run(self, migration: trio.CancelScope) -> None:
@@ -80,6 +80,6 @@ async def watch_destination(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch.run, nursery.cancel_scope)
         yield watch
-        watch.stop()
+        watch.stop_watching()
     if watch.failure is not None:
         raise watch.failure

@@ -8,12 +8,12 @@ import os
 import trio
 
 from novacron.component import JsonObject
-from novacron.dwcp.pba.allocation import Claim
+from novacron.dwcp.pba.allocation import BandwidthClaim
 from novacron.dwcp.pba.flows import MIGRATION_WEIGHT
 from novacron.dwcp.pba.forecasts import Band
 from novacron.orchestration.migration.files import files_to_send
 from novacron.orchestration.migration.forecast import (
-    Load,
+    MigrationLoad,
     compressed_size,
     estimate_duration,
     forecast,
@@ -57,8 +57,8 @@ async def dry_run(
         "fits": all(one["fits"] for one in checks),
         "checks": checks,
         "memory_bytes": load.memory,
-        **_file_bytes(node, offer, response),
-        "wire_bytes": load.size,
+        **_file_bytes_to_send(node, offer, response),
+        "wire_bytes": load.total_wire_bytes,
         "link_predicted": False,
         "promised": None,
         "seconds_low": None,
@@ -70,8 +70,10 @@ async def dry_run(
     }
     if not checks or not found["fits"]:
         return found
-    link, predicted = await link_band(peers, node.id, load.size, patient=patient)
-    claim = Claim(MIGRATION_WEIGHT, load.size, params.deadline_seconds, params.floor_bps)
+    link, predicted = await link_band(peers, node.id, load.total_wire_bytes, patient=patient)
+    claim = BandwidthClaim(
+        MIGRATION_WEIGHT, load.total_wire_bytes, params.deadline_seconds, params.floor_bps
+    )
     part = peers.pba.expected_share(node.id, claim, link) if peers.pba is not None else 1.0
     rate = Band(*(part * one for one in link))
     runs = guest is not None and (await guest.execute("query-status"))["running"]
@@ -101,7 +103,9 @@ async def dry_run(
         "seconds_low": low,
         "seconds_high": high,
         "downtime_seconds": expected.downtime_seconds,
-        "promised": in_time and math.ceil(rate.low) >= claim.floor if claim.guaranteed else None,
+        "promised": in_time and math.ceil(rate.low) >= claim.floor
+        if claim.has_floor_or_deadline
+        else None,
     }
 
 
@@ -112,21 +116,23 @@ def _check_to_json(check: CheckResult) -> JsonObject:
 
 async def estimate_load(
     hypervisor: Hypervisor, node: Node, offer: Offer, response: OfferResponse, guest: Guest | None
-) -> Load:
+) -> MigrationLoad:
     """Return the bytes to send to *node*, given its *response* to the offer."""
-    files = sum(_file_bytes(node, offer, response).values())
+    files = sum(_file_bytes_to_send(node, offer, response).values())
     if guest is None:
-        return Load(files, 0, 0)
+        return MigrationLoad(files, 0, 0)
     memory = await hypervisor.open_memory(guest.id)
     try:
         # Count only the pages that the guest has touched: the rest cost nothing to send.
         used = os.fstat(memory).st_blocks * 512
-        return Load(files, used, min(used, await trio.to_thread.run_sync(compressed_size, memory)))
+        return MigrationLoad(
+            files, used, min(used, await trio.to_thread.run_sync(compressed_size, memory))
+        )
     finally:
         os.close(memory)
 
 
-def _file_bytes(node: Node, offer: Offer, response: OfferResponse) -> dict[str, int]:
+def _file_bytes_to_send(node: Node, offer: Offer, response: OfferResponse) -> dict[str, int]:
     return {
         "disk_bytes": response.disk_bytes,
         "snapshot_bytes": sum(

@@ -11,7 +11,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.orchestration.migration import metrics
-from novacron.orchestration.migration.adaptation import Adaptation
+from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.messages import OfferResponse
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.peers import Peers, call_handler, unwrap_response
@@ -25,7 +25,7 @@ from novacron.vm.storage import transfer
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pools import Pools
-from novacron.vm.storage.transfer import SnapshotFile, Staging
+from novacron.vm.storage.transfer import SnapshotFile, StagedSnapshotFiles
 
 MAX_HEADER_BYTES = 4096
 
@@ -46,7 +46,7 @@ def files_to_send(offer: Offer, response: OfferResponse, node: str) -> list[Snap
 
 async def send_image(peers: Peers, node: str, move: str, pools: Pools, image: Image) -> None:
     async with _open_upload(peers, node, f"vm.image.{move}", image.id) as write:
-        await transfer.read(driver_for(pools, image.pool), image_file(image), write)
+        await transfer.stream_volume_to(driver_for(pools, image.pool), image_file(image), write)
 
 
 async def send_snapshots(
@@ -67,18 +67,20 @@ async def send_snapshots(
         task.progress("sending snapshots", min(sent_bytes, total_bytes), total_bytes, "bytes")
 
     for file in files:
-        async with _open_upload(peers, node, f"vm.file.{move}", _file_header(file)) as write:
-            await transfer.read(
+        async with _open_upload(peers, node, f"vm.file.{move}", _encode_file_header(file)) as write:
+            await transfer.stream_volume_to(
                 driver_for(pools, file.pool), file.file, partial(write_with_progress, write)
             )
 
 
-async def send_bytes(peers: Peers, node: str, move: str, file: SnapshotFile, data: bytes) -> None:
-    async with _open_upload(peers, node, f"vm.file.{move}", _file_header(file)) as write:
+async def send_file_content(
+    peers: Peers, node: str, move: str, file: SnapshotFile, data: bytes
+) -> None:
+    async with _open_upload(peers, node, f"vm.file.{move}", _encode_file_header(file)) as write:
         await write(data)
 
 
-def _file_header(file: SnapshotFile) -> str:
+def _encode_file_header(file: SnapshotFile) -> str:
     return json.dumps([file.pool, file.file])
 
 
@@ -86,7 +88,7 @@ def _file_header(file: SnapshotFile) -> str:
 async def _open_upload(peers: Peers, node: str, service: str, head: str) -> AsyncIterator[Write]:
     """Open a stream for one file; on exit, await the destination's confirmation. Raises VmError."""
 
-    async def write(data: bytes) -> None:
+    async def send_and_count_bytes(data: bytes) -> None:
         await stream.send_all(data)
         metrics.BYTES.inc("files", by=len(data))
 
@@ -94,7 +96,7 @@ async def _open_upload(peers: Peers, node: str, service: str, head: str) -> Asyn
     try:
         async with await peers.open_stream(node, service) as stream:
             await stream.send_all(f"{head}\n".encode())
-            yield write
+            yield send_and_count_bytes
             await stream.send_eof()
             while some := await stream.receive_some(65536):
                 response += some
@@ -123,7 +125,7 @@ class FileReceiver:
         tasks: Tasks,
         offer: Offer,
         caller: str,
-        fit: Callable[[], Adaptation],
+        fit: Callable[[], StorageMapping],
     ) -> None:
         self._peers = peers
         self._pools = pools
@@ -133,21 +135,21 @@ class FileReceiver:
         self._caller = caller
         self._fit = fit
         self._files = {(file.pool, file.file): file for file in fit().snapshot_files()}
-        self._staging = Staging()
+        self._staging = StagedSnapshotFiles()
         self._services = {
             f"vm.image.{offer.move}": self._receive_image,
             f"vm.file.{offer.move}": self._receive_file,
         }
         for service, take in self._services.items():
-            peers.serve_streams(service, partial(self._serve, take))
+            peers.serve_streams(service, partial(self._handle_upload_stream, take))
 
     async def close(self) -> None:
         """Stop accepting files and discard those that were not published."""
         for service in self._services:
-            self._peers.stop_streams(service)
+            self._peers.stop_serving_streams(service)
         await self._staging.discard()
 
-    async def _serve(
+    async def _handle_upload_stream(
         self,
         take: Callable[[str, AsyncIterator[bytes]], Awaitable[None]],
         stream: trio.abc.HalfCloseableStream,
@@ -157,16 +159,16 @@ class FileReceiver:
             head += await stream.receive_some(MAX_HEADER_BYTES) or b"\n"
         name, _, first = head.partition(b"\n")
 
-        async def chunks() -> AsyncIterator[bytes]:
+        async def read_upload_chunks() -> AsyncIterator[bytes]:
             yield first
             while data := await stream.receive_some(MIB):
                 yield bytes(data)
 
-        async def run(node: str, body: JsonObject) -> JsonObject:
-            await take(name.decode(), chunks())
+        async def receive_upload(node: str, body: JsonObject) -> JsonObject:
+            await take(name.decode(), read_upload_chunks())
             return {}
 
-        await stream.send_all(json.dumps(await call_handler(run, "", {})).encode())
+        await stream.send_all(json.dumps(await call_handler(receive_upload, "", {})).encode())
         await stream.send_eof()
 
     async def _receive_image(self, id: str, chunks: AsyncIterator[bytes]) -> None:

@@ -82,7 +82,7 @@ def forecast(
     )
 
 
-class Load(Record):
+class MigrationLoad(Record):
     """The bytes that a migration has to send."""
 
     files: int
@@ -92,12 +92,12 @@ class Load(Record):
     """The size of that memory on the wire."""
 
     @property
-    def size(self) -> int:
+    def total_wire_bytes(self) -> int:
         return self.files + self.packed
 
 
 def estimate_duration(
-    load: Load, rate: Band, *, written: float = 0.0, limit: int = 0
+    load: MigrationLoad, rate: Band, *, written: float = 0.0, limit: int = 0
 ) -> tuple[float | None, ...]:
     """Return the best, likely and worst duration in seconds; None if it may not converge.
 

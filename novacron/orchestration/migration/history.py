@@ -21,12 +21,12 @@ from pydantic import Field, FiniteFloat
 from novacron.durable import write_atomically
 from novacron.errors import NetworkError
 from novacron.orchestration.containment import contained
-from novacron.orchestration.metrics.usage import Reading, Usage
+from novacron.orchestration.metrics.usage import Reading, UsageSampler
 from novacron.orchestration.migration.messages import MigrationRef
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Peers, UnknownRequestError
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import VmPower
 from novacron.stored import Stored
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.hypervisor import MIGRATED_HISTORY_FILE, Hypervisor
@@ -52,7 +52,7 @@ class ReplicaState(PeerMessage):
 
 
 class ReplicaStates(Protocol):
-    def last_round(self, id: str) -> ReplicaState | None: ...
+    def last_complete_round(self, id: str) -> ReplicaState | None: ...
 
     def inherit(self, id: str, state: ReplicaState | None) -> None:
         """Remember the replica state that a migrated VM's source reported; None forgets it."""
@@ -94,13 +94,13 @@ class _StoredHistory(Stored):
     history: VmHistory
 
 
-class HistoryCarrier:
+class VmHistoryTransfer:
     def __init__(
         self,
         inventory: Inventory,
         hypervisor: Hypervisor,
-        power: Power,
-        usage: Usage,
+        power: VmPower,
+        usage: UsageSampler,
         replicas: ReplicaStates,
         peers: Peers,
     ) -> None:
@@ -110,9 +110,9 @@ class HistoryCarrier:
         self._usage = usage
         self._replicas = replicas
         self._peers = peers
-        HISTORY.serve(peers, self._serve_history)
-        CONSOLE_LOG.serve(peers, self._serve_console_log)
-        inventory.observers.append(self._forget_departed)
+        HISTORY.serve(peers, self._receive_history)
+        CONSOLE_LOG.serve(peers, self._receive_console_log)
+        inventory.observers.append(self._forget_departed_replica)
 
     def _collect_history(
         self, id: str, guest: Guest | None, counters: dict[str, float]
@@ -151,21 +151,21 @@ class HistoryCarrier:
             id=vm.id,
             history=self._collect_history(vm.id, guest, counters),
             readings=readings,
-            graphs=_pack(await self._usage.export_history(vm.id)),
-            replica=self._replicas.last_round(vm.id),
+            graphs=_compress_to_base64(await self._usage.export_history(vm.id)),
+            replica=self._replicas.last_complete_round(vm.id),
         )
         await HISTORY.call(self._peers, move.node, request)
 
     async def _send_console_log(self, vm: Vm, move: Move) -> None:
         directory = self._hypervisor.directory(vm.id)
         content = await trio.to_thread.run_sync(
-            lambda: _pack(console_log.tail(directory, console_log.RETAINED_BYTES)),
+            lambda: _compress_to_base64(console_log.tail(directory, console_log.RETAINED_BYTES)),
             abandon_on_cancel=True,
         )
         request = ConsoleLogRequest(move=move.id, id=vm.id, content=content)
         await CONSOLE_LOG.call(self._peers, move.node, request)
 
-    def _forget_departed(self, before: Vm | None, after: Vm | None) -> None:
+    def _forget_departed_replica(self, before: Vm | None, after: Vm | None) -> None:
         if before is not None and after is None:
             self._replicas.inherit(before.id, None)
 
@@ -176,7 +176,7 @@ class HistoryCarrier:
             raise VmNotFoundError("the VM was deleted on the destination, or has migrated again")
         return move
 
-    async def _serve_history(self, node: str, request: HistoryRequest) -> Empty:
+    async def _receive_history(self, node: str, request: HistoryRequest) -> Empty:
         id, arriving = request.id, self._get_migration(node, request).state == "arriving"
         guest = self._power.running_guest(id)
         with contained("store the history of a migrated VM", self._inventory.vms[id].name):
@@ -188,11 +188,11 @@ class HistoryCarrier:
                 await self._store_history(id, request.history, guest)
             elif guest is not None and guest.carried_counters is not None:
                 # The rest may be late, and the VM restarted since: a new QEMU begins at zero.
-                await self._continue_counters(guest, request)
+                await self._carry_over_usage_counters(guest, request)
             await self._usage.import_history(id, _unpack(request.graphs))
         return Empty()
 
-    async def _continue_counters(self, guest: Guest, request: HistoryRequest) -> None:
+    async def _carry_over_usage_counters(self, guest: Guest, request: HistoryRequest) -> None:
         # A source that has restarted since may report less than it sent ahead.
         counters = dict(guest.carried_counters or {})
         for name, value in request.history.counters.items():
@@ -201,7 +201,7 @@ class HistoryCarrier:
         self._usage.continue_from(guest, request.readings)
         await self._store_history(guest.id, self._collect_history(guest.id, guest, counters), guest)
 
-    async def _serve_console_log(self, node: str, request: ConsoleLogRequest) -> Empty:
+    async def _receive_console_log(self, node: str, request: ConsoleLogRequest) -> Empty:
         self._get_migration(node, request)
         directory = self._hypervisor.directory(request.id)
         name = self._inventory.vms[request.id].name
@@ -224,7 +224,7 @@ class HistoryCarrier:
 
     async def _store_history(self, id: str, history: VmHistory, guest: Guest | None) -> None:
         content = (
-            _StoredHistory(process=_process_identity(guest), history=history)
+            _StoredHistory(process=_qemu_pid_and_start_time(guest), history=history)
             .model_dump_json()
             .encode()
         )
@@ -241,11 +241,13 @@ class HistoryCarrier:
         ]
         if not paths:
             return
-        for id, carried in (await trio.to_thread.run_sync(_read_histories, paths)).items():
+        for id, carried in (
+            await trio.to_thread.run_sync(_read_stored_vm_histories, paths)
+        ).items():
             guest = self._power.guests.get(id)
             if carried.process is None:
                 self._apply_history(id, carried.history, None)
-            elif carried.process == _process_identity(guest):
+            elif carried.process == _qemu_pid_and_start_time(guest):
                 self._apply_history(id, carried.history, guest)
 
 
@@ -277,11 +279,11 @@ async def _send_with_retries(
         log.warning(text, what, move.node_name, why, extra={"vm": vm.name})
 
 
-def _process_identity(guest: Guest | None) -> tuple[int, int] | None:
+def _qemu_pid_and_start_time(guest: Guest | None) -> tuple[int, int] | None:
     return (guest.process.pid, guest.process.started) if guest is not None else None
 
 
-def _read_histories(paths: Iterable[tuple[str, Path]]) -> dict[str, _StoredHistory]:
+def _read_stored_vm_histories(paths: Iterable[tuple[str, Path]]) -> dict[str, _StoredHistory]:
     found = {}
     for id, path in paths:
         # A restart of the VM deletes the file, and a power cut may have emptied it.
@@ -291,7 +293,7 @@ def _read_histories(paths: Iterable[tuple[str, Path]]) -> dict[str, _StoredHisto
     return found
 
 
-def _pack(data: bytes) -> str:
+def _compress_to_base64(data: bytes) -> str:
     return base64.b64encode(zlib.compress(data)).decode()
 
 

@@ -30,7 +30,7 @@ class ImageIndexer:
         """Periodically build the missing page indexes of images while this node has peers."""
         while True:
             await trio.sleep(POLL_INTERVAL_SECONDS)
-            if self._peers.all():
+            if self._peers.all_nodes():
                 await self.index_images()
 
     async def index_images(self) -> None:
@@ -40,7 +40,7 @@ class ImageIndexer:
             if image.kind == "disk" and image.id in used - self._seen:
                 self._seen.add(image.id)
                 try:
-                    await self._build_index(self._pools.get(image.pool), image)
+                    await self._build_page_index(self._pools.get(image.pool), image)
                 except (NovaCronError, OSError) as exc:
                     log.warning(
                         "cannot index image %s, so migrating its VMs will send more data: %s",
@@ -48,9 +48,9 @@ class ImageIndexer:
                         exc,
                     )
 
-    async def _build_index(self, pool: Pool, image: Image) -> None:
+    async def _build_page_index(self, pool: Pool, image: Image) -> None:
         if not await trio.to_thread.run_sync(page_index.exists, pool, image):
             await page_index.build(pool, image)
         if image.id not in self._inventory.images:
             # The image was deleted during indexing, which leaves this index behind.
-            await page_index.remove(pool, image)
+            await page_index.remove_page_index(pool, image)

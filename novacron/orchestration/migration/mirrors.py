@@ -17,14 +17,14 @@ def _mirrored_disks(vm: Vm, shared: Collection[str]) -> list[Disk]:
     return [disk for disk in writable_disks(vm) if disk.pool not in shared]
 
 
-def _state_nodes(vm: Vm, shared: Collection[str]) -> list[str]:
+def _state_file_block_nodes(vm: Vm, shared: Collection[str]) -> list[str]:
     return [file.node for file in state_files(vm) if file.pool not in shared]
 
 
 def exports_of(vm: Vm, shared: Collection[str]) -> dict[str, str]:
     """Return the QEMU block node of each NBD export that the destination serves, by name."""
     disks = {disk.name: f"disk-{disk.name}" for disk in _mirrored_disks(vm, shared)}
-    return disks | {node: node for node in _state_nodes(vm, shared)}
+    return disks | {node: node for node in _state_file_block_nodes(vm, shared)}
 
 
 async def mirrors_of(
@@ -48,4 +48,6 @@ async def mirrors_of(
                 remedy="restart the VM, or migrate it with --offline",
             )
         found.append(Mirror(disk.name, node, disk.name in changes_only))
-    return found + [Mirror(node, node, changes_only=False) for node in _state_nodes(vm, shared)]
+    return found + [
+        Mirror(node, node, changes_only=False) for node in _state_file_block_nodes(vm, shared)
+    ]

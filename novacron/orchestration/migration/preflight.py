@@ -8,14 +8,14 @@ from functools import partial
 
 from novacron.address import join_address
 from novacron.errors import NovaCronError
-from novacron.orchestration.migration.adaptation import Adaptation
+from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.messages import CheckResult, Refusal
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.shared_storage import pool_mismatch_error
 from novacron.orchestration.peers import encode_error
-from novacron.orchestration.vms.admission import Admission, Part, Purpose
+from novacron.orchestration.vms.admission import Part, Purpose, VmAdmission
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import VmPower
 from novacron.record import Record
 from novacron.text import format_size
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
@@ -38,19 +38,19 @@ class Check(Record):
     """Describes this host's side of the check."""
     error: NovaCronError | None
 
-    def result(self) -> CheckResult:
+    def to_peer_message(self) -> CheckResult:
         error = Refusal.model_validate(encode_error(self.error)) if self.error else None
         return CheckResult(part=self.part, text=self.text, error=error)
 
 
-class Preflight:
+class MigrationPreflight:
     def __init__(
         self,
         inventory: Inventory,
         pools: Pools,
         hypervisor: Hypervisor,
-        power: Power,
-        admission: Admission,
+        power: VmPower,
+        admission: VmAdmission,
     ) -> None:
         self._inventory = inventory
         self._pools = pools
@@ -59,16 +59,16 @@ class Preflight:
         self._admission = admission
 
     async def run(
-        self, offer: Offer, adaptation: Adaptation, *, files_received: bool = False
+        self, offer: Offer, adaptation: StorageMapping, *, files_received: bool = False
     ) -> list[Check]:
         """Run all migration checks, even after a failure; *files_received* need no more space."""
         vm = adaptation.local_vm()
-        parts: dict[Part, Callable[[Offer, Adaptation, Vm], Awaitable[str]]] = {
-            "node": self._check_node,
-            "processor": self._check_cpu,
-            "memory": self._check_memory,
-            "disks": partial(self._check_disks, files_received=files_received),
-            "network": self._check_network,
+        parts: dict[Part, Callable[[Offer, StorageMapping, Vm], Awaitable[str]]] = {
+            "node": self._check_vm_not_already_here,
+            "processor": self._check_cpu_compatible,
+            "memory": self._check_memory_size,
+            "disks": partial(self._check_disk_space, files_received=files_received),
+            "network": self._describe_published_ports,
         }
         refusals = await self._admission.dry_run(
             vm, Purpose.MIGRATE, runs=offer.runs_on_destination, saved_memory=offer.running
@@ -82,12 +82,14 @@ class Preflight:
                 found.append(Check(part, "", exc))
         return found
 
-    async def _check_node(self, offer: Offer, adaptation: Adaptation, vm: Vm) -> str:
+    async def _check_vm_not_already_here(
+        self, offer: Offer, adaptation: StorageMapping, vm: Vm
+    ) -> str:
         if vm.id in self._inventory.vms:
             raise VmConflictError(f"{vm.name} is already on this node")
         return "accepts VMs"
 
-    async def _check_cpu(self, offer: Offer, adaptation: Adaptation, vm: Vm) -> str:
+    async def _check_cpu_compatible(self, offer: Offer, adaptation: StorageMapping, vm: Vm) -> str:
         model = vm.cpu_model or CPU_MODEL
         if not offer.runs_on_destination:
             return f"{model} (not checked: the VM stays stopped)"
@@ -123,7 +125,7 @@ class Preflight:
                 text += "; vendors not compared: the source runs an older release"
         return text
 
-    async def _check_memory(self, offer: Offer, adaptation: Adaptation, vm: Vm) -> str:
+    async def _check_memory_size(self, offer: Offer, adaptation: StorageMapping, vm: Vm) -> str:
         needed = format_size(vm.memory_bytes)
         if not offer.runs_on_destination:
             return f"{needed} (not checked: the VM stays stopped)"
@@ -142,12 +144,12 @@ class Preflight:
         cpus = view["cpus_limit"] - view["cpus_committed"]
         return f"{needed} of {format_size(free)}, {vm.cpus} of {cpus} vCPUs"
 
-    async def _check_disks(
-        self, offer: Offer, adaptation: Adaptation, vm: Vm, *, files_received: bool
+    async def _check_disk_space(
+        self, offer: Offer, adaptation: StorageMapping, vm: Vm, *, files_received: bool
     ) -> str:
         await self._check_storage(offer, adaptation, vm)
         files = () if files_received else adaptation.snapshot_files()
-        kept = [(adaptation.pool(file.pool), file.size_bytes) for file in files]
+        file_sizes = [(adaptation.pool(file.pool), file.size_bytes) for file in files]
         sizes = adaptation.disk_bytes()
         found = []
         for name in sorted(transfer.owned_pools(vm)):
@@ -155,14 +157,14 @@ class Preflight:
                 found.append(f"disks in shared pool {name} are not copied")
                 continue
             size = sum(sizes.get(one.id, 0) for one in vm.disks if one.pool == name)
-            size += sum(size for pool, size in kept if pool == name)
+            size += sum(size for pool, size in file_sizes if pool == name)
             pool = self._pools.get(name)
             await self._pools.require_space(pool, size, vm.name)
             free = (await self._pools.space(pool)).free_bytes
             found.append(f"{format_size(size)} of {format_size(free)} in pool {name}")
         return ", ".join(found)
 
-    async def _check_storage(self, offer: Offer, adaptation: Adaptation, vm: Vm) -> None:
+    async def _check_storage(self, offer: Offer, adaptation: StorageMapping, vm: Vm) -> None:
         """Check that shared pools contain the VM's files, and that target pools do not."""
         if vm.id in self._inventory.vms:
             return  # The node check rejects this case, and the files are this node's.
@@ -175,9 +177,11 @@ class Preflight:
             raise pool_mismatch_error(missing.pool)
         for pool in map(self._pools.get, sorted(owned - stays)):
             if await transfer.has_files(self._pools, pool, vm.id):
-                raise transfer.occupied_error(pool, vm)
+                raise transfer.vm_files_already_exist_error(pool, vm)
 
-    async def _check_network(self, offer: Offer, adaptation: Adaptation, vm: Vm) -> str:
+    async def _describe_published_ports(
+        self, offer: Offer, adaptation: StorageMapping, vm: Vm
+    ) -> str:
         ports = [port for nic in vm.nics for port in nic.publish]
         named = ", ".join(join_address(port.host_address, port.host_port) for port in ports)
         if not ports:

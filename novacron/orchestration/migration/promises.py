@@ -15,20 +15,20 @@ from novacron.orchestration.requests import MigrateVm
 from novacron.vm.errors import VmConflictError
 
 
-def build_promise(request: MigrateVm, plan: JsonObject, asked_at: float) -> Promise:
+def build_promise(request: MigrateVm, plan: JsonObject, requested_at: float) -> Promise:
     """Return the deadline and rate promise to store with a migration task.
 
     Raises VmConflictError if the deadline cannot be met even in the best case.
     """
-    within, low = request.deadline_seconds, plan["seconds_low"]
-    if within is not None and low is not None and low > within:
+    deadline_seconds, low = request.deadline_seconds, plan["seconds_low"]
+    if deadline_seconds is not None and low is not None and low > deadline_seconds:
         raise VmConflictError(
-            f"cannot migrate {plan['vm']} to {plan['node']} within {round(within, 1):g} s",
+            f"cannot migrate {plan['vm']} to {plan['node']} within {round(deadline_seconds, 1):g} s",
             why=f"the migration takes about {math.ceil(low)} s at best",
             remedy="set a later deadline, or migrate without one",
         )
     return Promise(
-        deadline_at=None if within is None else asked_at + within,
+        deadline_at=None if deadline_seconds is None else requested_at + deadline_seconds,
         floor_bps=request.floor_bps,
         promised=bool(plan["promised"]),
         seconds_low=low,
@@ -42,13 +42,13 @@ def reserve_bandwidth(
     peers: Peers, move: str, vm_name: str, arguments: Migrate
 ) -> Iterator[MigrationFlow]:
     """Allocate a share of the link to a migration's streams for the duration of the block."""
-    given = arguments.promise or Promise()
+    promise = arguments.promise or Promise()
     flow = MigrationFlow(
         arguments.node,
         vm_name,
-        size_bytes=given.wire_bytes,
-        deadline_at=given.deadline_at,
-        floor_bps=given.floor_bps,
+        size_bytes=promise.wire_bytes,
+        deadline_at=promise.deadline_at,
+        floor_bps=promise.floor_bps,
     )
     with (
         peers.pba.register_migration(move, flow)
@@ -58,10 +58,10 @@ def reserve_bandwidth(
         yield flow
 
 
-def promise_outcome(given: Promise | None, flow: MigrationFlow) -> JsonObject:
+def promise_outcome(promise: Promise | None, flow: MigrationFlow) -> JsonObject:
     """Return the promised and measured figures for a finished migration's result."""
-    if given is None:
+    if promise is None:
         return {}
     early = None if flow.deadline_at is None else round(flow.deadline_at - time.time(), 3)
     measured = {"early_seconds": early, "rate_bps": round(flow.mean_bps())}
-    return {"promise": given.model_dump(mode="json") | measured}
+    return {"promise": promise.model_dump(mode="json") | measured}

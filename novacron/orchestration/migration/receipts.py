@@ -23,11 +23,11 @@ class _Receipt(Stored):
     at: float
 
 
-class Receipts:
+class MigrationReceipts:
     def __init__(self, records: HostRecords) -> None:
         self._records = records
 
-    async def has(self, move: str) -> bool:
+    async def has_receipt(self, move: str) -> bool:
         # Check only the key: ignoring a corrupt receipt would let the VM run twice.
         return move in await self._records.ids(KIND)
 
@@ -36,7 +36,7 @@ class Receipts:
         receipt = _Receipt(move=move, at=time.time())
         await self._records.apply(*changes, Put(KIND, move, None, receipt.model_dump_json()))
 
-    async def prune(self) -> None:
+    async def delete_oldest(self) -> None:
         receipts, _ = await load_records(self._records, KIND, _Receipt, "migration")
         surplus = sorted(receipts, key=lambda receipt: receipt.at)[:-MAX_RECEIPTS]
         if surplus:

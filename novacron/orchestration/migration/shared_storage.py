@@ -8,7 +8,7 @@ import secrets
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.migration.files import send_bytes
+from novacron.orchestration.migration.files import send_file_content
 from novacron.orchestration.migration.messages import (
     FOUND,
     OFFER,
@@ -56,7 +56,7 @@ class SharedStorage:
         same: dict[str, str] = {}
         try:
             for pool in pools:
-                if names := await self._probe(node, pool):
+                if names := await self._probe_pool_sharing(node, pool):
                     same[pool.name] = pool.name if pool.name in names else names[0]
         except UnknownRequestError:
             same = {
@@ -68,7 +68,7 @@ class SharedStorage:
         declared = tuple(pool.name for pool in pools if pool.shared)
         return offer.model_copy(update={"shared": declared, "same_storage": same})
 
-    async def _probe(self, node: Node, pool: Pool) -> tuple[str, ...]:
+    async def _probe_pool_sharing(self, node: Node, pool: Pool) -> tuple[str, ...]:
         try:
             return await self._sharing.probe(node.id, pool.name)
         except UnknownRequestError:
@@ -99,7 +99,7 @@ class SharedStorage:
         self.probing.add(offer.move)
         try:
             await OFFER.call(self._peers, node.id, offer)
-            await send_bytes(self._peers, node.id, offer.move, file, content)
+            await send_file_content(self._peers, node.id, offer.move, file, content)
             # Creating a file in that directory drops what an NFS client has cached of it.
             async with probes.temporary_probe(self._pools, pool):
                 same = await transfer.is_staged(self._pools, pool, name)

@@ -27,8 +27,8 @@ from novacron.orchestration.migration import metrics, promises
 from novacron.orchestration.migration.destination_watch import DestinationWatch, watch_destination
 from novacron.orchestration.migration.dry_run import dry_run, estimate_load
 from novacron.orchestration.migration.files import files_to_send, send_image, send_snapshots
-from novacron.orchestration.migration.forecast import Load
-from novacron.orchestration.migration.history import HistoryCarrier
+from novacron.orchestration.migration.forecast import MigrationLoad
+from novacron.orchestration.migration.history import VmHistoryTransfer
 from novacron.orchestration.migration.messages import (
     FOUND,
     LEAVING,
@@ -52,13 +52,13 @@ from novacron.orchestration.peers import Node, Peers, memory_window_bytes
 from novacron.orchestration.pools.sharing import PoolSharing
 from novacron.orchestration.requests import MigrateVm
 from novacron.orchestration.spec_versions import check_spec_supported
-from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.vms.admission import VmAdmission
 from novacron.orchestration.vms.exports import check_not_exporting
 from novacron.orchestration.vms.inventory import Inventory, images_of
-from novacron.orchestration.vms.power import Power, check_not_handed_over
+from novacron.orchestration.vms.power import VmPower, check_not_handed_over
 from novacron.orchestration.vms.power_commands import StartTask
-from novacron.orchestration.vms.provisioner import Provisioner
-from novacron.orchestration.vms.restores import Restores
+from novacron.orchestration.vms.provisioner import VmProvisioner
+from novacron.orchestration.vms.restores import VmRestores
 from novacron.stored import new_id
 from novacron.tasks.progress import PrecopyEstimator
 from novacron.tasks.queue import Task, TaskContext, Tasks
@@ -94,14 +94,14 @@ class MigrationSource:
         inventory: Inventory,
         pools: Pools,
         hypervisor: Hypervisor,
-        power: Power,
+        power: VmPower,
         tasks: Tasks,
-        provisioner: Provisioner,
-        restores: Restores,
-        admission: Admission,
+        provisioner: VmProvisioner,
+        restores: VmRestores,
+        admission: VmAdmission,
         peers: Peers,
         pool_sharing: PoolSharing,
-        history: HistoryCarrier,
+        history: VmHistoryTransfer,
         node_name: str,
     ) -> None:
         self._inventory = inventory
@@ -116,22 +116,22 @@ class MigrationSource:
         self._history = history
         self._node_name = node_name
         self._storage = SharedStorage(pools, peers, pool_sharing)
-        tasks.register(Migrate, self._migrate)
+        tasks.register(Migrate, self._run_migration_task)
         tasks.register(Settle, self._resolve_handover, despite_rollback=True)
         tasks.register_undo(Stay, self._roll_back_migration)
         self._migrations: dict[str, VmError | None] = {}
         """Active migrations by id, each with the error that its destination reported, if any."""
-        LEAVING.serve(peers, self._serve_leaving)
+        LEAVING.serve(peers, self._handle_status_query)
 
     async def migrate(self, params: MigrateVm, caller: str, *, drained: bool = False) -> Task:
         """Validate a migration request and queue its task. A refusal changes nothing."""
-        asked_at = time.time()
+        requested_at = time.time()
         vm = self._inventory.find_vm(params.vm)
         check_not_handed_over(vm)
-        node = await self._peers.find(params.to)
+        node = await self._peers.find_node(params.to)
         was_busy = bool(self._tasks.busy(vm.id))
         try:
-            await self._check_feasible(vm, node, offline=params.offline)
+            await self._check_migration_possible(vm, node, offline=params.offline)
         except (VmError, OSError) as exc:
             # A task may have deleted the files or ended the QEMU that were being checked. The migration
             # checks again when it runs.
@@ -141,7 +141,7 @@ class MigrationSource:
         promise = None
         if params.deadline_seconds or params.floor_bps:
             promise = promises.build_promise(
-                params, await self.dry_run(params, patient=False), asked_at
+                params, await self.dry_run(params, patient=False), requested_at
             )
         arguments = Migrate(
             id=vm.id,
@@ -155,7 +155,7 @@ class MigrationSource:
         )
         return await self._tasks.enqueue(arguments, vm.name, caller=caller, holds=[vm.id])
 
-    async def _check_feasible(self, vm: Vm, node: Node, *, offline: bool) -> None:
+    async def _check_migration_possible(self, vm: Vm, node: Node, *, offline: bool) -> None:
         offer = await self._describe_vm(vm, node, offline=offline)
         try:
             offer = await self._storage.add_shared_pools(offer, node)
@@ -168,21 +168,21 @@ class MigrationSource:
 
     async def plan(self, params: MigrateVm) -> Node:
         """Return the destination node if it would accept the VM now; otherwise raise its error."""
-        _, node, offer = await self._resolve_offer(params)
+        _, node, offer = await self._offer_for_request(params)
         await self._send_offer(node, offer, dry_run=True)
         return node
 
     async def dry_run(self, params: MigrateVm, *, patient: bool = True) -> JsonObject:
         """Check whether a migration is possible, and estimate its size and duration."""
-        vm, node, offer = await self._resolve_offer(params)
+        vm, node, offer = await self._offer_for_request(params)
         guest = self._power.guests.get(vm.id) if offer.running else None
         return await dry_run(
             self._peers, self._hypervisor, params, node, offer, guest, patient=patient
         )
 
-    async def estimate_load(self, params: MigrateVm) -> Load:
+    async def estimate_load(self, params: MigrateVm) -> MigrationLoad:
         """Return the bytes that a migration would send."""
-        vm, node, offer = await self._resolve_offer(params)
+        vm, node, offer = await self._offer_for_request(params)
         response, _ = await self._send_offer(node, offer, dry_run=True, report=True)
         guest = self._power.guests.get(vm.id)
         return await estimate_load(self._hypervisor, node, offer, response, guest)
@@ -195,12 +195,12 @@ class MigrationSource:
         response = await OFFER.call(self._peers, node.id, request)
         return response, files_to_send(offer, response, node.name)
 
-    async def _resolve_offer(self, params: MigrateVm) -> tuple[Vm, Node, Offer]:
+    async def _offer_for_request(self, params: MigrateVm) -> tuple[Vm, Node, Offer]:
         vm = self._inventory.find_vm(params.vm)
-        node = await self._peers.find(params.to)
-        return vm, node, await self._build_offer(vm, node, offline=params.offline)
+        node = await self._peers.find_node(params.to)
+        return vm, node, await self._build_migration_offer(vm, node, offline=params.offline)
 
-    async def _build_offer(self, vm: Vm, node: Node, *, offline: bool) -> Offer:
+    async def _build_migration_offer(self, vm: Vm, node: Node, *, offline: bool) -> Offer:
         offer = await self._describe_vm(vm, node, offline=offline)
         return await self._storage.add_shared_pools(offer, node)
 
@@ -264,7 +264,7 @@ class MigrationSource:
             if (index := await transfer.page_index(self._pools, image))
         }
 
-    async def _serve_leaving(self, node: str, request: LeavingRequest) -> LeavingResponse:
+    async def _handle_status_query(self, node: str, request: LeavingRequest) -> LeavingResponse:
         if request.move in self._migrations and (id := request.damaged):
             image = self._inventory.images.get(id)
             self._migrations[request.move] = VmError(
@@ -275,7 +275,7 @@ class MigrationSource:
         under_way = request.move in self._migrations or request.move in self._storage.probing
         return LeavingResponse(under_way=under_way)
 
-    async def _migrate(self, task: TaskContext, arguments: Migrate) -> None:
+    async def _run_migration_task(self, task: TaskContext, arguments: Migrate) -> None:
         move = new_id()
         self._migrations[move] = None
         try:
@@ -318,7 +318,7 @@ class MigrationSource:
         await task.record_undo(Stay(id=vm.id, move=move, stopped=stopped))
         if arguments.offline and not stopped:
             # Check again after queueing, so that no guest is shut down for a refused migration.
-            trial = await self._build_offer(vm, node, offline=True)
+            trial = await self._build_migration_offer(vm, node, offline=True)
             await self._send_offer(node, trial, dry_run=True)
             task.progress("waiting for the guest to shut down")
             await self._power.stop(
@@ -326,7 +326,7 @@ class MigrationSource:
             )
             stopped = True
             await task.record_undo(Stay(id=vm.id, move=move, stopped=stopped))
-        offer = await self._build_offer(vm, node, offline=stopped)
+        offer = await self._build_migration_offer(vm, node, offline=stopped)
         offer = offer.model_copy(update={"move": move.id, "drained": arguments.drained})
         accepted, files = await self._send_offer(node, offer)
         for image in offer.images:
@@ -388,14 +388,16 @@ class MigrationSource:
                 memory = self._sending_memory(task, guest, node, move, terms, indexes, flow)
                 result |= await sending.enter_async_context(memory)
             # From here on the destination may own the VM, so only its response counts.
-            watch.stop()
+            watch.stop_watching()
             # Record the handover first, so that even a restarted source does not run the VM.
             await self._inventory.modify(vm.id, partial(_mark_handed_over, offer, move))
-            asked_at = trio.current_time()
+            requested_at = trio.current_time()
             take = TakeRequest(move=move.id, id=vm.id, goes_on=held)
             taken = await TAKE.call(self._peers, node.id, take)
             if not stopped:
-                resumed_at = asked_at + (taken.goes_on_after or trio.current_time() - asked_at)
+                resumed_at = requested_at + (
+                    taken.goes_on_after or trio.current_time() - requested_at
+                )
                 downtime = resumed_at - guest.stopped_at if held else 0.0
                 result["downtime_seconds"] = round(downtime, 3)
                 result["memory_seconds"] = round(resumed_at - memory_began, 3)
@@ -449,7 +451,7 @@ class MigrationSource:
                 text += f", guest throttled by {rounds.slowed_percent} %"
             task.progress(text, done, rounds.total_bytes, "bytes", speed)
 
-        async def poll_found_pages(read: int) -> int:
+        async def poll_pages_read_from_images(read: int) -> int:
             request = FoundRequest(move=move.id, read=read)
             return (await FOUND.call(self._peers, node.id, request)).read
 
@@ -462,16 +464,20 @@ class MigrationSource:
             async with (
                 stream,
                 guest_memory.send_memory(
-                    stream, budget, terms.limit_bps, indexes, poll_found_pages if indexes else None
-                ) as passage,
+                    stream,
+                    budget,
+                    terms.limit_bps,
+                    indexes,
+                    poll_pages_read_from_images if indexes else None,
+                ) as memory_stream,
             ):
                 try:
-                    await migration.send(guest, passage, terms, report_progress)
+                    await migration.send(guest, memory_stream, terms, report_progress)
                     await mirroring.complete_mirrors(guest)
                     await migration.finish(guest)
                 finally:
-                    metrics.BYTES.inc("memory", by=passage.counts().wire_bytes)
-                counts = passage.counts()
+                    metrics.BYTES.inc("memory", by=memory_stream.page_counts().wire_bytes)
+                counts = memory_stream.page_counts()
                 yield {"sent_bytes": counts.wire_bytes, "pages": counts._asdict()}
 
     async def _roll_back_migration(self, step: Stay) -> None:
@@ -489,9 +495,9 @@ class MigrationSource:
         with contextlib.suppress(NovaCronError), trio.move_on_after(RETRY_SECONDS):
             request = MigrationRef(move=step.move.id, id=step.id)
             await WITHDRAW.call(self._peers, step.move.node, request)
-        await self._resume(vm, stopped=step.stopped)
+        await self._resume_vm_on_source(vm, stopped=step.stopped)
 
-    async def _resume(self, vm: Vm, *, stopped: bool) -> None:
+    async def _resume_vm_on_source(self, vm: Vm, *, stopped: bool) -> None:
         if stopped:
             # QEMU was started only to serve the disks.
             await self._power.stop(vm, force=True, timeout_seconds=0)
@@ -519,7 +525,7 @@ class MigrationSource:
             await task.commit()  # An earlier task has settled it.
             return
         try:
-            taken = await self._ask_whether_taken(task, vm, move)
+            taken = await self._ask_if_destination_has_vm(task, vm, move)
         except trio.Cancelled:
             if task.cancelled:
                 metrics.MIGRATIONS.inc("cancelled")
@@ -534,7 +540,7 @@ class MigrationSource:
         await self._reclaim_vm(arguments)
         await task.commit(result={"id": vm.id, "name": vm.name, "node": ""})
 
-    async def _ask_whether_taken(self, task: TaskContext, vm: Vm, move: Move) -> bool:
+    async def _ask_if_destination_has_vm(self, task: TaskContext, vm: Vm, move: Move) -> bool:
         since = time.strftime("%H:%M:%S")
         request = MigrationRef(move=move.id, id=vm.id)
         while True:
@@ -559,7 +565,7 @@ class MigrationSource:
         vm = await self._inventory.update(arguments.id, move=None, generation=generation)
         # QEMU may have exited, e.g. if this host rebooted.
         stopped = arguments.stopped or recovered or vm.id not in self._power.guests
-        await self._resume(vm, stopped=stopped)
+        await self._resume_vm_on_source(vm, stopped=stopped)
 
     async def _was_recovered(self, vm: Vm) -> bool:
         """Return whether the VM's shared pool shows a later owner, or is unreadable.

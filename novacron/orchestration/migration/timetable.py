@@ -24,7 +24,7 @@ async def slow_link_nodes(peers: Peers, nodes: Iterable[str], size: int) -> set[
     return {node for node, band in known.items() if band.high * SLOW_LINK_FACTOR < best}
 
 
-class Timetable:
+class DrainTimeEstimator:
     """Estimates the migration times of a drain plan, ignoring dirty rates (1 s each to measure)."""
 
     def __init__(self, peers: Peers, migration: MigrationSource) -> None:
@@ -32,7 +32,7 @@ class Timetable:
         self._migration = migration
         self._probed: dict[str, Band] = {}
 
-    async def estimate(self, vm: str, node: Node | None) -> JsonObject:
+    async def estimate_vm_migration(self, vm: str, node: Node | None) -> JsonObject:
         unknown = {"seconds_low": None, "seconds_high": None}
         if node is None:
             return unknown
@@ -40,7 +40,9 @@ class Timetable:
             load = await self._migration.estimate_load(MigrateVm(vm=vm, to=node.id))
             band = self._probed.get(node.id)
             if band is None:
-                band, predicted = await link_band(self._peers, node.id, load.size, patient=False)
+                band, predicted = await link_band(
+                    self._peers, node.id, load.total_wire_bytes, patient=False
+                )
                 if not predicted:
                     self._probed[node.id] = band
         except NovaCronError:  # e.g. an older release; the plan is valid without times

@@ -49,7 +49,7 @@ class NodeEvidence:
         """Return the identity that any connected peer has for *pool*, or an empty string."""
         identities: list[str] = []
 
-        async def query(node: str) -> None:
+        async def query_pool_identity(node: str) -> None:
             # A node that is down or runs an older release is no evidence either way.
             with contextlib.suppress(NovaCronError):
                 response = await POOL_IDENTITY.call(self._peers, node, IdentityRequest(pool=pool))
@@ -60,5 +60,5 @@ class NodeEvidence:
         with trio.move_on_after(PEER_TIMEOUT_SECONDS):
             async with trio.open_nursery() as nursery:
                 for node in self._peers.round_trips():
-                    nursery.start_soon(query, node)
+                    nursery.start_soon(query_pool_identity, node)
         return identities[0] if identities else ""

@@ -37,7 +37,7 @@ class _Proof(Stored):
     node_stamp: str = ""
 
 
-class SharingProofs:
+class PoolSharingProofs:
     def __init__(
         self, records: HostRecords, pools: Pools, sharing: PoolSharing, peers: Peers
     ) -> None:
@@ -49,7 +49,9 @@ class SharingProofs:
     async def mismatch_reason(self, pool: Pool, node: str, node_stamp: str) -> str:
         """Return why *pool* may be only a copy of the storage of *node*, or an empty string."""
         own_stamp = self._pools.stamp(pool)
-        proofs = {one.node: one for one in await self._load(pool) if one.own_stamp == own_stamp}
+        proofs = {
+            one.node: one for one in await self._load_proofs(pool) if one.own_stamp == own_stamp
+        }
         if OPERATOR in proofs:
             return ""
         if (proof := proofs.get(node)) is not None and proof.node_stamp == node_stamp:
@@ -62,13 +64,15 @@ class SharingProofs:
         """Record the operator's confirmation that *pool* is shared, until a probe disproves it."""
         if pool.shared:
             stamp = self._pools.stamp(pool)
-            await self._save(_Proof(pool=pool.name, node=OPERATOR, shared=True, own_stamp=stamp))
+            await self._save_proof(
+                _Proof(pool=pool.name, node=OPERATOR, shared=True, own_stamp=stamp)
+            )
 
     async def run(self, nodes: Callable[[], Collection[str]]) -> None:
         """Periodically renew the proofs for *nodes*, whose VMs this node may take over."""
         due: dict[tuple[str, str], float] = {}
 
-        async def renew(pool: Pool, node: str) -> None:
+        async def renew_sharing_proof(pool: Pool, node: str) -> None:
             delay_seconds = RETRY_SECONDS
             # If the node is down or runs an older release, the last proof stays.
             with contextlib.suppress(NovaCronError):
@@ -83,7 +87,7 @@ class SharingProofs:
                         eligible = pool.shared and self._pools.status(pool).state == "available"
                         if eligible and trio.current_time() >= due.get((pool.name, node), 0.0):
                             due[pool.name, node] = float("inf")
-                            nursery.start_soon(renew, pool, node)
+                            nursery.start_soon(renew_sharing_proof, pool, node)
                 await trio.sleep(POLL_INTERVAL_SECONDS)
 
     async def prove(self, pool: Pool, node: str) -> bool:
@@ -96,14 +100,14 @@ class SharingProofs:
         proof = _Proof(
             pool=pool.name, node=node, shared=shared, own_stamp=own_stamp, node_stamp=theirs.stamp
         )
-        await self._save(proof)
+        await self._save_proof(proof)
         return shared
 
-    async def _load(self, pool: Pool) -> list[_Proof]:
+    async def _load_proofs(self, pool: Pool) -> list[_Proof]:
         proofs, _ = await load_records(self._records, KIND, _Proof, "pool")
         return [proof for proof in proofs if proof.pool == pool.name]
 
-    async def _save(self, proof: _Proof) -> None:
+    async def _save_proof(self, proof: _Proof) -> None:
         put = Put(KIND, f"{proof.pool}/{proof.node}", None, proof.model_dump_json())
         overruled = [] if proof.shared else [Remove(KIND, f"{proof.pool}/{OPERATOR}")]
         await self._records.apply(put, *overruled)

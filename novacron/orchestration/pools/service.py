@@ -10,7 +10,7 @@ import trio
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.peers import Peers
-from novacron.orchestration.pools.proofs import SharingProofs
+from novacron.orchestration.pools.proofs import PoolSharingProofs
 from novacron.orchestration.pools.sharing import PoolSharing
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
@@ -35,7 +35,7 @@ class PoolService:
         overlays: Overlays,
         trash: TrashStore,
         sharing: PoolSharing,
-        proofs: SharingProofs,
+        proofs: PoolSharingProofs,
         peers: Peers,
         fence: Fence,
     ) -> None:
@@ -49,34 +49,34 @@ class PoolService:
         self._peers = peers
         self._fence = fence
 
-    async def views(self) -> list[JsonObject]:
-        return [await self._view(pool) for pool in self._pools.all()]
+    async def describe_pools(self) -> list[JsonObject]:
+        return [await self._describe_pool(pool) for pool in self._pools.all()]
 
     async def accept(self, name: str) -> JsonObject:
         """Accept the pool's current directory as its storage. Raises VmError."""
         pool = self._pools.get(name)
         await self._pools.accept(pool)
         await self._proofs.accept(pool)
-        return await self._view(pool)
+        return await self._describe_pool(pool)
 
     async def check(self, name: str | None = None, *, repair: bool = False) -> JsonObject:
         """Compare the files in one pool, or all, with the records. Raises VmNotFoundError."""
         reported: list[tuple[Finding, bool]] = []
         for pool in [self._pools.get(name)] if name else self._pools.all():
-            findings = left = await self._findings(pool)
+            findings = left = await self._find_confirmed_problems(pool)
             if repair and findings:
-                await self._repair(pool, findings)
-                left = await self._findings(pool)
+                await self._trash_orphans_and_merge(pool, findings)
+                left = await self._find_confirmed_problems(pool)
             reported += [
                 (one, one not in left and not (repair and self._tasks.busy(one.owner)))
                 for one in dict.fromkeys(findings + left)
             ]
         return {
             "clean": all(repaired for _, repaired in reported),
-            "findings": [self._finding_view(*one) for one in reported],
+            "findings": [self._finding_as_json(*one) for one in reported],
         }
 
-    async def _view(self, pool: Pool) -> JsonObject:
+    async def _describe_pool(self, pool: Pool) -> JsonObject:
         view: JsonObject = {"size_bytes": None, "free_bytes": None, "why": ""}
         try:
             view.update((await self._pools.space(pool))._asdict())
@@ -92,25 +92,25 @@ class PoolService:
             **view,
         }
 
-    def _finding_view(self, finding: Finding, repaired: bool) -> JsonObject:
+    def _finding_as_json(self, finding: Finding, repaired: bool) -> JsonObject:
         view = finding._asdict()
         vm = self._inventory.vms.get(view.pop("owner"))
         return {**view, "vm": vm.name if vm else None, "repaired": repaired}
 
-    async def _findings(self, pool: Pool) -> list[Finding]:
+    async def _find_confirmed_problems(self, pool: Pool) -> list[Finding]:
         try:
             await self._pools.require_present([pool.name])
-            if not (first := await self._scan(pool)):
+            if not (first := await self._compare_files_with_records(pool)):
                 return []
             found = await self._without_foreign(pool, first)
             # A task may have started and ended during the scan: only what both scans find counts.
-            second = set(await self._scan(pool))
+            second = set(await self._compare_files_with_records(pool))
             await self._pools.require_present([pool.name])
         except PoolUnavailableError as exc:
             return [Finding(pool.name, "absent", "", "", exc.why, exc.remedy)]
         return [finding for finding in found if finding in second]
 
-    async def _scan(self, pool: Pool) -> list[Finding]:
+    async def _compare_files_with_records(self, pool: Pool) -> list[Finding]:
         inventory = self._inventory
         vms, images, claimed = dict(inventory.vms), dict(inventory.images), self._busy_ids_text()
         findings = await self._pools.in_thread(
@@ -153,7 +153,7 @@ class PoolService:
                 one
                 for one in unowned
                 if one.file.startswith("images/")
-                and await driver_for(self._pools, pool.name).image_users(one.file)
+                and await driver_for(self._pools, pool.name).vms_using_image(one.file)
             }
         return [one for one in findings if one not in foreign]
 
@@ -170,7 +170,7 @@ class PoolService:
         """Return whether another node may share *pool*, even if vm.shared_pools omits it."""
         if pool.shared or pool.name == LOCAL:
             return pool.shared
-        for node in self._peers.all():
+        for node in self._peers.all_nodes():
             try:
                 if await self._sharing.probe(node.id, pool.name):
                     return True
@@ -178,7 +178,7 @@ class PoolService:
                 return True
         return False
 
-    async def _repair(self, pool: Pool, findings: list[Finding]) -> None:
+    async def _trash_orphans_and_merge(self, pool: Pool, findings: list[Finding]) -> None:
         if orphans := [one.file for one in findings if one.kind == "orphan"]:
             await self._trash.add_orphans(pool.name, orphans)
         unmerged = [one.owner for one in findings if one.kind == "unmerged"]

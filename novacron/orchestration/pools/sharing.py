@@ -49,8 +49,8 @@ class PoolSharing:
     def __init__(self, pools: Pools, peers: Peers) -> None:
         self._pools = pools
         self._peers = peers
-        POOL_IDENTITY.serve(peers, self._serve_identity)
-        POOL_PROBE.serve(peers, self._serve_probe)
+        POOL_IDENTITY.serve(peers, self._serve_pool_identity)
+        POOL_PROBE.serve(peers, self._find_pools_with_probe_file)
 
     async def probe(self, node: str, pool: str) -> tuple[str, ...]:
         """Return the pools of *node* that are the same storage as *pool*, using a probe file.
@@ -65,7 +65,7 @@ class PoolSharing:
             )
         return response.pools
 
-    async def _serve_identity(self, node: str, request: IdentityRequest) -> IdentityResponse:
+    async def _serve_pool_identity(self, node: str, request: IdentityRequest) -> IdentityResponse:
         for pool in self._pools.all():
             if pool.name == request.pool and pool.shared:
                 return IdentityResponse(
@@ -73,17 +73,17 @@ class PoolSharing:
                 )
         return IdentityResponse()
 
-    async def _serve_probe(self, node: str, request: ProbeRequest) -> ProbeResponse:
+    async def _find_pools_with_probe_file(self, node: str, request: ProbeRequest) -> ProbeResponse:
         found: list[str] = []
 
-        async def search(pool: Pool) -> None:
+        async def look_for_probe_file(pool: Pool) -> None:
             with contextlib.suppress(PoolUnavailableError):
                 if await self._pools.in_thread(pool, partial(probes.probe_exists, request.probe)):
                     found.append(pool.name)
 
         async with trio.open_nursery() as nursery:
             for pool in self._pools.all():
-                nursery.start_soon(search, pool)
+                nursery.start_soon(look_for_probe_file, pool)
         # After the search: a pool's first check clears incoming/, which may delete the probe.
         await self._pools.require_present(
             {pool.name for pool in self._pools.all()} & {request.pool}

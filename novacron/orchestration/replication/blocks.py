@@ -39,32 +39,34 @@ def describe_failure(failure: Exception) -> str:
     return str(failure) or "connection lost"
 
 
-class Sender:
+class ReplicaSender:
     def __init__(self, stream: trio.abc.Stream) -> None:
         self._stream = stream
         self.sent_bytes = 0
 
     async def send(self, number: int, view: DiskView) -> None:
         """Send the blocks of one disk that the replica lacks."""
-        for span in _split_range(0, view.size_bytes, nbd.MAX_RANGE_BYTES):
+        for span in _split_byte_range(0, view.size_bytes, nbd.MAX_RANGE_BYTES):
             for offset, length, flags in await view.export.extents(*span):
                 if not view.tracked and flags & nbd.ZERO:
                     await self._send_frame(_ZEROES, number, offset, length)
                 elif not view.tracked or flags & nbd.DIRTY:
-                    for piece in _split_range(offset, length, READ_BYTES):
-                        await self._send_range(number, view, *piece)
+                    for piece in _split_byte_range(offset, length, READ_BYTES):
+                        await self._send_changed_blocks(number, view, *piece)
 
     async def end(self) -> None:
         """End the replication round and wait until the receiver has stored it durably."""
         await self._send_frame(_END, 0, 0, 0)
         await _receive_exactly(self._stream, len(_END))
 
-    async def _send_range(self, number: int, view: DiskView, offset: int, length: int) -> None:
+    async def _send_changed_blocks(
+        self, number: int, view: DiskView, offset: int, length: int
+    ) -> None:
         if not view.tracked:
             # Request the digests first, so that both sides read in parallel.
             await self._send_frame(_COMPARE, number, offset, length)
         data = await view.export.read(offset, length)
-        kinds = await trio.to_thread.run_sync(_classify_blocks, data)
+        kinds = await trio.to_thread.run_sync(_classify_zero_or_data_blocks, data)
         if not view.tracked:
             own = await trio.to_thread.run_sync(_block_digests, data)
             theirs = await _receive_exactly(self._stream, len(own) * _DIGEST_BYTES)
@@ -123,7 +125,7 @@ async def receive(
 
 
 async def confirm(stream: trio.abc.Stream) -> None:
-    """Send the confirmation that :meth:`Sender.end` waits for."""
+    """Send the confirmation that :meth:`ReplicaSender.end` waits for."""
     await stream.send_all(_END)
 
 
@@ -132,7 +134,7 @@ async def _receive_exactly(stream: trio.abc.Stream, count: int) -> bytes:
         return await nbd.receive_exactly(stream, count)
 
 
-def _split_range(offset: int, length: int, most: int) -> Iterator[tuple[int, int]]:
+def _split_byte_range(offset: int, length: int, most: int) -> Iterator[tuple[int, int]]:
     end = offset + length
     return ((start, min(most, end - start)) for start in range(offset, end, most))
 
@@ -145,6 +147,6 @@ def _block_digests(data: memoryview) -> list[bytes]:
     return [hashlib.sha256(block).digest() for block in _split_blocks(data)]
 
 
-def _classify_blocks(data: memoryview) -> list[bytes]:
+def _classify_zero_or_data_blocks(data: memoryview) -> list[bytes]:
     zeroes = bytes(BLOCK_BYTES)
     return [_ZEROES if zeroes.startswith(block) else _DATA for block in _split_blocks(data)]

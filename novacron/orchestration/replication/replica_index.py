@@ -77,7 +77,7 @@ class ReplicaIndex:
         for callback in self.on_change:
             callback(vm_id)
 
-    def ids(self) -> Iterable[str]:
+    def vm_ids(self) -> Iterable[str]:
         return self.by_vm.keys()
 
     def needs(self, vm_id: str) -> tuple[str, set[str]]:

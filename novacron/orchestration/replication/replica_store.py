@@ -33,7 +33,7 @@ from novacron.orchestration.replication.messages import (
 from novacron.orchestration.replication.replica_index import KIND, Replica, ReplicaIndex, Round
 from novacron.orchestration.scheduler.image_fetcher import ImageFetcher, Source
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.provisioner import Provisioner
+from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.vm.devices.registry import state_files
 from novacron.vm.devices.state_files import write as write_state_file
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
@@ -54,7 +54,7 @@ class ReplicaStore:
         records: HostRecords,
         pools: Pools,
         inventory: Inventory,
-        provisioner: Provisioner,
+        provisioner: VmProvisioner,
         peers: Peers,
         fetcher: ImageFetcher,
         index: ReplicaIndex,
@@ -76,8 +76,8 @@ class ReplicaStore:
     def serve(self) -> None:
         """Start serving replication requests. Call after the index is loaded."""
         BEGIN.serve(self._peers, self._serve_begin)
-        FIND.serve(self._peers, self._serve_find)
-        DROP.serve(self._peers, self._serve_drop)
+        FIND.serve(self._peers, self._report_whether_replica_held)
+        DROP.serve(self._peers, self._delete_replica_for_owner)
 
     def rounds(self) -> list[Round]:
         """Return the last complete round of each replica."""
@@ -98,22 +98,22 @@ class ReplicaStore:
                 )
             self._failures.pop(id, None)
             last = await self._commit_last_round(id)
-            await self._save_replica(Replica(id=id, owner=node, round=last))
+            await self._save_replica_record(Replica(id=id, owner=node, round=last))
             known = [disk.id for disk in disks if last and await self._has_base_copy(last, disk)]
             service, scope = f"vm.replica.{secrets.token_hex(16)}", trio.CancelScope()
             self._incoming[id] = service, scope
             self._peers.serve_streams(
-                service, partial(self._serve_round, node, round, known, scope)
+                service, partial(self._receive_replication_round, node, round, known, scope)
             )
         return BeginResponse(
             service=service, moment=last.moment if last else "", known=tuple(known)
         )
 
-    async def _serve_find(self, node: str, request: ReplicaRef) -> FindResponse:
+    async def _report_whether_replica_held(self, node: str, request: ReplicaRef) -> FindResponse:
         held = request.id in self._replicas
         return FindResponse(held=held, why=self._failures.get(request.id, ""))
 
-    async def _serve_drop(self, node: str, request: ReplicaRef) -> Empty:
+    async def _delete_replica_for_owner(self, node: str, request: ReplicaRef) -> Empty:
         replica = self._replicas.get(request.id)
         if replica is not None and replica.owner == node:
             await self.remove(replica.id)
@@ -153,7 +153,7 @@ class ReplicaStore:
             self._pools.get(disk.pool), blocks.SPACE_CHECK_BYTES, "a replica"
         )
 
-    async def _serve_round(
+    async def _receive_replication_round(
         self,
         node: str,
         round: Round,
@@ -176,8 +176,10 @@ class ReplicaStore:
                     await self._receive_disks(round, known, stream)
                 if scope.cancelled_caught:
                     return
-                self._abort_round(id)
-                await self._save_replica(Replica(id=id, owner=node, round=round, folded=False))
+                self._abort_replication_round(id)
+                await self._save_replica_record(
+                    Replica(id=id, owner=node, round=round, folded=False)
+                )
                 with contextlib.suppress(trio.BrokenResourceError):
                     await blocks.confirm(stream)
                 await self._commit_last_round(id)
@@ -203,18 +205,18 @@ class ReplicaStore:
                 stream, exports, lambda number: self._check_free_space(disks[number])
             )
 
-    def _abort_round(self, id: str) -> None:
+    def _abort_replication_round(self, id: str) -> None:
         if id in self._incoming:
             service, scope = self._incoming.pop(id)
-            self._peers.stop_streams(service)
+            self._peers.stop_serving_streams(service)
             scope.cancel()
 
     @contextlib.asynccontextmanager
     async def _lock_replica(self, id: str) -> AsyncIterator[None]:
         """Lock a replica for exclusive use, aborting any incomplete round."""
-        self._abort_round(id)
+        self._abort_replication_round(id)
         async with self._locks[id]:
-            self._abort_round(id)
+            self._abort_replication_round(id)
             try:
                 yield
             except OSError as exc:
@@ -229,10 +231,10 @@ class ReplicaStore:
             return None
         if not replica.folded:
             await replica_files.commit_round(self._pools, id, data_disks(replica.round.machine))
-            await self._save_replica(replica.model_copy(update={"folded": True}))
+            await self._save_replica_record(replica.model_copy(update={"folded": True}))
         return replica.round
 
-    async def _save_replica(self, replica: Replica) -> None:
+    async def _save_replica_record(self, replica: Replica) -> None:
         if self._replicas.get(replica.id) != replica:
             with trio.CancelScope(shield=True):
                 put = Put(KIND, replica.id, None, replica.model_dump_json())
@@ -246,8 +248,8 @@ class ReplicaStore:
             return
         async with self._lock_replica(id):
             if replica := self._replicas.get(id):
-                await self._save_replica(Replica(id=id, owner=replica.owner))
-                await replica_files.remove(self._pools, id)
+                await self._save_replica_record(Replica(id=id, owner=replica.owner))
+                await replica_files.remove_replica_files(self._pools, id)
                 await self._records.apply(Remove(KIND, id))
                 del self._replicas[id]
                 self._changed(id)

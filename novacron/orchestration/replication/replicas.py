@@ -6,10 +6,10 @@ from novacron.component import JsonObject
 from novacron.orchestration.replication.replica_index import Round
 from novacron.orchestration.replication.replica_store import ReplicaStore
 from novacron.orchestration.requests import CloneReplica
-from novacron.orchestration.vms.admission import Admission, Purpose
+from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.clones import clone_record
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.provisioner import Provisioner
+from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import find
@@ -39,8 +39,8 @@ class Replicas:
         pools: Pools,
         inventory: Inventory,
         tasks: Tasks,
-        provisioner: Provisioner,
-        admission: Admission,
+        provisioner: VmProvisioner,
+        admission: VmAdmission,
         replica_store: ReplicaStore,
     ) -> None:
         self._pools = pools
@@ -49,7 +49,7 @@ class Replicas:
         self._admission = admission
         self._provisioner = provisioner
         self._replica_store = replica_store
-        tasks.register(CloneReplicaTask, self._clone)
+        tasks.register(CloneReplicaTask, self._run_clone_task)
         tasks.register_undo(RemoveCloneFiles, self._remove_clone_files, safe_later=True)
 
     async def list(self) -> JsonObject:
@@ -71,20 +71,20 @@ class Replicas:
         return {"replicas": found}
 
     async def delete(self, reference: str) -> JsonObject:
-        id = self._find(reference).machine.id
+        id = self._find_replica(reference).machine.id
         await self._replica_store.remove(id)
         return {"deleted": id}
 
     async def clone(self, request: CloneReplica, caller: str) -> Task:
         """Create an independent VM from a replica; this needs no fencing."""
-        arguments = CloneReplicaTask(id=self._find(request.replica).machine.id)
+        arguments = CloneReplicaTask(id=self._find_replica(request.replica).machine.id)
         self._admission.check_new(request.name)
         await self._admission.names.check(request.name)
         return await self._tasks.enqueue(arguments, request.name, caller=caller)
 
-    async def _clone(self, task: TaskContext, arguments: CloneReplicaTask) -> None:
+    async def _run_clone_task(self, task: TaskContext, arguments: CloneReplicaTask) -> None:
         inventory, pools = self._inventory, self._pools
-        original = self._find(arguments.id).machine
+        original = self._find_replica(arguments.id).machine
         async with self._replica_store.open_replica(original) as (original, round):
             alone = {"replicate_seconds": 0, "on_node_loss": "wait", "move": None}
             clone = clone_record(original, task.task.subject).model_copy(update=alone)
@@ -94,7 +94,7 @@ class Replicas:
             for disk, copy in zip(data_disks(original), data_disks(clone), strict=True):
                 task.progress(f"copying {disk.name}")
                 source = Volume(disk.pool, replica_files.replica_file(original.id, disk))
-                await driver_for(pools, disk.pool).copy_from(copy.file, source)
+                await driver_for(pools, disk.pool).copy_disk_from(copy.file, source)
         result = {"id": clone.id, "name": clone.name, "copied_at": round.at}
         async with self._admission.names.reserving(clone.name, clone.id):
             await task.commit(inventory.to_record(clone), result=result)
@@ -104,7 +104,7 @@ class Replicas:
         if step.machine.id not in self._inventory.vms:
             await self._provisioner.remove_files(step.machine)
 
-    def _find(self, reference: str) -> Round:
+    def _find_replica(self, reference: str) -> Round:
         known = {one.machine.id: one for one in self._replica_store.rounds()}
         listing = "novacron replica list --node NODE"
         return find(reference, known, lambda one: one.machine.name, "local replica of", listing)

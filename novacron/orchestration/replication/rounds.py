@@ -12,12 +12,12 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.replication.blocks import Sender
+from novacron.orchestration.replication.blocks import ReplicaSender
 from novacron.orchestration.replication.messages import BEGIN, FIND, ReplicaRef
 from novacron.orchestration.replication.replica_index import Round
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import VmPower
 from novacron.vm.devices.registry import required_images, state_files
 from novacron.vm.devices.state_files import read as read_state_file
 from novacron.vm.errors import VmConflictError, VmUnavailableError
@@ -36,7 +36,7 @@ async def send_round(
     pools: Pools,
     inventory: Inventory,
     hypervisor: Hypervisor,
-    power: Power,
+    power: VmPower,
     fence: Fence,
     peers: Peers,
     own: Node,
@@ -55,7 +55,7 @@ async def send_round(
     if guest is not None:
         await guest.wait_connected(REPLY_TIMEOUT_SECONDS)
     moment = secrets.token_hex(16) if guest else await fingerprint(pools, vm)
-    round = await _describe_round(pools, inventory, own, vm, moment)
+    round = await _build_round_record(pools, inventory, own, vm, moment)
     response = await BEGIN.call(peers, holder, round)
     earlier, known = response.moment, response.known
     if earlier and len(known) == len(data_disks(vm)):
@@ -78,7 +78,7 @@ async def send_round(
         reading = point_in_time.open_stopped(pools, vm)
     try:
         async with await peers.open_stream(holder, response.service) as stream, reading as views:
-            sender = Sender(stream)
+            sender = ReplicaSender(stream)
             for number, view in enumerate(views):
                 await sender.send(number, view)
             if guest is None and moment != await fingerprint(pools, vm):
@@ -103,7 +103,7 @@ async def send_round(
     return round.at, sender.sent_bytes
 
 
-async def _describe_round(
+async def _build_round_record(
     pools: Pools, inventory: Inventory, own: Node, vm: Vm, moment: str
 ) -> Round:
     needed = required_images(vm)

@@ -27,7 +27,7 @@ from novacron.orchestration.spec_versions import check_spec_supported
 from novacron.orchestration.vms.failover_checks import check_replicable
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import VmPower
 from novacron.orchestration.vms.trash.store import TrashStore
 from novacron.tasks.events import Events
 from novacron.tasks.queue import Tasks
@@ -73,7 +73,7 @@ class Replication:
         inventory: Inventory,
         tasks: Tasks,
         hypervisor: Hypervisor,
-        power: Power,
+        power: VmPower,
         fence: Fence,
         own: OwnHost,
         neighbours: Neighbours,
@@ -110,16 +110,18 @@ class Replication:
         async with trio.open_nursery() as nursery:
             for id in self._rounds:
                 nursery.start_soon(
-                    keep_running, f"replicate VM {id}", partial(self._replicate_loop, id)
+                    keep_running, f"replicate VM {id}", partial(self._keep_vm_replicated, id)
                 )
             changed: Collection[str] = self._vms
             while True:
                 position = self._events.number - 1
                 for id in changed:
-                    if id in self._vms and id not in self._rounds and self._replicated_vm(id):
+                    if id in self._vms and id not in self._rounds and self._vm_if_replicated(id):
                         self._rounds[id] = _RoundState()
                         nursery.start_soon(
-                            keep_running, f"replicate VM {id}", partial(self._replicate_loop, id)
+                            keep_running,
+                            f"replicate VM {id}",
+                            partial(self._keep_vm_replicated, id),
                         )
                 await self._events.read(position, EVENT_WAIT_SECONDS, "vm")
                 await trio.sleep(POLL_INTERVAL_SECONDS / 5)
@@ -127,7 +129,7 @@ class Replication:
 
     def holder(self, id: str) -> str:
         """Return the id of the node with the VM's current replica, or an empty string."""
-        return self._status.get(id).holder
+        return self._status.record_of_vm(id).holder
 
     async def pause_for_task(self, id: str) -> None:
         """Abort the VM's replication round for a task, and run the next as soon as it ends."""
@@ -138,7 +140,7 @@ class Replication:
                 rounds.began = -inf
                 # A hung QEMU must remain stoppable.
                 with trio.move_on_after(START_TIMEOUT_SECONDS), contextlib.suppress(*ROUND_ERRORS):
-                    await self._release_point_in_time(id, rounds)
+                    await self._release_disk_snapshot(id, rounds)
 
     async def trash_superseded(self, vm: Vm) -> None:
         """Move a killed VM's disks to the trash after another node took over from its replica."""
@@ -154,27 +156,27 @@ class Replication:
                 text = "cannot move the VM's old disks to the trash; run `novacron pool check`: %s"
                 log.error(text, exc, extra={"vm": vm.name})
 
-    def _replicated_vm(self, id: str) -> Vm | None:
+    def _vm_if_replicated(self, id: str) -> Vm | None:
         vm = self._vms.get(id)
         return vm if vm is not None and vm.replicate_seconds else None
 
-    def _vm_if_due(self, id: str, rounds: _RoundState) -> Vm | None:
-        vm = self._replicated_vm(id)
+    def _vm_if_round_due(self, id: str, rounds: _RoundState) -> Vm | None:
+        vm = self._vm_if_replicated(id)
         if vm is None or trio.current_time() < rounds.began + vm.replicate_seconds:
             return None
         moves = vm.move is not None and vm.move.state != "arrived"
         return None if moves or self._tasks.busy(id) else vm
 
-    async def _replicate_loop(self, id: str) -> None:
+    async def _keep_vm_replicated(self, id: str) -> None:
         rounds = self._rounds[id]
-        while self._replicated_vm(id) or id in self._status.by_vm:
-            if not self._replicated_vm(id):
+        while self._vm_if_replicated(id) or id in self._status.by_vm:
+            if not self._vm_if_replicated(id):
                 with contextlib.suppress(*ROUND_ERRORS):
                     await self._stop_replicating(id)
                 await trio.sleep(BACKOFF_SECONDS if id in self._status.by_vm else 0)
-            elif trio.current_time() >= rounds.not_before and self._vm_if_due(id, rounds):
+            elif trio.current_time() >= rounds.not_before and self._vm_if_round_due(id, rounds):
                 async with self._slots if self.holder(id) else self._first_slots, rounds.lock:
-                    await self._attempt_round(id, rounds)
+                    await self._try_replication_round(id, rounds)
                 if id not in self._status.errors:
                     with contextlib.suppress(*ROUND_ERRORS):
                         await self._remove_stale_replicas(id)
@@ -183,8 +185,8 @@ class Replication:
         self._status.errors.pop(id, None)
         self._status.inherit(id, None)
 
-    async def _attempt_round(self, id: str, rounds: _RoundState) -> None:
-        vm = self._vm_if_due(id, rounds)
+    async def _try_replication_round(self, id: str, rounds: _RoundState) -> None:
+        vm = self._vm_if_round_due(id, rounds)
         if vm is None:
             return
         began, node = trio.current_time(), Node("", "")
@@ -193,11 +195,11 @@ class Replication:
                 self._fence.deadline(id, vm.name)
                 check_replicable(vm, self._pools.all())
                 await self._pools.require_present(pools_of(vm, self._inventory.images))
-                await self._release_point_in_time(id, rounds)
+                await self._release_disk_snapshot(id, rounds)
                 node = await self._choose_holder(vm, rounds)
                 await self._check_spec_version(node, vm)
                 rounds.released = False
-                await self._run_round(vm, node)
+                await self._send_and_record_round(vm, node)
                 if self._status.errors.pop(id, ""):
                     log.info("replica is up to date again", extra={"vm": vm.name})
                 rounds.began, rounds.failing_since = began, inf
@@ -223,7 +225,7 @@ class Replication:
                 trio.move_on_after(REPLY_TIMEOUT_SECONDS, shield=True),
                 contextlib.suppress(*ROUND_ERRORS),
             ):
-                await self._release_point_in_time(id, rounds)
+                await self._release_disk_snapshot(id, rounds)
         if id in self._vms:
             self._events.publish("vm", id, vm.name, replica=self._status.view(vm))
 
@@ -236,11 +238,13 @@ class Replication:
         except VmUnavailableError:
             if self.holder(vm.id) == node.id:
                 # Its replica protects nothing now, so the next round tries another node.
-                await self._status.save(Replicated(id=vm.id, nodes=self._status.get(vm.id).nodes))
+                await self._status.save(
+                    Replicated(id=vm.id, nodes=self._status.record_of_vm(vm.id).nodes)
+                )
             raise
 
-    async def _run_round(self, vm: Vm, node: Node) -> None:
-        record = self._status.get(vm.id)
+    async def _send_and_record_round(self, vm: Vm, node: Node) -> None:
+        record = self._status.record_of_vm(vm.id)
         record = record.model_copy(update={"nodes": record.nodes | {node.id}})
         await self._status.save(record)
         own = self._neighbours.own
@@ -262,13 +266,13 @@ class Replication:
 
     async def _adopt_inherited_replica(self, vm: Vm, node: Node) -> None:
         """Record a migrated VM's existing replica, which protects it until its next round."""
-        state, record = self._status.inherited.pop(vm.id, None), self._status.get(vm.id)
+        state, record = self._status.inherited.pop(vm.id, None), self._status.record_of_vm(vm.id)
         if state is not None and state.holder == node.id and not record.holder:
             known = state.model_dump() | {"holder_name": node.name}
             await self._status.save(record.model_copy(update=known))
             self._events.publish("vm", vm.id, vm.name, replica=self._status.view(vm))
 
-    async def _release_point_in_time(self, id: str, rounds: _RoundState) -> None:
+    async def _release_disk_snapshot(self, id: str, rounds: _RoundState) -> None:
         if not rounds.released and (vm := self._vms.get(id)):
             if guest := self._power.guests.get(id):
                 await guest.wait_connected(REPLY_TIMEOUT_SECONDS)
@@ -277,7 +281,7 @@ class Replication:
 
     async def _choose_holder(self, vm: Vm, rounds: _RoundState) -> Node:
         """Return the replica's node, or the best node for a new one. Raises VmUnavailableError."""
-        nodes = {node.id: node for node in self._peers.all()}
+        nodes = {node.id: node for node in self._peers.all_nodes()}
         holder = nodes.get(self.holder(vm.id))
         if holder is not None and trio.current_time() < rounds.failing_since + REASSIGN_SECONDS:
             return holder
@@ -293,7 +297,7 @@ class Replication:
         order += sorted(nodes.keys() - set(order) - refusals.keys())
         held = {holder.id: True} if holder else {}
 
-        async def ask(node: str) -> None:
+        async def query_replica_held(node: str) -> None:
             try:
                 request = ReplicaRef(id=vm.id)
                 held[node] = (
@@ -306,7 +310,7 @@ class Replication:
 
         async with trio.open_nursery() as nursery:
             for node in order:
-                nursery.start_soon(ask, node)
+                nursery.start_soon(query_replica_held, node)
         load = Counter(node for record in self._status.by_vm.values() for node in record.nodes)
         if able := [id for id in (*order, *held) if id in held and id in nodes]:
             return nodes[min(able, key=lambda id: (rounds.failures[id], not held[id], load[id]))]
@@ -320,8 +324,8 @@ class Replication:
     async def _stop_replicating(self, id: str) -> None:
         """Remove the replicas of a VM that has left this node or has replication disabled."""
         await self.pause_for_task(id)
-        await self._status.save(Replicated(id=id, nodes=self._status.get(id).nodes))
-        if self._status.get(id).nodes & self._peers.round_trips().keys():
+        await self._status.save(Replicated(id=id, nodes=self._status.record_of_vm(id).nodes))
+        if self._status.record_of_vm(id).nodes & self._peers.round_trips().keys():
             for one in await self._neighbours.query_all():
                 for vm in one.vms:
                     if vm["id"] == id and vm.get("replica") and not vm["replica"]["node"]:
@@ -331,13 +335,13 @@ class Replication:
 
     async def _remove_stale_replicas(self, id: str) -> None:
         """Remove the replica from all nodes but its holder; unreachable ones are retried later."""
-        known, seen = {node.id for node in self._peers.all()}, self._peers.round_trips()
+        known, seen = {node.id for node in self._peers.all_nodes()}, self._peers.round_trips()
         if self.holder(id):
             await self.replica_store.remove(id)
-        for node in self._status.get(id).nodes - {self.holder(id)}:
+        for node in self._status.record_of_vm(id).nodes - {self.holder(id)}:
             if node in seen:
                 await DROP.call(self._peers, node, ReplicaRef(id=id))
             elif node in known or not seen:
                 continue
-            record = self._status.get(id)
+            record = self._status.record_of_vm(id)
             await self._status.save(record.model_copy(update={"nodes": record.nodes - {node}}))

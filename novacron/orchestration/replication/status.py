@@ -45,11 +45,11 @@ class ReplicationStatus:
         records, _ = await load_records(self._records, KIND, Replicated, "replication")
         self.by_vm.update((record.id, record) for record in records)
 
-    def get(self, id: str) -> Replicated:
+    def record_of_vm(self, id: str) -> Replicated:
         return self.by_vm.get(id) or Replicated(id=id)
 
-    def last_round(self, id: str) -> ReplicaState | None:
-        record = self.get(id)
+    def last_complete_round(self, id: str) -> ReplicaState | None:
+        record = self.record_of_vm(id)
         if not record.holder or record.at is None:
             return None
         return ReplicaState(holder=record.holder, at=record.at, sent_bytes=record.sent_bytes)
@@ -65,7 +65,7 @@ class ReplicationStatus:
         """Return the node, time and last error of the VM's replica as JSON."""
         if not vm.replicate_seconds:
             return None
-        record = self.get(vm.id)
+        record = self.record_of_vm(vm.id)
         first = "" if record.holder else "the initial copy is not complete yet"
         return {
             "node": record.holder_name or None,
@@ -76,7 +76,7 @@ class ReplicationStatus:
 
     async def save(self, record: Replicated) -> None:
         id = record.id
-        if record == self.get(id):
+        if record == self.record_of_vm(id):
             return
         with trio.CancelScope(shield=True):
             if record.nodes:

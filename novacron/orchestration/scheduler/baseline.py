@@ -15,7 +15,7 @@ from novacron.vm.qemu.machine_types import BASELINE, common_machine_type
 
 def common_model(hosts: Iterable[HostStatus | None], requested: str | None = None) -> str:
     """Return QEMU's name for a CPU model; None or ``auto`` picks the best common to *hosts*."""
-    offered = [_certain_features(host) for host in hosts if host is None or host.has_qemu]
+    offered = [_guaranteed_cpu_features(host) for host in hosts if host is None or host.has_qemu]
     return expand_model(requested or AUTO, offered or [frozenset()])
 
 
@@ -44,7 +44,7 @@ def possible_features(host: HostStatus) -> frozenset[str]:
     return frozenset((*flags, *MITIGATIONS))
 
 
-def _certain_features(host: HostStatus | None) -> frozenset[str]:
+def _guaranteed_cpu_features(host: HostStatus | None) -> frozenset[str]:
     if host is None or host.accelerator != "kvm":
         # The features of an emulated CPU depend on the QEMU version.
         return frozenset()

@@ -22,15 +22,15 @@ from novacron.vm.spec import Vm
 from novacron.vm.versions import required_version
 
 if TYPE_CHECKING:
-    from novacron.placement.core import Decision, Fleet
+    from novacron.placement.core import Fleet, PlacementDecision
 
 
 async def build_fleet(hosts: Iterable[Host], full: float) -> Fleet:
     """Build a placement fleet in a thread, as the first call imports numpy (0.1 s)."""
-    return await trio.to_thread.run_sync(partial(_fleet, list(hosts), full))
+    return await trio.to_thread.run_sync(partial(_fleet_sorted_by_name, list(hosts), full))
 
 
-def _fleet(hosts: Sequence[Host], full: float) -> Fleet:
+def _fleet_sorted_by_name(hosts: Sequence[Host], full: float) -> Fleet:
     from novacron.placement.core import Fleet
 
     # Sort by name, so that every node uses the same order.
@@ -125,9 +125,11 @@ def need_of_listed(vm: JsonObject) -> Need:
     )
 
 
-def decision_to_json(name: str, decision: Decision, names: Mapping[str, str]) -> JsonObject:
+def decision_to_json(
+    name: str, decision: PlacementDecision, names: Mapping[str, str]
+) -> JsonObject:
     """Return the placement decision for VM *name* as JSON. *names* maps node ids to names."""
-    best = decision.host
+    best = decision.best_host
     return {
         "vm": name,
         "node": best.name if best else None,

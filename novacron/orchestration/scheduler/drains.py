@@ -18,16 +18,16 @@ from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.hosts.restarts import read_with_retry
 from novacron.orchestration.migration.source import MigrationSource
-from novacron.orchestration.migration.timetable import Timetable, slow_link_nodes
+from novacron.orchestration.migration.timetable import DrainTimeEstimator, slow_link_nodes
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import DrainNode, MigrateVm
 from novacron.orchestration.scheduler.candidates import build_fleet as fleet_of
 from novacron.orchestration.scheduler.candidates import host_of_neighbour, need_of
-from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.vms.admission import VmAdmission
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.lifetimes import LifetimePredictor
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import VmPower
 from novacron.record import Record
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
@@ -82,14 +82,14 @@ class _Placement(Record):
     """Whether an unreachable node might accept the VM later."""
 
 
-class Drains:
+class NodeDrainer:
     def __init__(
         self,
         inventory: Inventory,
         tasks: Tasks,
         learner: LifetimePredictor,
-        admission: Admission,
-        power: Power,
+        admission: VmAdmission,
+        power: VmPower,
         migration: MigrationSource,
         own: OwnHost,
         neighbours: Neighbours,
@@ -108,15 +108,15 @@ class Drains:
         self._retry_seconds = settings.drain_retry_timeout
         self._shuts_down = False
         self._tasks = tasks
-        tasks.register(Drain, self._drain, idle=True)
+        tasks.register(Drain, self._run_drain_task, idle=True)
         tasks.register(Undrain, self._undrain, idle=True)
-        ROOM.serve(peers, self._report_room)
+        ROOM.serve(peers, self._report_free_memory)
         RETURN.serve(peers, self._return_vms)
 
     async def drain(self, request: DrainNode, caller: str) -> Task:
         """Cordon this node and queue a task that migrates its VMs to other nodes."""
         if request.to is not None:
-            await self._peers.find(request.to)
+            await self._peers.find_node(request.to)
         self._shuts_down |= request.for_shutdown
         for task in self._tasks.list("active"):
             if request.for_shutdown and task["kind"] in (Drain.KIND, Undrain.KIND):
@@ -139,7 +139,7 @@ class Drains:
 
     async def after_start(self) -> None:
         """Undo a drain for a shutdown. An operator's cordon stays."""
-        if not self._was_shut_down():
+        if not self._is_cordoned_for_past_shutdown():
             return
         with trio.move_on_after(PEER_WAIT_SECONDS):
             while True:
@@ -148,12 +148,12 @@ class Drains:
                     break
                 await trio.sleep(1)
         try:
-            if self._was_shut_down():
+            if self._is_cordoned_for_past_shutdown():
                 await self.undrain("")
         except NovaCronError as exc:
             log.warning("cannot migrate back the VMs that left for a shutdown: %s", exc)
 
-    def _was_shut_down(self) -> bool:
+    def _is_cordoned_for_past_shutdown(self) -> bool:
         return not self._shuts_down and self._admission.view([])["reason"] == SHUTDOWN_REASON
 
     async def undrain(self, caller: str) -> Task:
@@ -168,15 +168,15 @@ class Drains:
     async def plan(self, request: DrainNode) -> JsonObject:
         """Return where a drain would migrate each VM, without migrating any."""
         moves = []
-        times = Timetable(self._peers, self._migration)
-        others = await self._destination_fleet(request.to)
+        times = DrainTimeEstimator(self._peers, self._migration)
+        others = await self._build_destination_fleet(request.to)
         for vm in self._vms_to_drain(for_shutdown=request.for_shutdown):
             node, why, _ = await self._choose_destination(vm, others)
             moves.append({"vm": vm.name, "node": node.name if node else None, "why": why})
-            moves[-1] |= await times.estimate(vm.id, node)
+            moves[-1] |= await times.estimate_vm_migration(vm.id, node)
         return {"moves": moves}
 
-    async def _drain(self, context: TaskContext, arguments: Drain) -> None:
+    async def _run_drain_task(self, context: TaskContext, arguments: Drain) -> None:
         for_shutdown = arguments.for_shutdown
         pending = self._vms_to_drain(for_shutdown=for_shutdown)
         total = len(pending)
@@ -202,7 +202,7 @@ class Drains:
                 or trio.current_time() - last_success >= self._retry_seconds
             ):
                 break
-            log.warning("the drain will retry: %s", _format_reasons(stayed))
+            log.warning("the drain will retry: %s", _format_why_vms_stayed(stayed))
             context.progress("waiting to retry", len(moved), total, "VMs")
             await trio.sleep(pause_seconds)
             pause_seconds = min(MAX_RETRY_SECONDS, 2 * pause_seconds)
@@ -210,7 +210,7 @@ class Drains:
         if stayed:
             raise VmError(
                 f"{len(stayed)} of {total} VMs are still on this node",
-                why=_format_reasons(stayed),
+                why=_format_why_vms_stayed(stayed),
                 remedy="no action is needed: the VMs stop and restart with the host"
                 if for_shutdown
                 else "fix the cause and drain again, or stop the VMs and delete or export them",
@@ -220,7 +220,7 @@ class Drains:
     async def _evacuate(self, vm: Vm, to: str | None, caller: str) -> tuple[str, bool]:
         """Migrate a VM to the best node; return the error, if any, and whether to retry."""
         node, why, may_change = await self._choose_destination(
-            vm, await self._destination_fleet(to)
+            vm, await self._build_destination_fleet(to)
         )
         if node is None:
             return why, may_change
@@ -282,14 +282,14 @@ class Drains:
                 refusals.append(f"{host.name}: {exc}")
                 may_change |= exc.retryable or isinstance(exc, NetworkError)
                 continue
-            fleet.add_vm(need, fleet.index(host.id))
+            fleet.add_vm(need, fleet.host_index(host.id))
             return _Placement(Node(host.id, host.name), beside)
         names = {host.id: host.name for host in fleet.hosts}
         refusals += [f"{names[id]}: {why}" for id, why in decision.excluded.items()]
         return _Placement(None, "; ".join(refusals) or "the cluster has no other node", may_change)
 
-    async def _destination_fleet(self, to: str | None) -> Fleet:
-        only = await self._peers.find(to) if to else None
+    async def _build_destination_fleet(self, to: str | None) -> Fleet:
+        only = await self._peers.find_node(to) if to else None
         neighbours = await self._neighbours.query_all()
         hosts = [
             host_of_neighbour(one, needs_forwarding=False)
@@ -300,7 +300,7 @@ class Drains:
         await self._learner.predict(fleet, {one.node.id: one.vms for one in neighbours})
         return fleet
 
-    async def _report_room(self, node: str, request: Empty) -> Room:
+    async def _report_free_memory(self, node: str, request: Empty) -> Room:
         view = self._admission.view(self._power.running())
         free = view["memory_limit_bytes"] - view["memory_committed_bytes"]
         return Room(cordoned=view["cordoned"], free_bytes=free)
@@ -308,23 +308,23 @@ class Drains:
     async def _undrain(self, context: TaskContext, arguments: Undrain) -> None:
         """Ask each node to migrate back the VMs that this node's drain sent to it."""
         stayed: list[str] = []
-        for node in self._peers.all():
+        for node in self._peers.all_nodes():
             context.progress(f"asking {node.name} to migrate VMs back")
             try:
-                answer = await RETURN.call(self._peers, node.id, ReturnRequest())
-                expected = set(answer.left)
-                while answer.left:
+                response = await RETURN.call(self._peers, node.id, ReturnRequest())
+                expected = set(response.left)
+                while response.left:
                     context.progress(
-                        f"migrating {', '.join(answer.left[:5])} back from {node.name}"
+                        f"migrating {', '.join(response.left[:5])} back from {node.name}"
                     )
                     await trio.sleep(1)
-                    answer = await read_with_retry(
+                    response = await read_with_retry(
                         partial(RETURN.call, self._peers, node.id, ReturnRequest(look=True))
                     )
-                stayed += answer.stayed
+                stayed += response.stayed
                 # A migration that fails at its hand-over erases the mark by which that node lists a VM.
                 expected -= {vm.name for vm in self._inventory.vms.values()}
-                expected -= {line.partition(": ")[0] for line in answer.stayed}
+                expected -= {line.partition(": ")[0] for line in response.stayed}
                 stayed += [
                     f"{name}: not migrated back; see `novacron task list --all`"
                     for name in sorted(expected)
@@ -358,5 +358,5 @@ class Drains:
         return ReturnResponse(left=tuple(left), stayed=tuple(stayed))
 
 
-def _format_reasons(stayed: Mapping[str, str]) -> str:
+def _format_why_vms_stayed(stayed: Mapping[str, str]) -> str:
     return "; ".join(f"{name}: {why}" for name, why in stayed.items())

@@ -74,23 +74,23 @@ class ImageFetcher:
         self._locks: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
         """By image hash, so that two VMs with the same image fetch it once."""
         self._unopened: list[str] = []
-        SEND.serve(peers, self._serve_send)
+        SEND.serve(peers, self._offer_image_stream)
 
     async def required_images(self, request: CreateVm) -> dict[str, HeldImage]:
         """Return the images of a new VM, by field. Raises VmNotFoundError, VmInvalidError."""
         return {
-            field: _to_held_image((await self._find_copies(reference, kind))[0].image)
+            field: _image_report_entry((await self._find_image_copies(reference, kind))[0].image)
             for field, kind in IMAGE_FIELDS.items()
             if (reference := getattr(request, field))
         }
 
-    async def _find_copies(self, reference: str, kind: str) -> Sequence[Copy]:
+    async def _find_image_copies(self, reference: str, kind: str) -> Sequence[Copy]:
         try:
-            return resolve(reference, self._copies(kind))
+            return resolve(reference, self._image_copies_of_kind(kind))
         except VmNotFoundError:
             await self._catalog.connected()
         # It may not be published yet.
-        copies = self._copies(kind, await self._catalog.query_hosts())
+        copies = self._image_copies_of_kind(kind, await self._catalog.query_hosts())
         try:
             return resolve(reference, copies)
         except VmNotFoundError as unknown:
@@ -101,7 +101,7 @@ class ImageFetcher:
                 raise unknown from None
         return resolve(image.id, copies)
 
-    def _copies(self, kind: str, listed: Listed | None = None) -> list[Copy]:
+    def _image_copies_of_kind(self, kind: str, listed: Listed | None = None) -> list[Copy]:
         return [copy for copy in self._catalog.copies(listed) if copy.image.kind == kind]
 
     async def locate(self, request: CreateVm) -> tuple[CreateVm, Sequence[Source]]:
@@ -113,19 +113,19 @@ class ImageFetcher:
         references, sources = {}, []
         for field, kind in IMAGE_FIELDS.items():
             if reference := getattr(request, field):
-                copies = await self._find_copies(reference, kind)
+                copies = await self._find_image_copies(reference, kind)
                 if image := await self._best_local_copy(copies, request.pool):
                     references[field] = image.id
                 else:
                     references[field] = copies[0].image.sha256
-                    sources.append(await self._find_source(copies[0].image))
+                    sources.append(await self._find_node_with_image(copies[0].image))
         return request.model_copy(update=references), sources
 
     async def _best_local_copy(self, copies: Sequence[Copy], pool: str) -> Image | None:
         """Return the best local copy of an image for a VM in *pool*, if there is one."""
         meant, known = copies[0].image, self._inventory.images
         ids = {copy.image.id for copy in copies}
-        if any(self._catalog.is_held(copy.image) for copy in copies):
+        if any(self._catalog.is_held_for_deletion(copy.image) for copy in copies):
             raise VmConflictError(
                 f"cannot use image {meant.name}",
                 why="the image is being deleted",
@@ -152,12 +152,16 @@ class ImageFetcher:
             default=None,
         )
 
-    async def _find_source(self, image: Image) -> Source:
+    async def _find_node_with_image(self, image: Image) -> Source:
         for node, images in (await self._catalog.query_hosts()).items():
             for one in images:
                 if (one.sha256, one.kind) == (image.sha256, image.kind):
-                    return Source(node, _to_held_image(one)._replace(name=image.name))
-        nodes = {copy.node.name for copy in self._copies(image.kind) if copy.image.id == image.id}
+                    return Source(node, _image_report_entry(one)._replace(name=image.name))
+        nodes = {
+            copy.node.name
+            for copy in self._image_copies_of_kind(image.kind)
+            if copy.image.id == image.id
+        }
         raise VmUnavailableError(
             f"cannot fetch image {image.name}",
             why=f"no node with the image is reachable ({', '.join(sorted(nodes))})",
@@ -186,40 +190,42 @@ class ImageFetcher:
                     image.file_bytes,
                     LOCAL,
                     caller,
-                    _receive_chunks(progress, source, stream),
+                    _receive_image_chunks(progress, source, stream),
                     image.name,
                 )
             check_done(await self._tasks.wait_ended(task.id))
 
-    async def _serve_send(self, node: str, request: ImageRequest) -> ImageResponse:
+    async def _offer_image_stream(self, node: str, request: ImageRequest) -> ImageResponse:
         sha256 = request.sha256
         image = next((one for one in self._inventory.images.values() if one.sha256 == sha256), None)
-        if image is None or self._catalog.is_held(image):
+        if image is None or self._catalog.is_held_for_deletion(image):
             raise VmNotFoundError("the image is no longer on this node")
         service = f"{SEND.method}.{secrets.token_hex(16)}"
         self._peers.serve_streams(service, partial(self._stream_image, service, image))
         self._unopened.append(service)
         while len(self._unopened) > MAX_UNOPENED_STREAMS:
-            self._peers.stop_streams(self._unopened.pop(0))
+            self._peers.stop_serving_streams(self._unopened.pop(0))
         return ImageResponse(service=service)
 
     async def _stream_image(
         self, service: str, image: Image, stream: trio.abc.HalfCloseableStream
     ) -> None:
-        self._peers.stop_streams(service)
+        self._peers.stop_serving_streams(service)
         if service in self._unopened:
             self._unopened.remove(service)
-        async with driver_for(self._pools, image.pool).read_stored(image_file(image)) as chunks:
+        async with driver_for(self._pools, image.pool).stream_volume_bytes(
+            image_file(image)
+        ) as chunks:
             async for data in chunks:
                 await stream.send_all(data)
         await stream.send_eof()
 
 
-def _to_held_image(image: Image) -> HeldImage:
+def _image_report_entry(image: Image) -> HeldImage:
     return HeldImage(image.id, image.name, image.kind, image.sha256, image.file_bytes)
 
 
-async def _receive_chunks(
+async def _receive_image_chunks(
     progress: Callable[..., None], source: Source, stream: ByteStream
 ) -> AsyncIterator[bytes]:
     name, size, done = source.image.name, source.image.file_bytes, 0

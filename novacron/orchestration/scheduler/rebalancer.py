@@ -51,7 +51,7 @@ class _Layout(Record):
     """VM id by VM name and host index."""
 
 
-class _Move(Record):
+class _PlannedMigration(Record):
     vm: str
     """The VM's id."""
     name: str
@@ -106,10 +106,10 @@ class Rebalancer:
         since: float | None = None
         while after_seconds:
             await trio.sleep(min(after_seconds / 4, MAX_POLL_INTERVAL_SECONDS))
-            scene = await self._read_layout(Rebalance())
-            own = scene.fleet.index(self._neighbours.own.id)
-            scene.vms[:] = [placed for placed in scene.vms if placed.host == own]
-            move = await self._next_migration(scene, None, {})
+            layout = await self._read_cluster_layout(Rebalance())
+            own = layout.fleet.host_index(self._neighbours.own.id)
+            layout.vms[:] = [placed for placed in layout.vms if placed.host == own]
+            move = await self._next_migration(layout, None, {})
             now = trio.current_time()
             if move is None:
                 since = None
@@ -125,17 +125,19 @@ class Rebalancer:
 
     async def plan(self, request: Rebalance, principal: Principal) -> JsonObject:
         """Return the migrations that a rebalance would perform, with their costs and gains."""
-        scene = await self._read_layout(request)
+        layout = await self._read_cluster_layout(request)
         refused: dict[tuple[str, str], str] = {}
         moves = []
-        while (move := await self._next_migration(scene, principal, refused)) is not None:
+        while (move := await self._next_migration(layout, principal, refused)) is not None:
             moves.append(move.to_json())
             # Plan each VM at most once: later effects show only after its migration.
-            scene.vms.remove(move.step.placed)
-            apply(scene.fleet, move.step)
+            layout.vms.remove(move.step.placed)
+            apply(layout.fleet, move.step)
         return {"moves": moves, "refused": _refusal_reasons(refused)}
 
-    async def start(self, request: Rebalance, caller: str, principal: Principal) -> Task:
+    async def enqueue_rebalance(
+        self, request: Rebalance, caller: str, principal: Principal
+    ) -> Task:
         for task in self._tasks.list("active"):
             if task["kind"] == RebalanceCluster.KIND:
                 raise VmConflictError(
@@ -150,17 +152,17 @@ class Rebalancer:
 
     async def _run(self, context: TaskContext, arguments: RebalanceCluster) -> None:
         """Rebalance the cluster, rereading its state before each migration."""
-        wanted, principal = arguments.wanted, Principal(*arguments.principal)
+        request, principal = arguments.wanted, Principal(*arguments.principal)
         refused: dict[tuple[str, str], str] = {}
         moved: dict[str, JsonObject] = {}
         failed: dict[str, str] = {}
         while True:
             context.progress("checking node load")
-            scene = await self._read_layout(wanted)
-            for placed in list(scene.vms):
-                if scene.ids[placed.need.name, placed.host] in moved:
-                    scene.vms.remove(placed)
-            move = await self._next_migration(scene, principal, refused)
+            layout = await self._read_cluster_layout(request)
+            for placed in list(layout.vms):
+                if layout.ids[placed.need.name, placed.host] in moved:
+                    layout.vms.remove(placed)
+            move = await self._next_migration(layout, principal, refused)
             if move is None:
                 break
             context.progress(f"migrating {move.name} from {move.source.name} to {move.target.name}")
@@ -172,7 +174,7 @@ class Rebalancer:
         result = {"moves": list(moved.values()), "refused": _refusal_reasons(refused)}
         await context.commit(result=result | {"failed": list(failed.values())})
 
-    async def _read_layout(self, request: Rebalance) -> _Layout:
+    async def _read_cluster_layout(self, request: Rebalance) -> _Layout:
         neighbours = await self._neighbours.query_all()
         own = await self._own.status()
         lists = {own.id: self._vms.list()}
@@ -188,25 +190,27 @@ class Rebalancer:
         return _Layout(found, vms, ids)
 
     async def _next_migration(
-        self, scene: _Layout, principal: Principal | None, refused: dict[tuple[str, str], str]
-    ) -> _Move | None:
+        self, layout: _Layout, principal: Principal | None, refused: dict[tuple[str, str], str]
+    ) -> _PlannedMigration | None:
         """Return the best migration that both nodes accept, recording refusals in *refused*.
 
         *principal* is the caller; None means this node, for its own VMs.
         """
         while True:
-            step = await trio.to_thread.run_sync(best_step, scene.fleet, scene.vms, refused)
+            step = await trio.to_thread.run_sync(best_step, layout.fleet, layout.vms, refused)
             if step is None:
                 return None
             placed = step.placed
-            source, target = (scene.fleet.hosts[index] for index in (placed.host, step.to))
-            id = scene.ids[placed.need.name, placed.host]
+            source, target = (layout.fleet.hosts[index] for index in (placed.host, step.to))
+            id = layout.ids[placed.need.name, placed.host]
             try:
-                cost = await self._plan_move(source.id, MigrateVm(vm=id, to=target.id), principal)
+                cost = await self._dry_run_migration(
+                    source.id, MigrateVm(vm=id, to=target.id), principal
+                )
             except NovaCronError as exc:
                 refused[placed.need.name, target.id] = f"{placed.need.name} to {target.name}: {exc}"
                 continue
-            return _Move(
+            return _PlannedMigration(
                 id,
                 placed.need.name,
                 Node(source.id, source.name),
@@ -215,7 +219,7 @@ class Rebalancer:
                 cost,
             )
 
-    async def _plan_move(
+    async def _dry_run_migration(
         self, source: str, move: MigrateVm, principal: Principal | None
     ) -> JsonObject:
         if principal is None or source == self._neighbours.own.id:
@@ -228,7 +232,9 @@ class Rebalancer:
                 raise VmConflictError(check["what"], why=check["why"], remedy=check["remedy"])
         return cost
 
-    async def _migrate_vm(self, move: _Move, context: TaskContext, principal: Principal) -> str:
+    async def _migrate_vm(
+        self, move: _PlannedMigration, context: TaskContext, principal: Principal
+    ) -> str:
         """Migrate a VM; return the error text, or an empty string on success.
 
         Raises VmUnresponsiveError if the outcome is unknown: continuing could migrate it twice.
@@ -239,13 +245,17 @@ class Rebalancer:
             if here:
                 task = (await self._migration.migrate(request, context.task.caller)).view()
             else:
-                asked = await self._forwarder.forward(move.source, "vm.migrate", request, principal)
-                task = asked["task"]
+                response = await self._forwarder.forward(
+                    move.source, "vm.migrate", request, principal
+                )
+                task = response["task"]
             try:
                 task = await self._wait_for_task(None if here else move.source, task, principal)
             except trio.Cancelled:
                 with trio.CancelScope(shield=True), contextlib.suppress(NovaCronError):
-                    await self._cancel(None if here else move.source, task["id"], principal)
+                    await self._cancel_task_on_node(
+                        None if here else move.source, task["id"], principal
+                    )
                 raise
         except UnansweredError as exc:
             raise VmUnresponsiveError(
@@ -281,7 +291,9 @@ class Rebalancer:
                 )
         return task
 
-    async def _cancel(self, node: Node | None, task: str, principal: Principal) -> None:
+    async def _cancel_task_on_node(
+        self, node: Node | None, task: str, principal: Principal
+    ) -> None:
         if node is None:
             await self._tasks.cancel(task)
         else:

@@ -29,7 +29,7 @@ from novacron.orchestration.scheduler.candidates import (
 from novacron.orchestration.scheduler.image_fetcher import ImageFetcher, Source
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.lifetimes import LifetimePredictor, VmLifetime
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import VmPower
 from novacron.orchestration.vms.service import VmService
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk
 from novacron.placement.processors import features
@@ -45,11 +45,11 @@ from novacron.vm.errors import (
     VmUnresponsiveError,
 )
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.qemu.cpu_models import invalid_model, normalize_model
+from novacron.vm.qemu.cpu_models import invalid_cpu_model_error, normalize_model
 from novacron.vm.settings import MAX_CPU_MODEL_CHARACTERS, version_of_settings
 
 if TYPE_CHECKING:
-    from novacron.placement.core import Decision
+    from novacron.placement.core import PlacementDecision
     from novacron.security import Principal
 
 log = logging.getLogger("novacron.orchestration")
@@ -87,7 +87,7 @@ class Scheduler:
         tasks: Tasks,
         learner: LifetimePredictor,
         hypervisor: Hypervisor,
-        power: Power,
+        power: VmPower,
         vms: VmService,
         own: OwnHost,
         neighbours: Neighbours,
@@ -108,26 +108,28 @@ class Scheduler:
         self._peers = peers
         self._fill_to = fill_to
         self._fetcher = fetcher
-        tasks.register(FetchAndCreate, self._fetch_and_create, idle=True)
+        tasks.register(FetchAndCreate, self._fetch_images_and_create_vm, idle=True)
 
     async def create(
         self, request: CreateVm, caller: str, principal: Principal, *, here: bool
     ) -> JsonObject:
         """Create a VM on the best node, or *here*; return its task. A refusal has no effect."""
-        if here or not self._peers.all():
+        if here or not self._peers.all_nodes():
             neighbours = await self._neighbours.query_changes()
             await self._vms.check_name(request.name)
             request = request if here else self._resolve_affinity(request, ())
             model = await self._resolve_cpu_model(request.cpu_model, neighbours)
-            return await self._create_here(request.model_copy(update={"cpu_model": model}), caller)
+            return await self._create_vm_on_this_node(
+                request.model_copy(update={"cpu_model": model}), caller
+            )
         request, decision = await self._decide(request)
-        self._log_decision(request.name, decision)
+        self._log_placement_decision(request.name, decision)
         refusal: NovaCronError | None = None
         for candidate in decision.candidates[:MAX_CANDIDATES]:
             node = Node(candidate.host.id, candidate.host.name)
             try:
                 if node.id == self._neighbours.own.id:
-                    return await self._create_here(request, caller)
+                    return await self._create_vm_on_this_node(request, caller)
                 return await self._forwarder.forward(node, "vm.create", request, principal)
             except (VmUnresponsiveError, RemoteProtocolError):
                 # After a timeout or an internal error, the VM may have been created there anyway.
@@ -141,7 +143,9 @@ class Scheduler:
         _, decision = await self._decide(request, here=here)
         return decision_to_json(request.name, decision, self._node_names())
 
-    async def _decide(self, request: CreateVm, *, here: bool = False) -> tuple[CreateVm, Decision]:
+    async def _decide(
+        self, request: CreateVm, *, here: bool = False
+    ) -> tuple[CreateVm, PlacementDecision]:
         """Normalise a create request for all nodes, and rank the hosts for it."""
         neighbours = await self._neighbours.query_changes()
         await self._vms.check_name(request.name)
@@ -196,7 +200,7 @@ class Scheduler:
             [await self._own.status(), *(one.host for one in neighbours)], requested
         )
         if len(model) > MAX_CPU_MODEL_CHARACTERS:
-            raise invalid_model(
+            raise invalid_cpu_model_error(
                 str(requested),
                 f"the expanded model is longer than {MAX_CPU_MODEL_CHARACTERS} characters: {model}",
             )
@@ -213,19 +217,19 @@ class Scheduler:
             name.lower(): vm["name"]
             for name in (*request.near, *request.away_from)
             for vms in lists
-            for vm in vms.named(name)
+            for vm in vms.vms_named(name)
         }
         found = {}
         for field in ("near", "away_from"):
-            given = getattr(request, field)
-            if unknown := [name for name in given if name.lower() not in names]:
+            requested = getattr(request, field)
+            if unknown := [name for name in requested if name.lower() not in names]:
                 raise VmNotFoundError(
                     f"cannot place {request.name}",
                     why=f"VM {unknown[0]} not found",
                     remedy="list the VMs with `novacron vm list`",
                 )
-            if given:
-                found[field] = tuple(names[name.lower()] for name in given)
+            if requested:
+                found[field] = tuple(names[name.lower()] for name in requested)
         return request.model_copy(update=found) if found else request
 
     def _required_node(self, request: CreateVm, neighbours: Sequence[Neighbour]) -> str:
@@ -236,12 +240,12 @@ class Scheduler:
         for name in request.after:
             # Start order applies only among the VMs of one node.
             for one in neighbours:
-                if one.vms.named(name):
+                if one.vms.vms_named(name):
                     return one.node.id
             return self._neighbours.own.id
         return ""
 
-    def _no_capacity_error(self, name: str, decision: Decision) -> NovaCronError:
+    def _no_capacity_error(self, name: str, decision: PlacementDecision) -> NovaCronError:
         names = self._node_names()
         return VmCapacityError(
             f"no node can host {name}",
@@ -249,7 +253,7 @@ class Scheduler:
             remedy="request fewer resources, or relax a constraint",
         )
 
-    def _log_decision(self, name: str, decision: Decision) -> None:
+    def _log_placement_decision(self, name: str, decision: PlacementDecision) -> None:
         names = self._node_names()
         log.info(
             "placing %s: candidates (best first) %s, decided by %s; excluded %s",
@@ -262,12 +266,12 @@ class Scheduler:
         )
 
     def _node_names(self) -> dict[str, str]:
-        return {node.id: node.name for node in (self._neighbours.own, *self._peers.all())}
+        return {node.id: node.name for node in (self._neighbours.own, *self._peers.all_nodes())}
 
-    async def _create_here(self, request: CreateVm, caller: str) -> JsonObject:
+    async def _create_vm_on_this_node(self, request: CreateVm, caller: str) -> JsonObject:
         request, missing = await self._fetcher.locate(request)
         if not missing:
-            task = await self._vms.create(request, caller, await self._machine_type())
+            task = await self._vms.create(request, caller, await self._common_machine_type())
             return {"task": self._tasks.view(task.id)}
         self._vms.check_new(request.name)
         sources = tuple(
@@ -278,17 +282,19 @@ class Scheduler:
         task = await self._tasks.enqueue(arguments, request.name, caller=caller)
         return {"task": self._tasks.view(task.id)}
 
-    async def _machine_type(self) -> str:
+    async def _common_machine_type(self) -> str:
         qemu = (await self._hypervisor.capabilities()).qemu
         return common_type(qemu, (one.host for one in self._neighbours.cached()))
 
-    async def _fetch_and_create(self, context: TaskContext, arguments: FetchAndCreate) -> None:
+    async def _fetch_images_and_create_vm(
+        self, context: TaskContext, arguments: FetchAndCreate
+    ) -> None:
         for node, image in arguments.sources:
             source = Source(Node(node.id, node.name), HeldImage(**image.model_dump()))
             await self._fetcher.fetch(source, context.task.caller, context.progress)
         context.progress("creating the VM")
         task = await self._vms.create(
-            arguments.wanted, context.task.caller, await self._machine_type()
+            arguments.wanted, context.task.caller, await self._common_machine_type()
         )
         done = await self._await_task(task)
         await context.commit(result=done.result)
@@ -315,19 +321,19 @@ class Scheduler:
 
     async def plan(self, request: OfVm) -> JsonObject:
         """Rank all nodes, including this one, as hosts for a local VM."""
-        machine = self._inventory.find_vm(request.vm)
-        runs = machine.id in self._power.guests
+        vm_record = self._inventory.find_vm(request.vm)
+        runs = vm_record.id in self._power.guests
         neighbours = await self._neighbours.query_all()
         own = await self._own.status()
         hosts = [
-            host_of(own, [vm for vm in self._vms.list() if vm["id"] != machine.id]),
+            host_of(own, [vm for vm in self._vms.list() if vm["id"] != vm_record.id]),
             *(host_of_neighbour(one, needs_forwarding=False) for one in neighbours),
         ]
-        need = need_of(machine, own, runs=runs)
+        need = need_of(vm_record, own, runs=runs)
         if runs:
             hosts[0] = _host_without_vm(hosts[0], need)
         decided = await build_fleet(hosts, self._fill_to)
-        return decision_to_json(machine.name, decided.decide(need), self._node_names())
+        return decision_to_json(vm_record.name, decided.decide(need), self._node_names())
 
 
 def _host_without_vm(host: Host, need: Need) -> Host:

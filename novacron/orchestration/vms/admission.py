@@ -16,7 +16,7 @@ from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.errors import NovaCronError
 from novacron.orchestration.vms.failover_checks import check_can_fail_over, failover_blocker
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.names import Names
+from novacron.orchestration.vms.names import VmNameGuard
 from novacron.orchestration.vms.ports import check_ports
 from novacron.record import Record
 from novacron.stored import Stored
@@ -75,7 +75,7 @@ class _AdmissionRequest(Record):
     before: Vm | None
 
     @property
-    def what(self) -> str:
+    def error_summary(self) -> str:
         return f"cannot {self.purpose.value} {self.vm.name}"
 
     @property
@@ -94,7 +94,7 @@ class _Cordon(Stored):
     """Expiry time, in seconds since the epoch."""
 
 
-class Admission:
+class VmAdmission:
     """Checks every operation that adds, changes or starts a VM, at submission and when it runs.
 
     *running* returns the VMs that currently use memory and ports on this host.
@@ -115,7 +115,7 @@ class Admission:
         self._pools = pools
         self._hypervisor = hypervisor
         self._running = running
-        self.names = Names(inventory)
+        self.names = VmNameGuard(inventory)
         self._stored_cordon: _Cordon | None = None
         self._migration_bytes = 0
         self._starting: dict[str, Vm] = {}
@@ -148,21 +148,23 @@ class Admission:
         *runs*: the operation starts the VM. *saved_memory*: the guest resumes from saved or
         migrated memory. *before*: for an edit, the current VM.
         """
-        case = _AdmissionRequest(
+        request = _AdmissionRequest(
             vm, purpose, runs or purpose is Purpose.START, saved_memory, before
         )
-        for _, check in self._checks():
-            await check(case)
+        for _, check in self._ordered_checks():
+            await check(request)
 
     async def dry_run(
         self, vm: Vm, purpose: Purpose, *, runs: bool = False, saved_memory: bool = False
     ) -> dict[Part, NovaCronError]:
         """Run all admission checks and return the first error in each category."""
-        case = _AdmissionRequest(vm, purpose, runs or purpose is Purpose.START, saved_memory, None)
+        request = _AdmissionRequest(
+            vm, purpose, runs or purpose is Purpose.START, saved_memory, None
+        )
         refusals: dict[Part, NovaCronError] = {}
-        for part, check in self._checks():
+        for part, check in self._ordered_checks():
             try:
-                await check(case)
+                await check(request)
             except NovaCronError as exc:
                 refusals.setdefault(part, exc)
         return refusals
@@ -187,34 +189,36 @@ class Admission:
         self.check_cordon(name)
         self._inventory.check_name(name)
 
-    def _checks(self) -> Sequence[tuple[Part, Callable[[_AdmissionRequest], Awaitable[None]]]]:
+    def _ordered_checks(
+        self,
+    ) -> Sequence[tuple[Part, Callable[[_AdmissionRequest], Awaitable[None]]]]:
         # Capacity comes last: it changes fastest, and the other checks may block.
         return (
-            ("node", self._check_version),
-            ("node", self._check_placement),
-            ("disks", self._check_images),
-            ("disks", self._check_failover),
-            ("disks", self._check_pools),
-            ("node", self._check_devices),
+            ("node", self._check_spec_version),
+            ("node", self._check_placement_rules),
+            ("disks", self._check_images_exist),
+            ("disks", self._check_failover_possible),
+            ("disks", self._check_pools_usable),
+            ("node", self._check_device_support),
             ("processor", self._check_saved_memory),
-            ("network", self._check_network),
-            ("memory", self._check_capacity),
+            ("network", self._check_published_ports),
+            ("memory", self._check_memory_and_vcpus),
         )
 
-    async def _check_version(self, case: _AdmissionRequest) -> None:
-        check_receiver(case.vm, SPEC_VERSION, case.what, "this node")
+    async def _check_spec_version(self, request: _AdmissionRequest) -> None:
+        check_receiver(request.vm, SPEC_VERSION, request.error_summary, "this node")
 
-    async def _check_placement(self, case: _AdmissionRequest) -> None:
-        vm = case.vm
+    async def _check_placement_rules(self, request: _AdmissionRequest) -> None:
+        vm = request.vm
         # Only the node that holds the replica can take the VM over.
-        last_resort = case.purpose is Purpose.FAIL_OVER and vm.replicate_seconds
-        if case.adds_vm and not last_resort:
+        last_resort = request.purpose is Purpose.FAIL_OVER and vm.replicate_seconds
+        if request.adds_vm and not last_resort:
             self.check_cordon(vm.name)
-        if case.purpose in _NAMING:
+        if request.purpose in _NAMING:
             await self.names.check(vm.name, vm.id)
         # Anti-affinity binds only new VMs: a drain or a backup restore may have no other node.
-        if case.purpose in _NEW:
-            avoided = [other for name in vm.away_from for other in self._inventory.with_name(name)]
+        if request.purpose in _NEW:
+            avoided = [other for name in vm.away_from for other in self._inventory.vms_named(name)]
             for other in (*avoided, *self._inventory.related.values()):
                 if other.id != vm.id and (other.name in vm.away_from or vm.name in other.away_from):
                     raise VmConflictError(
@@ -223,58 +227,58 @@ class Admission:
                         remedy="choose another node with --on, or change --away-from",
                     )
 
-    async def _check_images(self, case: _AdmissionRequest) -> None:
-        vm = case.vm
-        if case.purpose in _ARRIVING or not case.changes(lambda vm: (vm.kernel, vm.initrd)):
+    async def _check_images_exist(self, request: _AdmissionRequest) -> None:
+        vm = request.vm
+        if request.purpose in _ARRIVING or not request.changes(lambda vm: (vm.kernel, vm.initrd)):
             return
         needed = {"kernel": vm.kernel, "initrd": vm.initrd}
-        if case.purpose is Purpose.CREATE:
+        if request.purpose is Purpose.CREATE:
             # Afterwards the backing file suffices: after a fail-over another node has its record.
             needed |= {f"disk {disk.name}": disk.image for disk in vm.disks}
         for use, image in needed.items():
             if image is not None and image not in self._inventory.images:
                 raise VmNotFoundError(
-                    case.what,
+                    request.error_summary,
                     why=f"the image for the VM's {use} was deleted",
                     remedy="import the image again and recreate the VM; see `novacron image list`",
                 )
 
-    async def _check_failover(self, case: _AdmissionRequest) -> None:
-        vm, pools = case.vm, self._pools.all()
-        if case.purpose is Purpose.FAIL_OVER:
+    async def _check_failover_possible(self, request: _AdmissionRequest) -> None:
+        vm, pools = request.vm, self._pools.all()
+        if request.purpose is Purpose.FAIL_OVER:
             if why := failover_blocker(vm, {}, pools):
                 raise VmUnavailableError(f"{vm.name} cannot run here", why=why)
-        elif case.purpose in _NEW or case.purpose is Purpose.EDIT:
+        elif request.purpose in _NEW or request.purpose is Purpose.EDIT:
             # In other operations a VM that loses fail-over is shown as exposed and keeps running.
-            policy_changes = case.changes(lambda vm: (vm.on_node_loss, vm.replicate_seconds))
-            if policy_changes or _pools_of(vm) - _pools_of(case.before):
+            policy_changes = request.changes(lambda vm: (vm.on_node_loss, vm.replicate_seconds))
+            if policy_changes or _pools_used_by(vm) - _pools_used_by(request.before):
                 check_can_fail_over(vm, self._inventory.images, pools)
 
-    async def _check_pools(self, case: _AdmissionRequest) -> None:
+    async def _check_pools_usable(self, request: _AdmissionRequest) -> None:
         # A VM whose files are already in a pool must start even if the pool is full.
-        writes = case.adds_vm and case.purpose is not Purpose.FAIL_OVER
-        for name in sorted(_pools_of(case.vm) - _pools_of(case.before)):
+        writes = request.adds_vm and request.purpose is not Purpose.FAIL_OVER
+        for name in sorted(_pools_used_by(request.vm) - _pools_used_by(request.before)):
             pool = self._pools.get(name)
             await self._pools.check(pool)
             if writes:
-                await self._pools.require_space(pool, 0, case.vm.name)
+                await self._pools.require_space(pool, 0, request.vm.name)
 
-    async def _check_devices(self, case: _AdmissionRequest) -> None:
-        vm = case.vm
-        if not (case.adds_vm or case.runs):
+    async def _check_device_support(self, request: _AdmissionRequest) -> None:
+        vm = request.vm
+        if not (request.adds_vm or request.runs):
             return
-        if case.adds_vm:
+        if request.adds_vm:
             validate_devices(vm)
         check_host(vm, self._settings.bridges)
-        if case.adds_vm and any(disk.kind == "seed" for disk in vm.disks):
+        if request.adds_vm and any(disk.kind == "seed" for disk in vm.disks):
             seed_files(vm)
 
-    async def _check_saved_memory(self, case: _AdmissionRequest) -> None:
+    async def _check_saved_memory(self, request: _AdmissionRequest) -> None:
         """Check that this host supports the machine type and CPU model of the saved memory."""
-        if not case.saved_memory:
+        if not request.saved_memory:
             return
-        vm, facts = case.vm, await self._hypervisor.capabilities()
-        if case.purpose is not Purpose.RESTORE:
+        vm, facts = request.vm, await self._hypervisor.capabilities()
+        if request.purpose is not Purpose.RESTORE:
             # A migration compares the CPUs of both hosts itself, feature by feature.
             what = f"cannot live-migrate {vm.name} to this node"
             check_machine_type(facts.qemu, vm, what, "migrate it with --offline")
@@ -298,11 +302,11 @@ class Admission:
             why = f"QEMU {facts.qemu.text} rejects the CPU model {vm.cpu_model}: {exc.why}"
             raise VmUnavailableError(what, why=why, remedy=remedy) from exc
 
-    async def _check_network(self, case: _AdmissionRequest) -> None:
-        vm = case.vm
-        if not case.changes(lambda vm: vm.nics):
+    async def _check_published_ports(self, request: _AdmissionRequest) -> None:
+        vm = request.vm
+        if not request.changes(lambda vm: vm.nics):
             return
-        if case.purpose in (Purpose.CREATE, Purpose.EDIT):
+        if request.purpose in (Purpose.CREATE, Purpose.EDIT):
             for nic in vm.nics:
                 if nic.publish and nic.kind != "user":
                     raise VmInvalidError(
@@ -310,16 +314,16 @@ class Admission:
                         why=f"the NIC is on bridge {nic.bridge}, where the guest has its own address and the host forwards no ports",
                         remedy="omit --publish and connect to the guest's address, or omit --bridge",
                     )
-        if case.runs or case.purpose is Purpose.EDIT:
+        if request.runs or request.purpose is Purpose.EDIT:
             running = self._running()
             await check_ports(vm, running, next((one for one in running if one.id == vm.id), None))
 
-    async def _check_capacity(self, case: _AdmissionRequest) -> None:
-        if case.runs:
+    async def _check_memory_and_vcpus(self, request: _AdmissionRequest) -> None:
+        if request.runs:
             holders = self._starting | {vm.id: vm for vm in self._running()}
-            self.check_free_capacity(case.vm, holders.values())
-        elif case.changes(lambda vm: (vm.cpus, vm.memory_bytes)):
-            self.check_size(case.vm)
+            self.check_free_capacity(request.vm, holders.values())
+        elif request.changes(lambda vm: (vm.cpus, vm.memory_bytes)):
+            self.check_size(request.vm)
 
     @property
     def _active_cordon(self) -> _Cordon | None:
@@ -422,5 +426,5 @@ class Admission:
         }
 
 
-def _pools_of(vm: Vm | None) -> set[str]:
+def _pools_used_by(vm: Vm | None) -> set[str]:
     return set() if vm is None else {vm.pool} | {disk.pool for disk in vm.disks}

@@ -15,7 +15,7 @@ from novacron.orchestration.containment import contained
 from novacron.orchestration.vms.autostart import Autostart
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import VmPower
 from novacron.tasks.queue import BeforeTask, Task, Tasks
 from novacron.units import MIB
 from novacron.vm.errors import VmError
@@ -45,7 +45,7 @@ class Agent:
         pools: Pools,
         inventory: Inventory,
         hypervisor: Hypervisor,
-        power: Power,
+        power: VmPower,
         tasks: Tasks,
         records: HostRecords,
         settings: OrchestrationSettings,
@@ -65,7 +65,9 @@ class Agent:
         """Start the task queue, autostart and the background loops that maintain running VMs."""
         # Plan before tasks run: an interrupted task may need a VM that is about to be started.
         missing = await self._autostart.plan()
-        await self._tasks.run(nursery, partial(self._before_task, before_task), self._confirm_owner)
+        await self._tasks.run(
+            nursery, partial(self._before_task, before_task), self._confirm_vm_ownership
+        )
         nursery.start_soon(self._autostart.start_all, missing)
         nursery.start_soon(self._resume_out_of_space_vms)
         nursery.start_soon(self._trim_logs)
@@ -82,10 +84,10 @@ class Agent:
             await self._power.wait_automatic_start(id)
             if (vm := self._inventory.vms.get(id)) and task.kind not in WITHOUT_POOL:
                 await self._pools.require_present(pools_of(vm, self._inventory.images))
-        await self._confirm_owner(task)
+        await self._confirm_vm_ownership(task)
         await then(task)
 
-    async def _confirm_owner(self, task: Task) -> None:
+    async def _confirm_vm_ownership(self, task: Task) -> None:
         for id in task.holds:
             await self._fence.confirm_owner(id)
 

@@ -15,7 +15,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.containment import contained
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import Power, restarts_after
+from novacron.orchestration.vms.power import VmPower, restarts_after
 from novacron.stored import Stored
 from novacron.tasks.queue import Tasks
 from novacron.tasks.stored_records import load_records
@@ -44,7 +44,7 @@ class Autostart:
         self,
         inventory: Inventory,
         hypervisor: Hypervisor,
-        power: Power,
+        power: VmPower,
         tasks: Tasks,
         records: HostRecords,
         settings: OrchestrationSettings,
@@ -79,20 +79,20 @@ class Autostart:
                     self._pending.add(vm.id)
                 elif vm.wanted != "running":
                     continue
-                elif vm.id in left_over or await self._should_restart(vm, rebooted=rebooted):
+                elif vm.id in left_over or await self._should_restart_vm(vm, rebooted=rebooted):
                     self._pending.add(vm.id)
                 elif not busy:
                     await self._inventory.update(vm.id, wanted="stopped")
         if rebooted or self._pending != left_over:
-            await self._save_pending()
+            await self._save_pending_vms()
         return [vm for vm in self._inventory.vms.values() if vm.id in self._pending]
 
-    async def _should_restart(self, vm: Vm, *, rebooted: bool) -> bool:
+    async def _should_restart_vm(self, vm: Vm, *, rebooted: bool) -> bool:
         if rebooted:
             return vm.autostart != "never"
         return restarts_after(vm, clean=await self._hypervisor.exit_status(vm.id) == "exit 0")
 
-    async def _save_pending(self) -> None:
+    async def _save_pending_vms(self) -> None:
         boot = _HostBoot(id=self._boot_id, pending=tuple(sorted(self._pending)))
         with contained("save the list of VMs pending autostart"):
             await self._records.apply(Put("host_boot", "host", None, boot.model_dump_json()))
@@ -105,20 +105,20 @@ class Autostart:
         ready = {vm.id: trio.Event() for vm in vms}
         slots = trio.CapacityLimiter(self._settings.parallel_starts)
 
-        async def start(vm: Vm) -> None:
+        async def autostart_vm(vm: Vm) -> None:
             with contained("autostart a VM", vm.name):
-                await self._start(vm, ready, slots)
+                await self._start_after_dependencies(vm, ready, slots)
             self._pending.discard(vm.id)
-            await self._save_pending()
+            await self._save_pending_vms()
             with contained("check whether a VM is ready", vm.name):
-                await self._wait_until_ready(vm)
+                await self._wait_until_vm_ready(vm)
             ready[vm.id].set()
 
         async with trio.open_nursery() as nursery:
             for vm in vms:
-                nursery.start_soon(start, vm)
+                nursery.start_soon(autostart_vm, vm)
 
-    async def _start(
+    async def _start_after_dependencies(
         self, vm: Vm, ready: dict[str, trio.Event], slots: trio.CapacityLimiter
     ) -> None:
         await self._fence.wait_settled(vm.id)
@@ -147,18 +147,18 @@ class Autostart:
                 extra={"vm": vm.name, "after": [other.name for other in others]},
             )
 
-    async def _wait_until_ready(self, vm: Vm) -> None:
+    async def _wait_until_vm_ready(self, vm: Vm) -> None:
         guest = self._power.guests.get(vm.id)
         if guest is None or vm.ready == "started":
             return
         with trio.move_on_after(self._settings.ready_timeout):
             while True:
-                if guest.ended.is_set() or await _is_ready(vm, guest):
+                if guest.ended.is_set() or await _is_guest_ready(vm, guest):
                     return
                 await trio.sleep(POLL_INTERVAL_SECONDS)
 
 
-async def _is_ready(vm: Vm, guest: Guest) -> bool:
+async def _is_guest_ready(vm: Vm, guest: Guest) -> bool:
     if vm.ready == "agent":
         return await guest.agent.ping()
     with contextlib.suppress(VmError, OSError):

@@ -13,8 +13,8 @@ from novacron.units import MIB
 from novacron.vm.cloud_init.seed import check_user_data, read_ssh_key
 from novacron.vm.devices.cdrom import cdrom_disk
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
-from novacron.vm.devices.registry import cdroms
-from novacron.vm.devices.seed import seed_disk
+from novacron.vm.devices.registry import cdrom_drives
+from novacron.vm.devices.seed import cloud_init_seed_disk
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.settings import SETTINGS
@@ -28,7 +28,7 @@ def build_vm(request: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
     disks = []
     image = inventory.image(request.image, ("disk",)) if request.image else None
     if image is not None or request.disk_bytes is not None:
-        disks.append(_root_disk(request, id, image))
+        disks.append(_build_root_disk(request, id, image))
     kernel = inventory.image(request.kernel, ("boot",)) if request.kernel else None
     initrd = inventory.image(request.initrd, ("boot",)) if request.initrd else None
     if kernel is None and (initrd is not None or request.append):
@@ -47,8 +47,8 @@ def build_vm(request: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
             remedy="specify an image with --image (`novacron image list`), an ISO with --iso, or a kernel with --kernel",
         )
     if image is not None or kernel is not None or request.ssh_keys or request.user_data:
-        disks.append(seed_disk(id, request.pool))
-    settings = _given_settings(request, inventory)
+        disks.append(cloud_init_seed_disk(id, request.pool))
+    settings = _requested_settings(request, inventory)
     settings.setdefault("cpu_model", CPU_MODEL)
     settings.setdefault("display", "vnc" if iso else "none")
     settings["append"] = request.append or ("console=ttyS0" if kernel else "")
@@ -66,7 +66,7 @@ def build_vm(request: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
                 kind="bridge" if request.bridge else "user",
                 bridge=request.bridge,
                 mac=new_mac(),
-                publish=tuple(port.stored() for port in request.publish),
+                publish=tuple(port.to_stored_port() for port in request.publish),
             ),
         ),
         image=(image or iso or kernel).name if image or iso or kernel else None,  # type: ignore[union-attr]
@@ -81,17 +81,17 @@ def apply_edit(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
 
     Raises VmNotFoundError, VmInvalidError: ``after`` names no VM of this node.
     """
-    changes = _given_settings(request, inventory)
+    changes = _requested_settings(request, inventory)
     if request.name is not None:
         changes["name"] = request.name
     if request.publish is not None and vm.nics:
-        ports = tuple(port.stored() for port in request.publish)
+        ports = tuple(port.to_stored_port() for port in request.publish)
         changes["nics"] = (vm.nics[0].model_copy(update={"publish": ports}), *vm.nics[1:])
     if request.eject:
-        changes["disks"] = tuple(disk for disk in vm.disks if disk not in cdroms(vm))
+        changes["disks"] = tuple(disk for disk in vm.disks if disk not in cdrom_drives(vm))
     # A name given in this request refers to the VM that currently has it.
-    given = {name for key in ("after", "near", "away_from") for name in changes.get(key, ())}
-    changes["related_ids"] = {name: id for name, id in vm.related_ids.items() if name not in given}
+    named = {name for key in ("after", "near", "away_from") for name in changes.get(key, ())}
+    changes["related_ids"] = {name: id for name, id in vm.related_ids.items() if name not in named}
     return inventory.with_current_names(vm.model_copy(update=changes))
 
 
@@ -104,14 +104,16 @@ def needs_restart(before: Vm, after: Vm) -> bool:
     )
 
 
-def _given_settings(request: CreateVm | EditVm, inventory: Inventory) -> dict[str, Any]:
+def _requested_settings(request: CreateVm | EditVm, inventory: Inventory) -> dict[str, Any]:
     """Return the VM settings given in *request*, in their stored form."""
-    given = request.model_dump(include=set(SETTINGS), exclude_none=True)
-    if "memory_bytes" in given:
-        given["memory_bytes"] -= given["memory_bytes"] % MIB
-    if "after" in given:
-        given["after"] = tuple(inventory.find_vm(reference).name for reference in given["after"])
-    return given
+    settings = request.model_dump(include=set(SETTINGS), exclude_none=True)
+    if "memory_bytes" in settings:
+        settings["memory_bytes"] -= settings["memory_bytes"] % MIB
+    if "after" in settings:
+        settings["after"] = tuple(
+            inventory.find_vm(reference).name for reference in settings["after"]
+        )
+    return settings
 
 
 def new_mac() -> str:
@@ -119,7 +121,7 @@ def new_mac() -> str:
     return "52:54:00:" + ":".join(f"{byte:02x}" for byte in secrets.token_bytes(3))
 
 
-def _root_disk(request: CreateVm, id: str, image: Image | None) -> Disk:
+def _build_root_disk(request: CreateVm, id: str, image: Image | None) -> Disk:
     size = request.disk_bytes or (image.size_bytes if image else 0)
     if image is not None and size < image.size_bytes:
         raise VmInvalidError(

@@ -11,12 +11,12 @@ from functools import partial
 from pydantic import Field
 
 from novacron.orchestration.requests import CloneVm
-from novacron.orchestration.vms.admission import Admission, Purpose
+from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.capture import Capture, capture
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.overlays import Overlays
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import VmPower
 from novacron.orchestration.vms.provisioner import UndoCreate
 from novacron.orchestration.vms.snapshots import Snapshots, vm_at_snapshot
 from novacron.orchestration.vms.views import summary
@@ -52,8 +52,8 @@ class Clones:
         inventory: Inventory,
         pools: Pools,
         hypervisor: Hypervisor,
-        power: Power,
-        admission: Admission,
+        power: VmPower,
+        admission: VmAdmission,
         tasks: Tasks,
         overlays: Overlays,
         snapshots: Snapshots,
@@ -66,7 +66,7 @@ class Clones:
         self._tasks = tasks
         self._overlays = overlays
         self._snapshots = snapshots
-        tasks.register(CreateClone, self._clone)
+        tasks.register(CreateClone, self._run_clone_task)
 
     async def clone(self, request: CloneVm, caller: str) -> Task:
         """Queue a task that clones a VM, with a new id, MACs and host name. Raises VmError."""
@@ -88,7 +88,7 @@ class Clones:
         holds = [clone.id, original.id]
         return await self._tasks.enqueue(arguments, clone.name, caller=caller, holds=holds)
 
-    async def _clone(self, task: TaskContext, arguments: CreateClone) -> None:
+    async def _run_clone_task(self, task: TaskContext, arguments: CreateClone) -> None:
         # First, because it completes an interrupted merge, which may change the record.
         guest = (
             None
@@ -96,7 +96,7 @@ class Clones:
             else await self._overlays.reconciled_guest(arguments.original)
         )
         source = self._inventory.find_vm(arguments.original)
-        snapshot = _source_snapshot(source, arguments) if arguments.snapshot else None
+        snapshot = _find_snapshot_to_clone(source, arguments) if arguments.snapshot else None
         if snapshot is not None:
             source = vm_at_snapshot(source, snapshot)
         clone = clone_record(source, arguments.machine.name, arguments.machine.id)
@@ -126,13 +126,13 @@ class Clones:
         image = self._inventory.images.get(source.image) if source.image else None
         volume = Volume(source.pool, source.file)
         report = partial(_report_copy_progress, task, source.name)
-        await driver_for(self._pools, copy.pool).copy_from(copy.file, volume, image, report)
+        await driver_for(self._pools, copy.pool).copy_disk_from(copy.file, volume, image, report)
 
 
 def clone_record(vm: Vm, name: str, id: str = "") -> Vm:
     """Return a stopped copy of *vm* with a new cloud-init identity and no published ports."""
     id = id or new_id()
-    drives = (registry.drive_of(disk).copied_to(id, disk.pool) for disk in vm.disks)
+    drives = (registry.drive_of(disk).spec_for_vm_copy(id, disk.pool) for disk in vm.disks)
     own = {
         "id": id,
         "name": name,
@@ -146,7 +146,7 @@ def clone_record(vm: Vm, name: str, id: str = "") -> Vm:
     return Vm.model_validate(vm.model_dump(include=set(VmSpec.model_fields)) | own)
 
 
-def _source_snapshot(vm: Vm, arguments: CreateClone) -> Snapshot:
+def _find_snapshot_to_clone(vm: Vm, arguments: CreateClone) -> Snapshot:
     sources = set(arguments.sources.values())
     for snapshot in vm.snapshots:
         if snapshot.id == arguments.snapshot_id:

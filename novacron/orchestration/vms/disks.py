@@ -9,19 +9,19 @@ from functools import partial
 import trio
 
 from novacron.orchestration.requests import AddDisk, RemoveDisk, ResizeDisk
-from novacron.orchestration.vms.admission import Admission, Purpose
+from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.protection import check_unprotected
-from novacron.orchestration.vms.restores import Restores
+from novacron.orchestration.vms.restores import VmRestores
 from novacron.orchestration.vms.trash.entries import (
-    Entry,
+    TrashEntry,
     displaced_disk,
-    entries_of_vm,
-    with_snapshot,
+    trash_entries_of_vm,
+    with_snapshot_added,
     without_snapshot,
 )
-from novacron.orchestration.vms.trash.store import TrashStore, log_trashed
+from novacron.orchestration.vms.trash.store import TrashStore, log_new_trash_entry
 from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, UndoStep
@@ -85,10 +85,10 @@ class Disks:
         inventory: Inventory,
         pools: Pools,
         hypervisor: Hypervisor,
-        admission: Admission,
+        admission: VmAdmission,
         tasks: Tasks,
         overlays: Overlays,
-        restores: Restores,
+        restores: VmRestores,
         trash_store: TrashStore,
     ) -> None:
         self._inventory = inventory
@@ -99,11 +99,11 @@ class Disks:
         self._overlays = overlays
         self._restores = restores
         self._trash = trash_store
-        tasks.register(AddDiskTask, self._add)
-        tasks.register(ResizeDiskTask, self._resize)
-        tasks.register(RemoveDiskTask, self._remove)
-        tasks.register_undo(UndoAddDisk, self._undo_add)
-        tasks.register_undo(UndoUnplug, self._undo_unplug)
+        tasks.register(AddDiskTask, self._run_add_disk_task)
+        tasks.register(ResizeDiskTask, self._run_resize_disk_task)
+        tasks.register(RemoveDiskTask, self._run_remove_disk_task)
+        tasks.register_undo(UndoAddDisk, self._undo_add_disk)
+        tasks.register_undo(UndoUnplug, self._replug_disk)
 
     async def add(self, request: AddDisk, caller: str) -> Task:
         """Queue a task that adds an empty disk, hot-plugged if the VM runs. Raises VmError."""
@@ -111,11 +111,11 @@ class Disks:
         size = volumes.round_disk_size(request.size_bytes, f"create the disk {request.name}")
         pool = self._pools.get(request.pool or vm.pool)
         arguments = AddDiskTask(id=vm.id, name=request.name, pool=pool.name, size=size)
-        await self._new_disk(vm, arguments)
-        return await self._enqueue(arguments, vm, caller)
+        await self._build_disk_record(vm, arguments)
+        return await self._enqueue_disk_task(arguments, vm, caller)
 
-    async def _new_disk(self, vm: Vm, arguments: AddDiskTask) -> Disk:
-        _check_name(vm, arguments.name)
+    async def _build_disk_record(self, vm: Vm, arguments: AddDiskTask) -> Disk:
+        _check_new_disk_name(vm, arguments.name)
         pool = self._pools.get(arguments.pool)
         await self._pools.require_space(
             pool, volumes.EMPTY_VOLUME_BYTES, f"the disk {arguments.name}"
@@ -127,40 +127,42 @@ class Disks:
             size_bytes=arguments.size,
             slot=free_disk_slot(vm),
         )
-        await self._admission.admit(_with_disk(vm, disk), Purpose.EDIT, before=vm)
+        await self._admission.admit(_with_disk_added(vm, disk), Purpose.EDIT, before=vm)
         return disk
 
-    async def _add(self, context: TaskContext, arguments: AddDiskTask) -> None:
+    async def _run_add_disk_task(self, context: TaskContext, arguments: AddDiskTask) -> None:
         vm = self._inventory.find_vm(arguments.id)
-        disk = await self._new_disk(vm, arguments)
+        disk = await self._build_disk_record(vm, arguments)
         guest = await self._guest_for(vm, disk)
         await context.record_undo(UndoAddDisk(id=vm.id, disk=disk))
         await driver_for(self._pools, disk.pool).create(disk.file, disk.size_bytes)
-        await self._attach(context, vm, guest, disk, lambda now: _with_disk(now, disk))
+        await self._attach_disk_to_vm(
+            context, vm, guest, disk, lambda now: _with_disk_added(now, disk)
+        )
 
-    async def check_reattach(self, entry: Entry, name: str | None) -> Disk:
+    async def check_reattach(self, entry: TrashEntry, name: str | None) -> Disk:
         """Check that a trashed disk can be reattached to its VM, and return the disk record."""
         assert entry.vm is not None
         [old] = entry.disks
-        _check_name(entry.vm, name or old.name)
+        _check_new_disk_name(entry.vm, name or old.name)
         # A restore may have brought back an earlier state of the disk under its old id.
         changes = {"id": entry.id, "name": name or old.name, "slot": free_disk_slot(entry.vm)}
         disk = old.model_copy(update=changes)
-        await self._admission.admit(_with_disk(entry.vm, disk), Purpose.EDIT, before=entry.vm)
+        await self._admission.admit(_with_disk_added(entry.vm, disk), Purpose.EDIT, before=entry.vm)
         return disk
 
-    async def reattach(self, context: TaskContext, entry: Entry, name: str | None) -> None:
+    async def reattach(self, context: TaskContext, entry: TrashEntry, name: str | None) -> None:
         """Reattach a trashed disk to its VM and commit the task."""
         assert entry.vm is not None
         disk = await self.check_reattach(entry, name)
         guest = await self._guest_for(entry.vm, disk)
         await context.record_undo(UndoAddDisk(id=entry.vm.id, disk=disk))
-        await self._attach(
+        await self._attach_disk_to_vm(
             context,
             entry.vm,
             guest,
             disk,
-            lambda now: _with_disk(without_snapshot(now, entry.id), disk),
+            lambda now: _with_disk_added(without_snapshot(now, entry.id), disk),
         )
 
     async def _guest_for(self, vm: Vm, disk: Disk) -> Guest | None:
@@ -176,7 +178,7 @@ class Disks:
                 )
         return guest
 
-    async def _attach(
+    async def _attach_disk_to_vm(
         self,
         context: TaskContext,
         vm: Vm,
@@ -190,9 +192,9 @@ class Disks:
             if guest is not None:
                 await self._hypervisor.grant_volume_access(disk.pool, disk.file)
                 await hot_plug.plug(self._hypervisor, guest, vm, disk)
-            await self._commit(context, vm, disk, change)
+            await self._save_disk_change(context, vm, disk, change)
 
-    async def _undo_add(self, undo: UndoAddDisk) -> Trashed:
+    async def _undo_add_disk(self, undo: UndoAddDisk) -> Trashed:
         disk = undo.disk
         vm = self._inventory.vms.get(undo.id)
         if vm is None or any(one.id == disk.id for one in vm.disks):
@@ -208,9 +210,9 @@ class Disks:
             return None
         if await self._trash.any_written([disk]):
             entry = displaced_disk(vm, disk, new_id(), self._trash.new_marker("rollback"))
-            vm = await self._inventory.modify(vm.id, lambda now: with_snapshot(now, entry))
-            trashed = entries_of_vm(vm)[-1]
-            log_trashed(trashed)
+            vm = await self._inventory.modify(vm.id, lambda now: with_snapshot_added(now, entry))
+            trashed = trash_entries_of_vm(vm)[-1]
+            log_new_trash_entry(trashed)
             return [trashed.summary()]
         await driver_for(self._pools, disk.pool).delete(disk.file)
         return None
@@ -227,19 +229,19 @@ class Disks:
             id=vm.id, disk=disk.id, size=request.size_bytes or 0, grow_bytes=request.grow_bytes or 0
         )
         _new_size(vm, disk, arguments)
-        return await self._enqueue(arguments, vm, caller)
+        return await self._enqueue_disk_task(arguments, vm, caller)
 
-    async def _resize(self, context: TaskContext, arguments: ResizeDiskTask) -> None:
+    async def _run_resize_disk_task(self, context: TaskContext, arguments: ResizeDiskTask) -> None:
         guest = await self._overlays.reconciled_guest(arguments.id)
         vm = self._inventory.find_vm(arguments.id)
-        disk = _disk_by_id(vm, arguments.disk)
+        disk = _find_disk_by_id(vm, arguments.disk)
         size = _new_size(vm, disk, arguments)
         driver = driver_for(self._pools, disk.pool)
         # An interrupted resize leaves the volume larger than its record.
         size = max(size, (await driver.info(disk.file)).size_bytes)
         larger = disk.model_copy(update={"size_bytes": size})
 
-        def change(now: Vm) -> Vm:
+        def with_resized_disk(now: Vm) -> Vm:
             disks = tuple(larger if one.id == disk.id else one for one in now.disks)
             return now.model_copy(update={"disks": disks})
 
@@ -253,19 +255,19 @@ class Disks:
                         raise
             if guest is None:
                 await driver.resize(disk.file, size)
-            await self._commit(context, vm, larger, change, size_bytes=size)
+            await self._save_disk_change(context, vm, larger, with_resized_disk, size_bytes=size)
 
     async def remove(self, request: RemoveDisk, caller: str) -> Task:
         """Queue a task that trashes a disk or ejects an ISO. Raises VmConflictError."""
         vm, disk = self._find_disk(request)
-        _check_removable(vm, disk)
-        return await self._enqueue(RemoveDiskTask(id=vm.id, disk=disk.id), vm, caller)
+        _check_disk_removable(vm, disk)
+        return await self._enqueue_disk_task(RemoveDiskTask(id=vm.id, disk=disk.id), vm, caller)
 
-    async def _remove(self, context: TaskContext, arguments: RemoveDiskTask) -> None:
+    async def _run_remove_disk_task(self, context: TaskContext, arguments: RemoveDiskTask) -> None:
         guest = await self._overlays.reconciled_guest(arguments.id)
         vm = self._inventory.find_vm(arguments.id)
-        disk = _disk_by_id(vm, arguments.disk)
-        _check_removable(vm, disk)
+        disk = _find_disk_by_id(vm, arguments.disk)
+        _check_disk_removable(vm, disk)
         writable = disk in writable_disks(vm)
         if writable:
             await self._trash.require_pools([disk.pool])
@@ -285,16 +287,18 @@ class Disks:
                 else:
                     await self._restores.clean_up_later(vm, [(disk.pool, disk.file)])
 
-            def change(now: Vm) -> Vm:
+            def without_removed_disk(now: Vm) -> Vm:
                 rest = tuple(one for one in now.disks if one.id != disk.id)
-                return with_snapshot(now.model_copy(update={"disks": rest}), entry)
+                return with_snapshot_added(now.model_copy(update={"disks": rest}), entry)
 
-            trashed = entries_of_vm(change(vm))[-1:] if entry else []
-            await self._commit(context, vm, disk, change, trash=[one.summary() for one in trashed])
+            trashed = trash_entries_of_vm(without_removed_disk(vm))[-1:] if entry else []
+            await self._save_disk_change(
+                context, vm, disk, without_removed_disk, trash=[one.summary() for one in trashed]
+            )
             for one in trashed:
-                log_trashed(one)
+                log_new_trash_entry(one)
 
-    async def _undo_unplug(self, undo: UndoUnplug) -> None:
+    async def _replug_disk(self, undo: UndoUnplug) -> None:
         vm = self._inventory.vms.get(undo.id)
         disk = next((one for one in vm.disks if one.id == undo.disk), None) if vm else None
         if vm is None or disk is None:
@@ -313,23 +317,23 @@ class Disks:
         )
         return vm, disk
 
-    async def _enqueue(self, arguments: TaskArguments, vm: Vm, caller: str) -> Task:
+    async def _enqueue_disk_task(self, arguments: TaskArguments, vm: Vm, caller: str) -> Task:
         return await self._tasks.enqueue(
             arguments, vm.name, caller=caller, holds=[vm.id], resumes=True
         )
 
-    async def _commit(
+    async def _save_disk_change(
         self, context: TaskContext, vm: Vm, disk: Disk, change: Callable[[Vm], Vm], **more: object
     ) -> None:
         result = {"id": vm.id, "name": vm.name, "disk": disk.name, **more}
         await self._inventory.modify(vm.id, change, partial(context.commit, result=result))
 
 
-def _with_disk(vm: Vm, disk: Disk) -> Vm:
+def _with_disk_added(vm: Vm, disk: Disk) -> Vm:
     return vm.model_copy(update={"disks": (*vm.disks, disk)})
 
 
-def _check_name(vm: Vm, name: str) -> None:
+def _check_new_disk_name(vm: Vm, name: str) -> None:
     if not re.fullmatch(rf"[A-Za-z0-9][A-Za-z0-9-]{{0,{MAX_NAME_LENGTH - 1}}}", name):
         raise VmInvalidError(
             f"invalid disk name {name}",
@@ -359,9 +363,9 @@ def _new_size(vm: Vm, disk: Disk, arguments: ResizeDiskTask) -> int:
     return size
 
 
-def _check_removable(vm: Vm, disk: Disk) -> None:
+def _check_disk_removable(vm: Vm, disk: Disk) -> None:
     action = f"remove the disk {disk.name} of {vm.name}"
-    if blocker := drive_of(disk).removal_blocker():
+    if blocker := drive_of(disk).why_not_removable():
         raise VmConflictError(
             f"cannot {action}",
             why=blocker,
@@ -371,7 +375,7 @@ def _check_removable(vm: Vm, disk: Disk) -> None:
         check_unprotected(vm, action)
 
 
-def _disk_by_id(vm: Vm, disk_id: str) -> Disk:
+def _find_disk_by_id(vm: Vm, disk_id: str) -> Disk:
     for disk in vm.disks:
         if disk.id == disk_id:
             return disk

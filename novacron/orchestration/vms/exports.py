@@ -53,7 +53,7 @@ class ReleaseSnapshot(UndoStep):
     name: str
 
 
-class _Client:
+class _ExportClient:
     """A client that is downloading a VM archive."""
 
     def __init__(self) -> None:
@@ -61,7 +61,7 @@ class _Client:
         self.capture: Capture | None = None
 
 
-class Exports:
+class VmExports:
     def __init__(
         self, inventory: Inventory, pools: Pools, tasks: Tasks, overlays: Overlays
     ) -> None:
@@ -69,12 +69,12 @@ class Exports:
         self._pools = pools
         self._tasks = tasks
         self._overlays = overlays
-        self._clients: dict[str, _Client] = {}
+        self._clients: dict[str, _ExportClient] = {}
         """By the name of the temporary snapshot."""
         self._being_read: set[str] = set()
-        tasks.register(CreateExportSnapshot, self._create_snapshot)
-        tasks.register(Export, self._export)
-        tasks.register(DeleteExportSnapshot, self._delete_snapshot, despite_rollback=True)
+        tasks.register(CreateExportSnapshot, self._create_export_snapshot)
+        tasks.register(Export, self._stream_vm_archive)
+        tasks.register(DeleteExportSnapshot, self._delete_export_snapshot, despite_rollback=True)
         tasks.register_undo(
             ReleaseSnapshot, lambda step: self._release(step.id, step.name), safe_later=True
         )
@@ -83,7 +83,7 @@ class Exports:
         """Stream an archive of the VM's current state. Raises VmError, possibly midway."""
         vm = self._inventory.find_vm(reference)
         name = f"export-{new_id()[:8]}"
-        client = self._clients[name] = _Client()
+        client = self._clients[name] = _ExportClient()
         try:
             prepare = CreateExportSnapshot(id=vm.id, snapshot=name)
             task = await self._tasks.enqueue(prepare, vm.name, caller=caller, holds=[vm.id])
@@ -111,7 +111,7 @@ class Exports:
                             await self._release(vm.id, name)
             await trio.sleep(SWEEP_INTERVAL_SECONDS)
 
-    async def _next_chunk(self, client: _Client, task: Task) -> bytes:
+    async def _next_chunk(self, client: _ExportClient, task: Task) -> bytes:
         """Return the next chunk of the archive, or empty bytes once *task* has ended."""
         while True:
             with trio.move_on_after(POLL_INTERVAL_SECONDS), contextlib.suppress(trio.EndOfChannel):
@@ -121,10 +121,12 @@ class Exports:
             if (await self._tasks.watch(task.id))["state"] in ENDED:
                 return b""
 
-    async def _create_snapshot(self, task: TaskContext, arguments: CreateExportSnapshot) -> None:
+    async def _create_export_snapshot(
+        self, task: TaskContext, arguments: CreateExportSnapshot
+    ) -> None:
         client = self._clients.get(arguments.snapshot)
         if client is None:
-            raise _disconnected_error(task)
+            raise _client_disconnected_error(task)
         guest = await self._overlays.reconciled_guest(arguments.id)
         vm = self._inventory.find_vm(arguments.id)
         client.capture = await capture(task, self._pools, self._overlays, vm, guest)
@@ -142,12 +144,12 @@ class Exports:
             lambda *changes: task.commit(*changes, result=result),
         )
 
-    async def _export(self, task: TaskContext, arguments: Export) -> None:
+    async def _stream_vm_archive(self, task: TaskContext, arguments: Export) -> None:
         name = arguments.snapshot
         await task.record_undo(ReleaseSnapshot(id=arguments.id, name=name))
         client = self._clients.get(name)
         if client is None or client.capture is None:
-            raise _disconnected_error(task)
+            raise _client_disconnected_error(task)
         self._being_read.add(name)
         try:
             with client.sender:
@@ -160,7 +162,7 @@ class Exports:
                     progress=lambda done, total: task.progress("sending", done, total, "bytes"),
                 )
         except trio.BrokenResourceError:
-            raise _disconnected_error(task) from None
+            raise _client_disconnected_error(task) from None
         finally:
             self._being_read.discard(name)
         await self._release(arguments.id, name)
@@ -178,7 +180,9 @@ class Exports:
             arguments = DeleteExportSnapshot(id=id, snapshot=name)
             await self._tasks.enqueue(arguments, vm.name, holds=[id], resumes=True)
 
-    async def _delete_snapshot(self, task: TaskContext, arguments: DeleteExportSnapshot) -> None:
+    async def _delete_export_snapshot(
+        self, task: TaskContext, arguments: DeleteExportSnapshot
+    ) -> None:
         vm = self._inventory.vms.get(arguments.id)
         if vm is not None:
             discarded = [
@@ -216,7 +220,7 @@ def _without_snapshot(vm: Vm, name: str) -> Vm:
     return vm.model_copy(update={"snapshots": rest, "current": current})
 
 
-def _disconnected_error(task: TaskContext) -> VmError:
+def _client_disconnected_error(task: TaskContext) -> VmError:
     return VmError(
         f"the export of {task.task.subject} was interrupted",
         why="the client disconnected",

@@ -9,7 +9,7 @@ import trio
 from novacron.component import JsonObject
 from novacron.orchestration.requests import Execute, ReadLog
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import VmPower
 from novacron.units import MIB
 from novacron.unix_sockets import connect
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
@@ -22,14 +22,14 @@ from novacron.vm.spec import Vm
 
 
 class GuestAccess:
-    def __init__(self, inventory: Inventory, hypervisor: Hypervisor, power: Power) -> None:
+    def __init__(self, inventory: Inventory, hypervisor: Hypervisor, power: VmPower) -> None:
         self._inventory = inventory
         self._hypervisor = hypervisor
         self._power = power
 
     async def execute(self, request: Execute) -> JsonObject:
         """Run a program in the guest and return its exit code and complete output."""
-        vm, guest = self._running_guest(request.vm)
+        vm, guest = self._require_running_guest(request.vm)
         if guest.state == "paused":
             raise VmConflictError(
                 f"{vm.name} is paused", why=guest.why, remedy=f"novacron vm resume {vm.name}"
@@ -59,12 +59,12 @@ class GuestAccess:
 
     async def console(self, reference: str) -> trio.SocketStream:
         """Connect to the VM's serial console. QEMU accepts one client at a time."""
-        _, guest = self._running_guest(reference)
+        _, guest = self._require_running_guest(reference)
         return await connect(guest.directory / CONSOLE)
 
     async def screen(self, reference: str) -> trio.SocketStream:
         """Connect to the VM's VNC display."""
-        vm, guest = self._running_guest(reference)
+        vm, guest = self._require_running_guest(reference)
         if vm.display != "vnc":
             raise VmConflictError(
                 f"{vm.name} has no VNC display",
@@ -74,10 +74,10 @@ class GuestAccess:
 
     async def port(self, reference: str, port: int) -> trio.abc.HalfCloseableStream:
         """Connect to a TCP port of the guest."""
-        _, guest = self._running_guest(reference)
+        _, guest = self._require_running_guest(reference)
         return await guest.connect_port(port)
 
-    def _running_guest(self, reference: str) -> tuple[Vm, Guest]:
+    def _require_running_guest(self, reference: str) -> tuple[Vm, Guest]:
         vm = self._inventory.find_vm(reference)
         return vm, self._power.guest_of(vm)
 

@@ -38,7 +38,7 @@ EXIT_SECONDS: Final = 10.0
 """Time for QEMU to flush its disks and exit, and again for a killed QEMU to disappear."""
 
 
-class Outcome(Record):
+class ShutdownOutcome(Record):
     """The result of shutting down one VM."""
 
     name: str
@@ -51,7 +51,7 @@ async def shut_down_guests(
     vm_settings: VmSettings,
     settings: OrchestrationSettings,
     data: DataDirectory,
-    report: Callable[[Outcome], None],
+    report: Callable[[ShutdownOutcome], None],
 ) -> None:
     """Shut down every VM of the stopped node in *data*, calling *report* as each one exits."""
     hypervisor = Hypervisor(vm_settings, data, Pools(vm_settings, data), lambda guest: None)
@@ -65,7 +65,7 @@ async def shut_down_guests(
     done = {id: trio.Event() for id in guests}
     timeout_seconds = settings.shutdown_timeout
 
-    async def shut_down(guest: Guest) -> None:
+    async def shut_down_guest(guest: Guest) -> None:
         # However long the dependency chain, each guest gets its full timeout.
         with trio.move_on_after(max(0.0, TOTAL_SECONDS - timeout_seconds)):
             for id in first.get(guest.id, set()) & done.keys():
@@ -75,19 +75,19 @@ async def shut_down_guests(
             why = await _request_shutdown(guest, vms.get(guest.id), timeout_seconds)
         if why:
             await _power_off(guest)
-        elif not await _ended_cleanly(guest, hypervisor):
+        elif not await _guest_exited_cleanly(guest, hypervisor):
             why = "QEMU exited before the guest shut down"
         if not guest.ended.is_set():
             why = f"{why}, and QEMU (pid {guest.process.pid}) cannot be killed"
-            report(Outcome(guest.name, "still_running", why))
+            report(ShutdownOutcome(guest.name, "still_running", why))
         else:
-            report(Outcome(guest.name, "powered_off" if why else "shut_down", why))
+            report(ShutdownOutcome(guest.name, "powered_off" if why else "shut_down", why))
         done[guest.id].set()
 
     async with trio.open_nursery() as nursery:
         for guest in guests.values():
             nursery.start_soon(guest.supervise)
-            nursery.start_soon(shut_down, guest)
+            nursery.start_soon(shut_down_guest, guest)
         for event in done.values():
             await event.wait()
         nursery.cancel_scope.cancel()
@@ -150,7 +150,7 @@ async def _request_shutdown(guest: Guest, vm: Vm | None, timeout_seconds: float)
     )
 
 
-async def _ended_cleanly(guest: Guest, hypervisor: Hypervisor) -> bool:
+async def _guest_exited_cleanly(guest: Guest, hypervisor: Hypervisor) -> bool:
     if guest.shut_down or guest.panicked:
         return not guest.panicked
     # QEMU may exit before its last event is read.

@@ -14,7 +14,7 @@ import trio
 from novacron.component import JsonObject
 from novacron.orchestration.requests import ImportImage, ListImages
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import VmPower
 from novacron.stored import Stored, new_id
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, UndoStep
@@ -77,7 +77,7 @@ class ImageInUseError(VmConflictError):
     users: Sequence[str] = ()
 
     @classmethod
-    def of(cls, name: str, users: Sequence[str]) -> ImageInUseError:
+    def from_users(cls, name: str, users: Sequence[str]) -> ImageInUseError:
         more = f" and {len(users) - 5} more" if len(users) > 5 else ""
         error = cls(
             f"image {name} is in use by {', '.join(users[:5])}{more}",
@@ -110,7 +110,7 @@ class Images:
         tasks: Tasks,
         other_users: Callable[[Image], list[str]],
         hypervisor: Hypervisor,
-        power: Power,
+        power: VmPower,
         names: ImageNames,
     ) -> None:
         self._inventory = inventory
@@ -120,24 +120,24 @@ class Images:
         self._hypervisor = hypervisor
         self._power = power
         self._names = names
-        self._secret_urls: dict[str, str] = {}
-        tasks.register(ImportTask, self._import)
-        tasks.register(FetchTask, self._fetch)
+        self._secret_urls_by_task: dict[str, str] = {}
+        tasks.register(ImportTask, self._import_uploaded_image)
+        tasks.register(FetchTask, self._download_and_import_image)
         tasks.register_undo(RemoveImage, self._remove, safe_later=True)
 
     def list(self, request: ListImages) -> Sequence[JsonObject]:
         """List the matching images, sorted by name."""
         return [
-            self._view(image)
+            self._image_as_json(image)
             for image in sorted(self._inventory.images.values(), key=lambda one: one.name.lower())
             if request.kind in (None, image.kind) and request.sha256 in (None, image.sha256)
         ]
 
     def view(self, reference: str) -> JsonObject:
         """Return an image's record and the VMs that use it as JSON."""
-        return self._view(self._inventory.image(reference))
+        return self._image_as_json(self._inventory.image(reference))
 
-    def _view(self, image: Image) -> JsonObject:
+    def _image_as_json(self, image: Image) -> JsonObject:
         return image.model_dump(exclude={"file"}) | {"used_by": self._inventory.users(image.id)}
 
     async def delete(self, reference: str) -> JsonObject:
@@ -145,7 +145,7 @@ class Images:
         image = self._inventory.image(reference)
         pool = self._pools.get(image.pool)
         async with self._pools.changing(pool):
-            _check_unused(image, await self.users(image) or await self.backing_users(image))
+            _check_image_unused(image, await self.users(image) or await self.backing_users(image))
             # Record first: a leftover file only wastes space; a record without a file breaks VMs.
             await self.release(image)
             await store.remove(pool, image.id)
@@ -153,32 +153,32 @@ class Images:
 
     async def release(self, image: Image) -> None:
         """Delete the record of *image*, if any, but not its file. Raises ImageInUseError."""
-        _check_unused(image, await self.users(image))
+        _check_image_unused(image, await self.users(image))
         if image.id not in self._inventory.images:
             return
         with trio.CancelScope(shield=True):
             await self._inventory.drop_image(image.id)
-            if users := self._recorded_users(image):  # A user appeared meanwhile.
+            if users := self._image_users_in_records(image):  # A user appeared meanwhile.
                 await self._inventory.save_image(image)
-                _check_unused(image, users)
+                _check_image_unused(image, users)
 
     async def users(self, image: Image) -> Sequence[str]:
         """Return the VMs, tasks, replicas and trash entries on this node that use *image*."""
         # Check the records again last, so that no user can appear before the caller's next step.
         return (
-            self._recorded_users(image)
+            self._image_users_in_records(image)
             or await self._running_users(image)
-            or self._recorded_users(image)
+            or self._image_users_in_records(image)
         )
 
     async def backing_users(self, image: Image) -> Sequence[str]:
         """Return the VMs on any node that use *image* as a backing file in a shared pool."""
         if not self._pools.get(image.pool).shared:
             return []
-        ids = await driver_for(self._pools, image.pool).image_users(store.image_file(image))
+        ids = await driver_for(self._pools, image.pool).vms_using_image(store.image_file(image))
         return [f"VM {id} on another node" for id in ids]
 
-    def _recorded_users(self, image: Image) -> Sequence[str]:
+    def _image_users_in_records(self, image: Image) -> Sequence[str]:
         # A VM that is still being placed refers to its images by name or checksum.
         named = re.compile(
             rf'{image.id}|"(image|iso|kernel|initrd)": "({re.escape(image.name)}|{image.sha256})"',
@@ -250,9 +250,11 @@ class Images:
             arguments, name, caller=caller, attempts=MAX_DOWNLOAD_ATTEMPTS, resumes=True
         )
         unfinished = {one.id for one in self._tasks.unfinished()}
-        self._secret_urls = {id: url for id, url in self._secret_urls.items() if id in unfinished}
+        self._secret_urls_by_task = {
+            id: url for id, url in self._secret_urls_by_task.items() if id in unfinished
+        }
         if arguments.needs_credentials:
-            self._secret_urls[task.id] = request.url
+            self._secret_urls_by_task[task.id] = request.url
         return task
 
     def without_credentials(self, task: Task) -> Task:
@@ -264,15 +266,15 @@ class Images:
             return task.model_copy(update={"arguments": task.arguments | {"url": ""}})
         if not (address.userinfo or address.query):
             return task
-        self._secret_urls[task.id] = url
+        self._secret_urls_by_task[task.id] = url
         scrubbed = {"url": address.display, "needs_credentials": True}
         return task.model_copy(update={"arguments": task.arguments | scrubbed})
 
-    async def _import(self, context: TaskContext, task: ImportTask) -> None:
-        await self._verify_and_store(context, task, Received(**task.received.model_dump()))
+    async def _import_uploaded_image(self, context: TaskContext, task: ImportTask) -> None:
+        await self._verify_and_store_image(context, task, Received(**task.received.model_dump()))
 
-    async def _fetch(self, context: TaskContext, task: FetchTask) -> None:
-        if task.needs_credentials and context.task.id not in self._secret_urls:
+    async def _download_and_import_image(self, context: TaskContext, task: FetchTask) -> None:
+        if task.needs_credentials and context.task.id not in self._secret_urls_by_task:
             raise VmConflictError(
                 f"cannot resume the download of {task.url}",
                 why="the node restarted, and the login and query of a URL are never stored",
@@ -281,14 +283,14 @@ class Images:
         received = await download(
             self._pools,
             self._pools.get(task.pool),
-            self._secret_urls.get(context.task.id, task.url),
+            self._secret_urls_by_task.get(context.task.id, task.url),
             verified=bool(task.sha256),
             progress=lambda done, total: context.progress("downloading", done, total, "bytes"),
         )
-        self._secret_urls.pop(context.task.id, None)
-        await self._verify_and_store(context, task, received)
+        self._secret_urls_by_task.pop(context.task.id, None)
+        await self._verify_and_store_image(context, task, received)
 
-    async def _verify_and_store(
+    async def _verify_and_store_image(
         self, context: TaskContext, task: _NewImage, received: Received
     ) -> None:
         context.progress("verifying the image")
@@ -304,10 +306,12 @@ class Images:
             )
         if known := await self._names.find_duplicate(image):
             await self._remove(RemoveImage(id=task.id, pool=received.pool))
-            await context.commit(result=_result(known))
+            await context.commit(result=_image_task_result(known))
             return
         async with self._names.claimed(image, exact=bool(task.name)) as image:
-            await context.commit(self._inventory.image_to_record(image), result=_result(image))
+            await context.commit(
+                self._inventory.image_to_record(image), result=_image_task_result(image)
+            )
             self._inventory.cache_image(image)
 
     async def _remove(self, step: RemoveImage) -> None:
@@ -317,10 +321,10 @@ class Images:
             await store.remove(pool, step.id)
 
 
-def _result(image: Image) -> JsonObject:
+def _image_task_result(image: Image) -> JsonObject:
     return {"id": image.id, "name": image.name, "sha256": image.sha256}
 
 
-def _check_unused(image: Image, users: Sequence[str]) -> None:
+def _check_image_unused(image: Image, users: Sequence[str]) -> None:
     if users:
-        raise ImageInUseError.of(image.name, users)
+        raise ImageInUseError.from_users(image.name, users)

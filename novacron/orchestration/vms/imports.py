@@ -6,11 +6,11 @@ from collections.abc import AsyncIterable
 from contextlib import AsyncExitStack
 from functools import partial
 
-from novacron.orchestration.vms.admission import Admission, Purpose
+from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.images import ImageNames
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import VmPower
 from novacron.orchestration.vms.views import summary
 from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext, Tasks
@@ -39,13 +39,13 @@ class RemoveImport(UndoStep):
     pool: str
 
 
-class Imports:
+class VmImports:
     def __init__(
         self,
         inventory: Inventory,
         pools: Pools,
-        power: Power,
-        admission: Admission,
+        power: VmPower,
+        admission: VmAdmission,
         tasks: Tasks,
         names: ImageNames,
     ) -> None:
@@ -55,8 +55,8 @@ class Imports:
         self._admission = admission
         self._tasks = tasks
         self._names = names
-        tasks.register(Import, self._import)
-        tasks.register_undo(RemoveImport, self._remove, safe_later=True)
+        tasks.register(Import, self._create_vm_from_archive)
+        tasks.register_undo(RemoveImport, self._remove_unpacked_files, safe_later=True)
 
     async def receive(
         self, name: str, size: int, caller: str, chunks: AsyncIterable[bytes], pool: str = LOCAL
@@ -72,11 +72,11 @@ class Imports:
             await self._admission.names.check(name)
         target = self._pools.get(pool)
         received = await receive(self._pools, target, chunks, name or "the archive", size=size)
-        arguments = Import(id=new_id(), name=name, received=archive.store_upload(received))
+        arguments = Import(id=new_id(), name=name, received=archive.upload_to_dict(received))
         return await self._tasks.enqueue(arguments, subject, caller=caller, holds=[arguments.id])
 
-    async def _import(self, task: TaskContext, arguments: Import) -> None:
-        received = archive.load_upload(arguments.received)
+    async def _create_vm_from_archive(self, task: TaskContext, arguments: Import) -> None:
+        received = archive.upload_from_dict(arguments.received)
         pool = self._pools.get(received.pool)
         await task.record_undo(RemoveImport(id=arguments.id, pool=pool.name))
         vm, unpacked_images = await archive.unpack(
@@ -146,7 +146,7 @@ class Imports:
                 return known
         return None
 
-    async def _remove(self, step: RemoveImport) -> None:
+    async def _remove_unpacked_files(self, step: RemoveImport) -> None:
         # The id is unique to the task, and has a record only if the task succeeded.
         if step.id not in self._inventory.vms:
             await archive.remove_unpacked(self._pools, self._pools.get(step.pool), step.id)

@@ -62,14 +62,14 @@ class Inventory:
         vms, unreadable_vms = await load_records(self._records, "machine", Vm, "VM")
         images, unreadable_images = await load_records(self._records, "image", Image, "image")
         for vm in vms:
-            self._replace(vm.id, vm)
+            self._replace_cached_vm(vm.id, vm)
         self._images.update((image.id, image) for image in images)
         self.unreadable = [*unreadable_vms, *unreadable_images]
         if any(vm.spec_version > SPEC_VERSION for vm in vms):
             await self._load_newer()
         # Earlier releases stored only names. The ids are saved with each VM's next change.
-        for vm in self._with_stale_names(self._names()):
-            self._replace(vm.id, vm)
+        for vm in self._refresh_stale_vm_references(self._names()):
+            self._replace_cached_vm(vm.id, vm)
 
     async def _load_newer(self) -> None:
         """Retain the raw records of VMs that a later release wrote."""
@@ -94,12 +94,12 @@ class Inventory:
             return found[0]
         return find(reference, self._vms, lambda one: one.name, "VM", "novacron vm list")
 
-    def with_name(self, name: str) -> list[Vm]:
+    def vms_named(self, name: str) -> list[Vm]:
         return self._by_name.get(name.lower(), [])
 
     def matching(self, reference: str) -> list[Vm]:
         """Return the VMs that match *reference* by id, else by name, else by id prefix."""
-        if reference not in self._vms and (named := self.with_name(reference)):
+        if reference not in self._vms and (named := self.vms_named(reference)):
             return named
         return [self._vms[id] for id in matching_ids(reference, self._vms)]
 
@@ -108,7 +108,7 @@ class Inventory:
         for record in self.unreadable:
             if record.subject == "VM" and record.name.lower() == name.lower():
                 raise VmConflictError(f"the name {name} is taken", why=record.notice)
-        for vm in self.with_name(name):
+        for vm in self.vms_named(name):
             if vm.id != except_id:
                 raise VmConflictError(
                     f"VM {vm.name} already exists",
@@ -122,7 +122,7 @@ class Inventory:
         """
         stored, known = self._newer.get(vm.id), self._vms.get(vm.id)
         # Names are unique in the database, so a duplicate is stored without a name.
-        name = None if any(other.id != vm.id for other in self.with_name(vm.name)) else vm.name
+        name = None if any(other.id != vm.id for other in self.vms_named(vm.name)) else vm.name
         status = vm.model_dump(include=_STATUS_OF_ANY_VERSION)
         if stored is not None and known is not None and known.model_copy(update=status) == vm:
             return Put("machine", vm.id, name, json.dumps(stored | status))
@@ -132,10 +132,10 @@ class Inventory:
 
     def cache(self, vm: Vm) -> None:
         """Put a saved VM into the in-memory cache and notify observers."""
-        self._replace(vm.id, vm)
+        self._replace_cached_vm(vm.id, vm)
         self._on_change("vm", vm.id, vm.name)
 
-    def _replace(self, id: str, vm: Vm | None) -> None:
+    def _replace_cached_vm(self, id: str, vm: Vm | None) -> None:
         before = self._vms.get(id)
         if before is not None:
             key = before.name.lower()
@@ -146,8 +146,8 @@ class Inventory:
             self._vms.pop(id, None)
         else:
             self._vms[id] = vm
-            self._by_name[vm.name.lower()] = [*self.with_name(vm.name), vm]
-            if _has_references(vm):
+            self._by_name[vm.name.lower()] = [*self.vms_named(vm.name), vm]
+            if _refers_to_other_vms(vm):
                 self.related[id] = vm
         for observer in self.observers:
             observer(before, vm)
@@ -158,7 +158,7 @@ class Inventory:
         Raises VmConflictError: the name was taken meanwhile.
         """
         async with self._writing:
-            return await self._write(vm, self._records.apply)
+            return await self._save_vm_and_referrers(vm, self._records.apply)
 
     async def update(self, id: str, /, **changes: Any) -> Vm:
         """Set some fields of the VM's current record. Raises as :meth:`modify`."""
@@ -175,7 +175,7 @@ class Inventory:
         """
         async with self._writing:
             before = self.find_vm(id)
-            vm = await self._write(change(before), store or self._records.apply)
+            vm = await self._save_vm_and_referrers(change(before), store or self._records.apply)
         if (vm.disks, vm.snapshots) != (before.disks, before.snapshots):
             for changed in self._volume_subscribers:
                 await changed(vm.id)
@@ -185,7 +185,7 @@ class Inventory:
         """Register a callback that :meth:`modify` awaits when a VM's disks or snapshots change."""
         self._volume_subscribers.append(changed)
 
-    async def _write(self, vm: Vm, store: Store) -> Vm:
+    async def _save_vm_and_referrers(self, vm: Vm, store: Store) -> Vm:
         before = self._vms.get(vm.id)
         referrers: list[Vm] = []
         if before is None or before.name.lower() != vm.name.lower():
@@ -193,15 +193,17 @@ class Inventory:
         if before is not None and before.name != vm.name:
             names = self._names() | {vm.id: vm.name}
             vm = with_current_names(vm, names)
-            referrers = [other for other in self._with_stale_names(names) if other.id != vm.id]
+            referrers = [
+                other for other in self._refresh_stale_vm_references(names) if other.id != vm.id
+            ]
         try:
-            await self._write_all([vm, *referrers], store)
+            await self._save_and_cache_vms([vm, *referrers], store)
         except DatabaseConflictError:
             self.check_name(vm.name, vm.id)
             raise
         return vm
 
-    async def _write_all(self, vms: Collection[Vm], store: Store) -> None:
+    async def _save_and_cache_vms(self, vms: Collection[Vm], store: Store) -> None:
         if not vms:
             return
         # Shielded, so that the database and the cache cannot diverge.
@@ -220,12 +222,12 @@ class Inventory:
         """Remove a deleted VM from the in-memory cache and notify observers."""
         vm = self._vms.get(id)
         if vm is not None:
-            self._replace(id, None)
+            self._replace_cached_vm(id, None)
             self._on_change("vm", id, vm.name)
 
     def with_current_names(self, vm: Vm) -> Vm:
         """Return *vm* with its references to other VMs resolved to their current names."""
-        return with_current_names(vm, self._names() if _has_references(vm) else {})
+        return with_current_names(vm, self._names() if _refers_to_other_vms(vm) else {})
 
     async def refresh_references(self, remote_names: Mapping[str, str]) -> None:
         """Update references to renamed VMs. *remote_names*: other nodes' VM names, by id."""
@@ -233,23 +235,25 @@ class Inventory:
         if not self.related:
             return
         async with self._writing:
-            await self._write_all(self._with_stale_names(self._names()), self._records.apply)
+            await self._save_and_cache_vms(
+                self._refresh_stale_vm_references(self._names()), self._records.apply
+            )
 
     async def forget_dependency(self, deleted_id: str) -> None:
         """Remove a deleted VM from the start dependencies (``after``) of all other VMs."""
         async with self._writing:
-            changed = self._changed_by(lambda vm: without_dependency(vm, deleted_id))
-            await self._write_all(changed, self._records.apply)
+            changed = self._referring_vms_changed_by(lambda vm: without_dependency(vm, deleted_id))
+            await self._save_and_cache_vms(changed, self._records.apply)
 
     def _names(self) -> dict[str, str]:
         """Return the names of all known VMs by id; local VMs come first and take precedence."""
         local = {id: vm.name for id, vm in self._vms.items()}
         return local | {id: name for id, name in self._remote_names.items() if id not in local}
 
-    def _with_stale_names(self, names: Mapping[str, str]) -> list[Vm]:
-        return self._changed_by(lambda vm: with_current_names(vm, names))
+    def _refresh_stale_vm_references(self, names: Mapping[str, str]) -> list[Vm]:
+        return self._referring_vms_changed_by(lambda vm: with_current_names(vm, names))
 
-    def _changed_by(self, change: Callable[[Vm], Vm]) -> list[Vm]:
+    def _referring_vms_changed_by(self, change: Callable[[Vm], Vm]) -> list[Vm]:
         related = self.related.values()
         return [new for vm in related if vm.id not in self._newer and (new := change(vm)) is not vm]
 
@@ -293,7 +297,7 @@ class Inventory:
             self._on_change("image", id, image.name)
 
 
-def _has_references(vm: Vm) -> bool:
+def _refers_to_other_vms(vm: Vm) -> bool:
     return bool(vm.after or vm.near or vm.away_from)
 
 

@@ -25,9 +25,9 @@ from novacron.vm.spec import Vm
 
 if TYPE_CHECKING:
     from novacron.ml.component import Ml
-    from novacron.ml.engine import Engine
+    from novacron.ml.engine import MlEngine
     from novacron.placement.core import Fleet
-    from novacron.placement.lifetimes import Curves
+    from novacron.placement.lifetimes import SurvivalCurves
 
 MAX_LIFETIME_RECORDS: Final = 10_000
 """Each deleted VM takes the slot that its id hashes to, so old records are gradually replaced."""
@@ -107,9 +107,9 @@ class LifetimePredictor:
         self._tasks = tasks
         self._use_in_placement = use_in_placement
         self.ml = ml
-        tasks.register(Train, self._train, idle=True)
+        tasks.register(Train, self._run_training_task, idle=True)
 
-    async def engine(self) -> Engine:
+    async def engine(self) -> MlEngine:
         """Return the ML engine. Raises ModelUnavailableError."""
         if self.ml is None or not self.ml.available:
             raise ModelUnavailableError(
@@ -124,11 +124,11 @@ class LifetimePredictor:
         ended = await self._records.load("life")
         present = list(map(lifetime_of, self._inventory.vms.values()))
 
-        def rows() -> list[tuple[int, float, bool]]:
+        def classify_all_lifetimes() -> list[tuple[int, float, bool]]:
             found = classify_lifetimes([*present, *_parse_lifetimes(ended)])
             return [(*seen, life.deleted_at is not None) for life, seen in found.items()]
 
-        return await trio.to_thread.run_sync(rows)
+        return await trio.to_thread.run_sync(classify_all_lifetimes)
 
     def class_and_age(self, vm: Vm) -> tuple[int, float]:
         """Return the lifetime class and age in seconds of a local VM, as placement needs them."""
@@ -152,15 +152,17 @@ class LifetimePredictor:
         curves = await (await self.ml.engine()).lifetimes(self.lifetimes)
         if curves is None:
             return {}
-        return await trio.to_thread.run_sync(_predict_outlook, fleet, curves, listed, new_vms)
+        return await trio.to_thread.run_sync(
+            _predict_when_hosts_empty, fleet, curves, listed, new_vms
+        )
 
     async def train(self, request: JsonObject, caller: str) -> Task:
         """Queue a model training task; they run one at a time. Raises ModelError."""
         arguments = Train.model_validate(request)
-        name = (await self.engine()).model(arguments.model).name
+        name = (await self.engine()).model_named(arguments.model).name
         return await self._tasks.enqueue(arguments, name, caller=caller, holds=["ml"])
 
-    async def _train(self, context: TaskContext, arguments: Train) -> None:
+    async def _run_training_task(self, context: TaskContext, arguments: Train) -> None:
         name = context.task.subject
         engine = await self.engine()
         result = await engine.train(
@@ -172,19 +174,19 @@ class LifetimePredictor:
         )
         promoted = arguments.promote and result["better"]
         if promoted:
-            await engine.model(name).promote(result["version"])
+            await engine.model_named(name).promote(result["version"])
         await context.commit(result=result | {"promoted": promoted})
 
 
-def _predict_outlook(
+def _predict_when_hosts_empty(
     fleet: Fleet,
-    curves: Curves,
+    curves: SurvivalCurves,
     listed: Mapping[str, Iterable[JsonObject]],
     new_vms: Sequence[VmLifetime],
 ) -> dict[str, tuple[int, float]]:
     import numpy
 
-    from novacron.placement.lifetimes import Outlook
+    from novacron.placement.lifetimes import HostEmptyForecast
 
     places = {
         VmLifetime(vm["name"], vm["cpus"], vm["memory_bytes"], vm["created_at"]): index
@@ -195,5 +197,5 @@ def _predict_outlook(
     found = classify_lifetimes([*places, *new_vms])
     kinds, ages = numpy.array([found[life] for life in places]).reshape(-1, 2).T
     at = numpy.fromiter(places.values(), int)
-    fleet.outlook = Outlook(curves, len(fleet.hosts), kinds.astype(int), ages, at)
+    fleet.outlook = HostEmptyForecast(curves, len(fleet.hosts), kinds.astype(int), ages, at)
     return {life.name: found[life] for life in new_vms}

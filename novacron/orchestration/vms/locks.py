@@ -15,10 +15,10 @@ async def locked_volume(pools: Pools, vm: Vm) -> Volume | None:
     """Return a volume of *vm* that a QEMU on any host has locked, if any. Raises VmError."""
     for pool in sorted(owned_pools(vm)):
         driver = driver_for(pools, pool)
-        names = [*await driver.list_volumes(vm.id)]
+        names = [*await driver.list_vm_volumes(vm.id)]
         names += [file.file for file in state_files(vm) if file.pool == pool]
         for name in names:
-            if await driver.is_locked(name):
+            if await driver.is_volume_locked(name):
                 return Volume(pool, name)
     return None
 
@@ -32,6 +32,6 @@ async def acquire_locks(pools: Pools, vm: Vm, guest: Guest) -> bool:
     nodes += [(file.pool, file.node) for file in state_files(vm)]
     for pool in sorted({pool for pool, _ in nodes}):
         own = [node for its_pool, node in nodes if its_pool == pool]
-        if not await driver_for(pools, pool).acquire_locks(guest, own):
+        if not await driver_for(pools, pool).acquire_qemu_image_locks(guest, own):
             return False
     return True

@@ -10,7 +10,7 @@ from novacron.orchestration.vms.inventory import Inventory
 from novacron.vm.errors import VmConflictError
 
 
-class ClusterNames(Protocol):
+class ClusterVmNames(Protocol):
     """Cluster-wide VM names. ``check`` and ``reserve`` raise VmConflictError for a taken name."""
 
     async def check(self, name: str, vm_id: str) -> None:
@@ -22,11 +22,11 @@ class ClusterNames(Protocol):
         """Update the cluster's claim on *name* after a local reservation has ended."""
 
 
-class Names:
+class VmNameGuard:
     """Ensures that newly assigned VM names are unique. A VM that moves retains its name anyway."""
 
     def __init__(self, inventory: Inventory) -> None:
-        self.cluster: ClusterNames | None = None
+        self.cluster: ClusterVmNames | None = None
         self._inventory = inventory
         self._reserved: dict[str, str] = {}
 
@@ -36,19 +36,19 @@ class Names:
 
     async def check(self, name: str, vm_id: str = "") -> None:
         """Raise VmConflictError if a VM other than *vm_id* has the name on any node."""
-        if self._already_has_name(name, vm_id):
+        if self._vm_already_has_name(name, vm_id):
             return
-        self._check_local(name)
+        self._check_name_free_locally(name)
         if self.cluster is not None:
             await self.cluster.check(name, vm_id)
 
     @contextlib.asynccontextmanager
     async def reserving(self, name: str, vm_id: str) -> AsyncIterator[None]:
         """Reserve *name* while the block adds the VM to the inventory. Raises VmConflictError."""
-        if self._already_has_name(name, vm_id):
+        if self._vm_already_has_name(name, vm_id):
             yield
             return
-        self._check_local(name)
+        self._check_name_free_locally(name)
         self._reserved[name.lower()] = vm_id
         try:
             if self.cluster is not None:
@@ -59,10 +59,10 @@ class Names:
             if self.cluster is not None:
                 self.cluster.reconcile(name)
 
-    def _already_has_name(self, name: str, vm_id: str) -> bool:
-        return any(vm.id == vm_id for vm in self._inventory.with_name(name))
+    def _vm_already_has_name(self, name: str, vm_id: str) -> bool:
+        return any(vm.id == vm_id for vm in self._inventory.vms_named(name))
 
-    def _check_local(self, name: str) -> None:
+    def _check_name_free_locally(self, name: str) -> None:
         self._inventory.check_name(name)
         if name.lower() in self._reserved:
             raise VmConflictError(

@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 import trio
 
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import Power, check_not_handed_over
+from novacron.orchestration.vms.power import VmPower, check_not_handed_over
 from novacron.record import Record
 from novacron.tasks.queue import TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, UndoStep
@@ -64,7 +64,7 @@ class Overlays:
         inventory: Inventory,
         pools: Pools,
         hypervisor: Hypervisor,
-        power: Power,
+        power: VmPower,
         tasks: Tasks,
     ) -> None:
         self._inventory = inventory
@@ -73,7 +73,7 @@ class Overlays:
         self._power = power
         self._tasks = tasks
         self._retries: dict[str, _Retry] = {}
-        tasks.register(MergeOverlays, self._merge, despite_rollback=True)
+        tasks.register(MergeOverlays, self._run_merge_task, despite_rollback=True)
         tasks.register_undo(DiscardOverlays, self._discard)
 
     async def reconciled_guest(self, id: str) -> Guest | None:
@@ -91,7 +91,7 @@ class Overlays:
                 await driver_for(self._pools, pool).reconcile(id, owner, written)
             await overlays.recover_guest(guest)
         except VmUnresponsiveError:
-            if not await _has_exited(guest):
+            if not await _wait_for_qemu_exit(guest):
                 raise
             return None
         return guest
@@ -132,7 +132,7 @@ class Overlays:
         await task.record_undo(DiscardOverlays(id=vm.id, gone=created))
         await self.create(vm.disks, overlays)
         names = {Volume(disk.pool, disk.file): overlay.file for disk, overlay in pairs}
-        await self._inventory.modify(vm.id, lambda now: _with_disk_volumes(now, names))
+        await self._inventory.modify(vm.id, lambda now: _with_disk_files_replaced(now, names))
         switches = [
             OverlaySwitch(driver_for(self._pools, disk.pool), disk.file, overlay.file)
             for disk, overlay in pairs
@@ -145,14 +145,14 @@ class Overlays:
 
     async def _discard(self, step: DiscardOverlays) -> None:
         """Delete a failed task's overlays; those already written to are merged by a new task."""
-        await self._merge_unneeded(
+        await self._merge_unneeded_overlays(
             step.id, {Volume(*one) for one in step.gone}, None, delete_only=True
         )
         if (vm := self._inventory.vms.get(step.id)) is not None:
             await self.merge_if_needed(vm)
 
     async def merge_if_needed(self, vm: Vm) -> None:
-        if await self._has_unmerged(vm):
+        if await self._has_unmerged_overlays(vm):
             await self.merge_later(vm, ())
 
     async def merge_later(self, vm: Vm, discarded: Iterable[tuple[str, str]]) -> None:
@@ -160,7 +160,7 @@ class Overlays:
         arguments = MergeOverlays(id=vm.id, gone=tuple((pool, name) for pool, name in discarded))
         await self._tasks.enqueue(arguments, vm.name, holds=[vm.id], resumes=True)
 
-    async def _merge(self, task: TaskContext, arguments: MergeOverlays) -> None:
+    async def _run_merge_task(self, task: TaskContext, arguments: MergeOverlays) -> None:
         postponed = await self.consolidate(arguments.id, arguments.gone, task)
         await task.commit(result={"merge_postponed": postponed} if postponed else None)
 
@@ -175,7 +175,7 @@ class Overlays:
         volumes = earlier.discarded | {Volume(*one) for one in discarded}
         delay_seconds = min(2 * earlier.delay_seconds, MAX_RETRY_SECONDS)
         try:
-            await self._merge_unneeded(id, volumes, task)
+            await self._merge_unneeded_overlays(id, volumes, task)
         except BaseException as exc:
             self._retries[id] = _Retry(trio.current_time() + delay_seconds, delay_seconds, volumes)
             if not isinstance(exc, VmCapacityError | VmConflictError | PoolUnavailableError):
@@ -187,7 +187,7 @@ class Overlays:
         self._retries.pop(id, None)
         return ""
 
-    async def _merge_unneeded(
+    async def _merge_unneeded_overlays(
         self,
         id: str,
         discarded: Collection[Volume],
@@ -195,7 +195,7 @@ class Overlays:
         *,
         delete_only: bool = False,
     ) -> None:
-        def report(part: float) -> None:
+        def report_merge_progress(part: float) -> None:
             if task is not None:
                 task.progress("merging overlays", round(part * 100), 100, "")
 
@@ -211,14 +211,14 @@ class Overlays:
                     names = [one.name for one in discarded if one.pool == pool]
                     owner = _VolumeOwner(self._inventory, id, pool, guest)
                     try:
-                        await driver_for(self._pools, pool).merge_unneeded(
-                            id, owner, names, report, delete_only=delete_only
+                        await driver_for(self._pools, pool).merge_unneeded_overlays(
+                            id, owner, names, report_merge_progress, delete_only=delete_only
                         )
                     except (VmCapacityError, PoolUnavailableError) as exc:
                         # The other pools' chains do not depend on this one.
                         refusals.append(exc)
             except VmUnresponsiveError:
-                if guest is None or not await _has_exited(guest):
+                if guest is None or not await _wait_for_qemu_exit(guest):
                     raise
                 continue  # without QEMU
             except VmError:
@@ -236,9 +236,9 @@ class Overlays:
             await trio.sleep(FIRST_RETRY_SECONDS)
             for id, retry in list(self._retries.items()):
                 if retry.due <= trio.current_time():
-                    await self._retry(id, retry)
+                    await self._retry_postponed_merge(id, retry)
 
-    async def _retry(self, id: str, retry: _Retry) -> None:
+    async def _retry_postponed_merge(self, id: str, retry: _Retry) -> None:
         vm = self._inventory.vms.get(id)
         if vm is None:
             self._retries.pop(id, None)
@@ -250,18 +250,18 @@ class Overlays:
         # In case the task is refused before it runs.
         self._retries[id] = retry._replace(due=trio.current_time() + MAX_RETRY_SECONDS)
         try:
-            if retry.discarded or await self._has_unmerged(vm):
+            if retry.discarded or await self._has_unmerged_overlays(vm):
                 await self.merge_later(vm, ())
             else:
                 self._retries.pop(id, None)
         except (VmError, OSError) as exc:
             log.warning("cannot check for unmerged overlays: %s", exc, extra={"vm": vm.name})
 
-    async def _has_unmerged(self, vm: Vm) -> bool:
+    async def _has_unmerged_overlays(self, vm: Vm) -> bool:
         volumes = volumes_of(vm)
         for pool in {one.pool for one in volumes}:
             needed = [one.name for one in volumes if one.pool == pool]
-            if await driver_for(self._pools, pool).has_unmerged(vm.id, needed):
+            if await driver_for(self._pools, pool).has_unmerged_overlays(vm.id, needed):
                 return True
         return False
 
@@ -302,7 +302,7 @@ def _is_being_exported(vm: Vm) -> bool:
     return any(snapshot.temporary for snapshot in vm.snapshots)
 
 
-def _with_disk_volumes(hardware: HardwareOrVm, names: Mapping[Volume, str]) -> HardwareOrVm:
+def _with_disk_files_replaced(hardware: HardwareOrVm, names: Mapping[Volume, str]) -> HardwareOrVm:
     disks = tuple(
         disk.model_copy(update={"file": names.get(Volume(disk.pool, disk.file), disk.file)})
         for disk in hardware.disks
@@ -317,12 +317,14 @@ def _with_volume_renamed(vm: Vm, old: Volume, new: str) -> Vm:
         disks = {
             id: new if (pools.get(id), name) == old else name for id, name in snapshot.disks.items()
         }
-        hardware = snapshot.hardware and _with_disk_volumes(snapshot.hardware, {old: new})
+        hardware = snapshot.hardware and _with_disk_files_replaced(snapshot.hardware, {old: new})
         snapshots.append(snapshot.model_copy(update={"disks": disks, "hardware": hardware}))
-    return _with_disk_volumes(vm, {old: new}).model_copy(update={"snapshots": tuple(snapshots)})
+    return _with_disk_files_replaced(vm, {old: new}).model_copy(
+        update={"snapshots": tuple(snapshots)}
+    )
 
 
-async def _has_exited(guest: Guest) -> bool:
+async def _wait_for_qemu_exit(guest: Guest) -> bool:
     with trio.move_on_after(EXIT_SECONDS):
         await guest.settled.wait()
     return guest.settled.is_set()

@@ -39,7 +39,7 @@ async def check_ports(vm: Vm, others: Iterable[Vm], before: Vm | None = None) ->
                     remedy=f"choose another port, or stop {other.name}",
                 )
         if not any(_ports_conflict(port, one) for one in held):
-            await trio.to_thread.run_sync(_check_bindable, vm.name, port)
+            await trio.to_thread.run_sync(_check_port_bindable, vm.name, port)
 
 
 def check_forwarding(vm: Vm, qemu_error: str) -> None:
@@ -66,7 +66,7 @@ def _format_port(port: Publish) -> str:
     )
 
 
-def _check_bindable(name: str, port: Publish) -> None:
+def _check_port_bindable(name: str, port: Publish) -> None:
     kind = socket.SOCK_STREAM if port.protocol == "tcp" else socket.SOCK_DGRAM
     try:
         with socket.socket(socket.AF_INET, kind) as trial:

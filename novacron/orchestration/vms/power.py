@@ -13,7 +13,7 @@ import trio
 from novacron.config.schema import OrchestrationSettings
 from novacron.errors import NovaCronError
 from novacron.orchestration.containment import contained
-from novacron.orchestration.vms.admission import Admission, Purpose
+from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.locks import acquire_locks, locked_volume
@@ -40,14 +40,14 @@ PRESS_INTERVAL_SECONDS = 5.0
 """The power button is pressed repeatedly: a guest that is still booting misses the first press."""
 
 
-class Power:
+class VmPower:
     """Starts, stops and supervises the QEMU processes of this node's VMs."""
 
     def __init__(
         self,
         inventory: Inventory,
         hypervisor: Hypervisor,
-        admission: Admission,
+        admission: VmAdmission,
         events: Events,
         settings: OrchestrationSettings,
         tasks: Tasks,
@@ -120,15 +120,15 @@ class Power:
         found = await self._hypervisor.find_all()
         for id, process in found.items():
             with contained("adopt a running VM", id):
-                await self._adopt(id, process)
+                await self._adopt_qemu_process(id, process)
 
-    async def _adopt(self, id: str, process: Process) -> None:
+    async def _adopt_qemu_process(self, id: str, process: Process) -> None:
         vm = self._inventory.vms.get(id)
         ours = await self._hypervisor.is_ours(process)
         # A VM migrating between two nodes on one host has two QEMUs: leave the other node's alone.
         moves = vm and vm.move and vm.move.state != "arrived"
         if vm is not None and (ours or (vm.on_node_loss == "wait" and not moves)):
-            self._start_supervising(self._hypervisor.adopt(vm, process))
+            self._start_supervising_guest(self._hypervisor.adopt(vm, process))
         elif vm is not None:
             # Another node on this host has taken it over.
             log.warning("VM was started by another node", extra={"vm": vm.name})
@@ -146,7 +146,7 @@ class Power:
           VmCapacityError: not enough memory or vCPUs.
           VmUnavailableError: QEMU is missing or failed to start.
         """
-        with self._launch(vm), contextlib.ExitStack() as reserved:
+        with self._exclusive_launch(vm), contextlib.ExitStack() as reserved:
             vm = await self._confirm_owner(vm)
             await self._admission.admit(vm, Purpose.START, saved_memory=incoming)
             reserved.enter_context(self._admission.reserving(vm))
@@ -154,8 +154,8 @@ class Power:
                 vm = await self.make_bootable(vm)
             guest = await self._start_qemu(vm, incoming=incoming, paused=paused)
             self._runs[vm.id] += 1
-            self._start_supervising(guest)
-        await self._wait_started(vm, guest)
+            self._start_supervising_guest(guest)
+        await self._wait_for_qemu_start(vm, guest)
         saved = self._inventory.vms.get(vm.id)
         if vm.restart_needed and saved is vm:
             await self._inventory.update(vm.id, restart_needed=False)
@@ -203,7 +203,7 @@ class Power:
         With *incoming*, the disks are written from outside. Raises as :meth:`start`, except for
         capacity and ports.
         """
-        with self._launch(vm):
+        with self._exclusive_launch(vm):
             vm = await self._confirm_owner(vm)
             qemu = (await self._hypervisor.capabilities()).qemu
             # No guest sees this hardware, and this QEMU may lack the VM's own.
@@ -211,12 +211,12 @@ class Power:
             vm = vm.model_copy(update={"nics": (), "machine_type": machine_type, "cpu_model": ""})
             guest = await self._start_qemu(vm, incoming=incoming, paused=True)
             self._only_disks.add(vm.id)
-            self._start_supervising(guest)
-        await self._wait_started(vm, guest)
+            self._start_supervising_guest(guest)
+        await self._wait_for_qemu_start(vm, guest)
         return guest
 
     @contextlib.contextmanager
-    def _launch(self, vm: Vm) -> Iterator[None]:
+    def _exclusive_launch(self, vm: Vm) -> Iterator[None]:
         if vm.id in self.guests:
             raise VmConflictError(f"{vm.name} is already running")
         if vm.id in self._launching:
@@ -234,7 +234,7 @@ class Power:
             deadline=self._fence.deadline(vm.id, vm.name),
         )
 
-    async def _wait_started(self, vm: Vm, guest: Guest) -> None:
+    async def _wait_for_qemu_start(self, vm: Vm, guest: Guest) -> None:
         await guest.wait_started(START_TIMEOUT_SECONDS)
         if guest.ended.is_set():
             why = await trio.to_thread.run_sync(self._hypervisor.last_error, vm.id)
@@ -245,7 +245,7 @@ class Power:
                 remedy="check the VM's configuration with `novacron vm show`",
             )
 
-    def _start_supervising(self, guest: Guest) -> None:
+    def _start_supervising_guest(self, guest: Guest) -> None:
         assert self._nursery is not None
         self.guests[guest.id] = guest
         self._nursery.start_soon(self._supervise, guest, self._runs[guest.id])
@@ -263,11 +263,11 @@ class Power:
             # Back off only after an error, so that errors do not flood the log.
             delay_seconds = min(2 * delay_seconds, MAX_BACKOFF_SECONDS)
             with contained("restore the image locks of a VM", guest.name):
-                if await self._try_acquire_locks(guest):
+                if await self._try_acquire_image_locks(guest):
                     return
                 delay_seconds = LOCK_INTERVAL_SECONDS
 
-    async def _try_acquire_locks(self, guest: Guest) -> bool:
+    async def _try_acquire_image_locks(self, guest: Guest) -> bool:
         vm = self._inventory.vms.get(guest.id)
         if vm is None or vm.taken is None or vm.taken.locks:
             return True
@@ -298,7 +298,7 @@ class Power:
         crashed = guest.panicked or guest.internal_error
         clean = (status == "exit 0" or guest.shut_down) and not crashed
         only_disks = guest.id in self._only_disks
-        guest.exit_reason = _describe_exit(guest, status)
+        guest.exit_reason = _describe_qemu_exit(guest, status)
         if not only_disks:
             self.last_exit[guest.id] = guest.exit_reason
         del self.guests[guest.id]
@@ -365,7 +365,7 @@ class Power:
             await trio.sleep(min(MAX_BACKOFF_SECONDS, delay_seconds))
             with contained("restart a VM", vm.name):
                 try:
-                    if await self._start_when_possible(id, run, trio.CapacityLimiter(1)):
+                    if await self._start_vm_once_unblocked(id, run, trio.CapacityLimiter(1)):
                         extra = {"vm": vm.name, "restarts": count}
                         log.info("VM restarted by its restart policy", extra=extra)
                 except NovaCronError as exc:
@@ -374,9 +374,11 @@ class Power:
 
     async def start_when_possible(self, id: str, slots: trio.CapacityLimiter) -> None:
         """Autostart a VM, if still needed, once no task, rollback or unavailable pool blocks it."""
-        await self._start_when_possible(id, 0, slots)
+        await self._start_vm_once_unblocked(id, 0, slots)
 
-    async def _start_when_possible(self, id: str, run: int, slots: trio.CapacityLimiter) -> bool:
+    async def _start_vm_once_unblocked(
+        self, id: str, run: int, slots: trio.CapacityLimiter
+    ) -> bool:
         try:
             while True:
                 async with slots:
@@ -466,7 +468,7 @@ class Power:
             if process is None:
                 return None
             guest = self._hypervisor.adopt(vm, process)
-            self._start_supervising(guest)
+            self._start_supervising_guest(guest)
             with contextlib.suppress(VmUnresponsiveError):
                 await guest.wait_connected(HEARTBEAT_TIMEOUT_SECONDS)
             return guest
@@ -477,7 +479,7 @@ async def _shut_down(
 ) -> None:
     """Ask *guest* repeatedly to shut down until it does or *should_force* returns true."""
 
-    async def repeat_request() -> None:
+    async def keep_pressing_power_button() -> None:
         while True:
             next_press = trio.current_time() + PRESS_INTERVAL_SECONDS
             with contextlib.suppress(VmError):
@@ -487,7 +489,7 @@ async def _shut_down(
 
     with trio.move_on_after(timeout_seconds):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(repeat_request)
+            nursery.start_soon(keep_pressing_power_button)
             while not (guest.ended.is_set() or should_force()):
                 with trio.move_on_after(POLL_INTERVAL_SECONDS):
                     await guest.ended.wait()
@@ -517,16 +519,16 @@ def restarts_after(vm: Vm, *, clean: bool) -> bool:
 
 def check_not_handed_over(vm: Vm) -> None:
     """Raise VmConflictError if *vm* was handed over and may be running on another node."""
-    move = vm.move
-    if move is not None and move.state == "leaving":
+    migration = vm.move
+    if migration is not None and migration.state == "leaving":
         raise VmConflictError(
-            f"{vm.name} may already be running on {move.node_name}",
+            f"{vm.name} may already be running on {migration.node_name}",
             why="the migration handed the VM over, and the destination has not yet confirmed the result",
-            remedy=f"start {move.node_name} or restore connectivity, so that this node can query it. If it is permanently lost, cancel the task vm.settle (`novacron task`)",
+            remedy=f"start {migration.node_name} or restore connectivity, so that this node can query it. If it is permanently lost, cancel the task vm.settle (`novacron task`)",
         )
 
 
-def _describe_exit(guest: Guest, status: str) -> str:
+def _describe_qemu_exit(guest: Guest, status: str) -> str:
     when = time.strftime("%Y-%m-%d %H:%M:%S")
     if guest.panicked:
         return f"the guest kernel panicked at {when}"

@@ -12,7 +12,7 @@ import trio
 from novacron.orchestration.requests import OfVm, RestartVm, StopVm
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import Power, check_not_handed_over
+from novacron.orchestration.vms.power import VmPower, check_not_handed_over
 from novacron.stored import Stored
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
@@ -56,17 +56,17 @@ _ENDING = (StopTask.KIND, RestartTask.KIND, "vm.delete")
 _MIGRATING = ("vm.migrate", "vm.settle")
 
 
-class PowerCommands:
+class VmPowerCommands:
     """Sets a VM's desired power state and brings the VM into it."""
 
-    def __init__(self, inventory: Inventory, power: Power, tasks: Tasks, fence: Fence) -> None:
+    def __init__(self, inventory: Inventory, power: VmPower, tasks: Tasks, fence: Fence) -> None:
         self._inventory = inventory
         self._power = power
         self._tasks = tasks
         self._fence = fence
-        tasks.register(StartTask, self._start)
-        tasks.register(StopTask, self._stop, despite_rollback=True)
-        tasks.register(RestartTask, self._restart)
+        tasks.register(StartTask, self._run_start_task)
+        tasks.register(StopTask, self._run_stop_task, despite_rollback=True)
+        tasks.register(RestartTask, self._run_restart_task)
 
     async def start(self, request: OfVm, caller: str) -> Task:
         vm = self._inventory.find_vm(request.vm)
@@ -75,16 +75,20 @@ class PowerCommands:
             raise VmConflictError(f"{vm.name} is already running")
         # The deadline includes the time in the queue, and a guest may get an hour to shut down.
         deadline = None if ahead else scaled_seconds(START_DEADLINE_SECONDS, vm.memory_bytes)
-        return await self._enqueue(StartTask(id=vm.id), vm, caller, deadline_seconds=deadline)
+        return await self._enqueue_power_task(
+            StartTask(id=vm.id), vm, caller, deadline_seconds=deadline
+        )
 
     async def stop(self, request: StopVm, caller: str) -> Task:
         vm = self._inventory.find_vm(request.vm)
         stop = StopTask(id=vm.id, force=request.force, within=request.timeout)
-        return await self._enqueue(stop, vm, caller, overtakes=request.force)
+        return await self._enqueue_power_task(stop, vm, caller, overtakes=request.force)
 
     async def restart(self, request: RestartVm, caller: str) -> Task:
         vm = self._inventory.find_vm(request.vm)
-        return await self._enqueue(RestartTask(id=vm.id, force=request.force), vm, caller)
+        return await self._enqueue_power_task(
+            RestartTask(id=vm.id, force=request.force), vm, caller
+        )
 
     async def pause(self, request: OfVm) -> None:
         await self._power.guest_of(self._inventory.find_vm(request.vm)).pause()
@@ -101,7 +105,7 @@ class PowerCommands:
             )
         await guest.resume()
 
-    async def _enqueue(
+    async def _enqueue_power_task(
         self,
         arguments: TaskArguments,
         vm: Vm,
@@ -121,7 +125,7 @@ class PowerCommands:
             resumes=True,
         )
 
-    async def _start(self, context: TaskContext, start: StartTask) -> None:
+    async def _run_start_task(self, context: TaskContext, start: StartTask) -> None:
         vm = self._inventory.find_vm(start.id)
         if not context.task.caller and vm.wanted != "running":
             # A rollback queued this start, and an operator's stop came in between.
@@ -132,24 +136,24 @@ class PowerCommands:
                 self._power.restarts.pop(vm.id, None)
                 self._power.last_exit.pop(vm.id, None)
                 await self._power.start(vm)
-            await self._commit(context, vm, "running")
+            await self._save_desired_power_state(context, vm, "running")
 
-    async def _stop(self, context: TaskContext, stop: StopTask) -> None:
+    async def _run_stop_task(self, context: TaskContext, stop: StopTask) -> None:
         if context.task.overtakes:
             await self._force_stop(context, stop.id)
             return
         vm = self._inventory.find_vm(stop.id)
-        await self._shut_down(context, vm, force=stop.force, within_seconds=stop.within)
-        await self._commit(context, vm, "stopped")
+        await self._shut_down_vm(context, vm, force=stop.force, timeout_seconds=stop.within)
+        await self._save_desired_power_state(context, vm, "stopped")
 
-    async def _restart(self, context: TaskContext, restart: RestartTask) -> None:
+    async def _run_restart_task(self, context: TaskContext, restart: RestartTask) -> None:
         vm = self._inventory.find_vm(restart.id)
         async with self._undo_on_cancel(context, vm):
-            await self._shut_down(
-                context, vm, force=restart.force, within_seconds=RESTART_SHUTDOWN_SECONDS
+            await self._shut_down_vm(
+                context, vm, force=restart.force, timeout_seconds=RESTART_SHUTDOWN_SECONDS
             )
             await self._power.start(self._inventory.find_vm(vm.id))
-            await self._commit(context, vm, "running")
+            await self._save_desired_power_state(context, vm, "running")
 
     @contextlib.asynccontextmanager
     async def _undo_on_cancel(self, context: TaskContext, vm: Vm) -> AsyncIterator[None]:
@@ -168,13 +172,13 @@ class PowerCommands:
                         # Also stops an unsupervised QEMU whose launch was interrupted.
                         await self._power.stop(vm, force=True, timeout_seconds=0)
                     if vm.wanted == "running":
-                        await self._enqueue(StartTask(id=vm.id), vm, caller="")
+                        await self._enqueue_power_task(StartTask(id=vm.id), vm, caller="")
             raise
 
-    async def _shut_down(
-        self, context: TaskContext, vm: Vm, *, force: bool, within_seconds: float
+    async def _shut_down_vm(
+        self, context: TaskContext, vm: Vm, *, force: bool, timeout_seconds: float
     ) -> None:
-        def forced_task_waits() -> bool:
+        def is_forced_stop_queued() -> bool:
             return any(
                 task.kind in _ENDING and _MaybeForced.model_validate(task.arguments).force
                 for task in self._tasks.active(vm.id)
@@ -182,7 +186,7 @@ class PowerCommands:
 
         context.progress("" if force else "waiting for the guest to shut down")
         await self._power.stop(
-            vm, force=force, timeout_seconds=within_seconds, should_force=forced_task_waits
+            vm, force=force, timeout_seconds=timeout_seconds, should_force=is_forced_stop_queued
         )
 
     async def _force_stop(self, context: TaskContext, id: str) -> None:
@@ -193,10 +197,10 @@ class PowerCommands:
         """
         self._check_no_handover(id)
         earlier = list(takewhile(lambda task: task.id != context.task.id, self._tasks.active(id)))
-        await self._cancel_starts([task for task in earlier if task.state == "waiting"])
+        await self._cancel_start_tasks([task for task in earlier if task.state == "waiting"])
         # A launch cancelled midway could leave a QEMU that appears after the stop.
         await self._power.wait_launched(id)
-        await self._cancel_starts(earlier)
+        await self._cancel_start_tasks(earlier)
         await self._terminate_qemu(id)
         for task in earlier:
             context.progress(f"stopped; waiting for {task.kind} to finish")
@@ -205,7 +209,7 @@ class PowerCommands:
         await self._power.wait_automatic_start(id)
         await self._terminate_qemu(id)
         if vm := self._inventory.vms.get(id):
-            await self._commit(context, vm, "stopped")
+            await self._save_desired_power_state(context, vm, "stopped")
         elif any(task.kind in _MIGRATING for task in earlier):
             raise VmConflictError(
                 f"{context.task.subject} has migrated to another node and may be running there",
@@ -214,15 +218,15 @@ class PowerCommands:
         else:
             await context.commit(result={"id": id, "name": context.task.subject})
 
-    async def _cancel_starts(self, tasks: Sequence[Task]) -> None:
-        async def cancel(task: Task) -> None:
+    async def _cancel_start_tasks(self, tasks: Sequence[Task]) -> None:
+        async def cancel_task_if_active(task: Task) -> None:
             with contextlib.suppress(VmConflictError, VmNotFoundError):  # it has ended
                 await self._tasks.cancel(task.id)
 
         async with trio.open_nursery() as nursery:
             for task in tasks:
                 if task.kind in _STARTING:
-                    nursery.start_soon(cancel, task)
+                    nursery.start_soon(cancel_task_if_active, task)
 
     async def _terminate_qemu(self, id: str) -> None:
         self._check_no_handover(id)
@@ -235,11 +239,13 @@ class PowerCommands:
         if vm is not None and any(task.kind in _MIGRATING for task in self._tasks.active(id)):
             check_not_handed_over(vm)
 
-    async def _commit(self, context: TaskContext, vm: Vm, wanted: str) -> None:
+    async def _save_desired_power_state(
+        self, context: TaskContext, vm: Vm, desired_state: str
+    ) -> None:
         if self._inventory.find_vm(vm.id).on_node_loss == "restart":
-            await self._fence.share(await self._inventory.update(vm.id, wanted=wanted))
+            await self._fence.share(await self._inventory.update(vm.id, wanted=desired_state))
         await self._inventory.modify(
             vm.id,
-            lambda current: current.model_copy(update={"wanted": wanted}),
+            lambda current: current.model_copy(update={"wanted": desired_state}),
             store=partial(context.commit, result={"id": vm.id, "name": vm.name}),
         )

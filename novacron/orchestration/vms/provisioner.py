@@ -9,12 +9,12 @@ from functools import partial
 
 import trio
 
-from novacron.orchestration.vms.admission import Admission, Purpose
+from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.lifetimes import lifetime_record
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import VmPower
 from novacron.orchestration.vms.protection import check_unprotected
-from novacron.orchestration.vms.trash.entries import entries_of_vm
+from novacron.orchestration.vms.trash.entries import trash_entries_of_vm
 from novacron.orchestration.vms.trash.store import TrashStore, pools_of_vm
 from novacron.orchestration.vms.views import summary
 from novacron.tasks.queue import Task, TaskContext, Tasks
@@ -50,15 +50,15 @@ class UndoCreate(UndoStep):
     id: str
 
 
-class Provisioner:
+class VmProvisioner:
     def __init__(
         self,
         inventory: Inventory,
         pools: Pools,
         hypervisor: Hypervisor,
-        power: Power,
+        power: VmPower,
         tasks: Tasks,
-        admission: Admission,
+        admission: VmAdmission,
         trash_store: TrashStore,
     ) -> None:
         self._trash = trash_store
@@ -68,8 +68,8 @@ class Provisioner:
         self._hypervisor = hypervisor
         self._power = power
         self._tasks = tasks
-        tasks.register(CreateTask, self._create)
-        tasks.register(DeleteTask, self._delete, despite_rollback=True)
+        tasks.register(CreateTask, self._run_create_task)
+        tasks.register(DeleteTask, self._run_delete_task, despite_rollback=True)
         tasks.register_undo(UndoCreate, self._undo_create)
 
     async def create(self, vm: Vm, *, start: bool, caller: str) -> Task:
@@ -87,7 +87,7 @@ class Provisioner:
             DeleteTask(id=vm.id, force=force), vm.name, caller=caller, holds=[vm.id], resumes=True
         )
 
-    async def _create(self, context: TaskContext, arguments: CreateTask) -> None:
+    async def _run_create_task(self, context: TaskContext, arguments: CreateTask) -> None:
         vm = arguments.machine
         await self._admission.admit(vm, Purpose.CREATE, runs=arguments.start)
         # Recorded from here on: the name is taken, and the VM is listed.
@@ -138,12 +138,12 @@ class Provisioner:
             driver = driver_for(self._pools, disk.pool)
             if disk.image:
                 image = self._inventory.images[disk.image]
-                await driver.create_from_image(disk.file, image, disk.size_bytes)
+                await driver.create_disk_from_image(disk.file, image, disk.size_bytes)
             else:
                 await driver.create(disk.file, disk.size_bytes)
         await create_files(self._pools, vm, skip_pools)
 
-    async def _delete(self, context: TaskContext, arguments: DeleteTask) -> None:
+    async def _run_delete_task(self, context: TaskContext, arguments: DeleteTask) -> None:
         if context.task.attempts > 1 and arguments.id not in self._inventory.vms:
             # The node stopped after removing the record but before finishing this task.
             await self._inventory.forget_dependency(arguments.id)
@@ -161,7 +161,7 @@ class Provisioner:
         await self._power.stop(vm, force=True, timeout_seconds=0)
         # Too late to cancel: the VM would stay on record without its disks.
         with trio.CancelScope(shield=True):
-            trashed = await self._trash.add_entries_of(vm) if entries_of_vm(vm) else []
+            trashed = await self._trash.add_entries_of(vm) if trash_entries_of_vm(vm) else []
             await self.remove_files(vm)
             await self._inventory.drop(vm.id)
             await self._inventory.forget_dependency(vm.id)
@@ -182,7 +182,7 @@ class Provisioner:
             other = pool.name not in {*pools_of_vm(vm), *skip_pools}
             if other and self._pools.status(pool).state == "available":
                 with contextlib.suppress(VmError):
-                    await driver_for(self._pools, pool.name).delete_vm_if_empty(vm.id)
+                    await driver_for(self._pools, pool.name).delete_empty_vm_directory(vm.id)
         await trio.to_thread.run_sync(
             lambda: shutil.rmtree(self._hypervisor.directory(vm.id), ignore_errors=True)
         )

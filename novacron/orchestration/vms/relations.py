@@ -21,7 +21,7 @@ def with_current_names(vm: Vm, names: Mapping[str, str]) -> Vm:
     """
     ids: dict[str, str] = {}
 
-    def current_name(name: str) -> str:
+    def current_name_of_vm(name: str) -> str:
         id = vm.related_ids.get(name)
         if id not in names:
             id = next((one for one in names if names[one].lower() == name.lower()), id)
@@ -31,7 +31,7 @@ def with_current_names(vm: Vm, names: Mapping[str, str]) -> Vm:
         return name
 
     changes: dict[str, object] = {
-        setting: tuple(dict.fromkeys(map(current_name, getattr(vm, setting))))
+        setting: tuple(dict.fromkeys(map(current_name_of_vm, getattr(vm, setting))))
         for setting in _SETTINGS
     }
     changes["related_ids"] = ids

@@ -9,18 +9,18 @@ from typing import Final
 
 import trio
 
-from novacron.orchestration.vms.admission import Admission, Purpose
+from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.overlays import MergeOverlays, Overlays
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import VmPower
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.trash.entries import (
     displaced_state,
-    entries_of_vm,
-    with_snapshot,
+    trash_entries_of_vm,
+    with_snapshot_added,
     without_snapshot,
 )
-from novacron.orchestration.vms.trash.store import TrashStore, log_trashed, pools_of_vm
+from novacron.orchestration.vms.trash.store import TrashStore, log_new_trash_entry, pools_of_vm
 from novacron.stored import new_id
 from novacron.tasks.queue import TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, UndoStep
@@ -61,14 +61,14 @@ class UndoRestore(UndoStep):
     """Id of the trash entry for the state that the restore replaces."""
 
 
-class Restores:
+class VmRestores:
     def __init__(
         self,
         inventory: Inventory,
         pools: Pools,
         hypervisor: Hypervisor,
-        power: Power,
-        admission: Admission,
+        power: VmPower,
+        admission: VmAdmission,
         tasks: Tasks,
         overlays: Overlays,
         trash_store: TrashStore,
@@ -81,7 +81,7 @@ class Restores:
         self._tasks = tasks
         self._overlays = overlays
         self._trash = trash_store
-        tasks.register(CleanUpTask, self._clean_up, despite_rollback=True)
+        tasks.register(CleanUpTask, self._run_clean_up_task, despite_rollback=True)
         tasks.register_undo(UndoRestore, self._roll_back)
 
     async def check(self, vm: Vm, target: Snapshot) -> None:
@@ -100,7 +100,7 @@ class Restores:
             clone = f"novacron vm clone {vm.name} NEW --snapshot {target.name}"
             remedy = "; ".join(filter(None, (exc.remedy, f"or copy the snapshot's disks: {clone}")))
             raise type(exc)(exc.what, why=exc.why, remedy=remedy, key=exc.key) from exc
-        if target.displaced is None and len(entries_of_vm(vm)) >= MAX_TRASH_ENTRIES_PER_VM:
+        if target.displaced is None and len(trash_entries_of_vm(vm)) >= MAX_TRASH_ENTRIES_PER_VM:
             raise VmCapacityError(
                 f"cannot restore {vm.name}",
                 why=f"the trash has reached its limit of {MAX_TRASH_ENTRIES_PER_VM} earlier states of this VM",
@@ -128,7 +128,7 @@ class Restores:
             hardware=vm.hardware(),
             current=vm.current,
             wanted=vm.wanted,
-            made=tuple(_volumes(restored)),
+            made=tuple(_writable_volumes(restored)),
             entry=new_id(),
         )
         await context.record_undo(undo)
@@ -145,25 +145,27 @@ class Restores:
         hardware = restored.hardware()
         restored = await self._inventory.modify(
             vm.id,
-            lambda now: with_snapshot(now.with_hardware(hardware), entry).model_copy(
+            lambda now: with_snapshot_added(now.with_hardware(hardware), entry).model_copy(
                 update={"current": target.id, "wanted": wanted, "restart_needed": False}
             ),
         )
         await state_files.restore(self._pools, restored, target.state_files)
-        await self._start(context, restored, target)
+        await self._start_restored_vm(context, restored, target)
 
         unused = [] if entry else list(copies.values())
         if target.displaced is not None:
             unused += target.saved_files()
         if unused or not entry or target.displaced is not None:
-            await self.clean_up_later(vm, [] if entry else _volumes(vm), unused)
-        trashed = [one for one in entries_of_vm(restored) if one.id == undo.entry]
-        kept = {disk.id for disk in hardware.disks}
+            await self.clean_up_later(vm, [] if entry else _writable_volumes(vm), unused)
+        trashed = [one for one in trash_entries_of_vm(restored) if one.id == undo.entry]
+        remaining_ids = {disk.id for disk in hardware.disks}
         result = {
             "id": vm.id,
             "name": vm.name,
             "snapshot": None if target.displaced else target.name,
-            "removed_disks": [one.name for one in writable_disks(vm) if one.id not in kept],
+            "removed_disks": [
+                one.name for one in writable_disks(vm) if one.id not in remaining_ids
+            ],
             "trash": [one.summary() for one in trashed],
         }
         await self._inventory.modify(
@@ -172,9 +174,9 @@ class Restores:
             partial(context.commit, result=result),
         )
         for one in trashed:
-            log_trashed(one)
+            log_new_trash_entry(one)
 
-    async def _start(self, context: TaskContext, vm: Vm, target: Snapshot) -> None:
+    async def _start_restored_vm(self, context: TaskContext, vm: Vm, target: Snapshot) -> None:
         if target.memory is not None:
             context.progress("loading saved memory")
             guest = await self._power.start(vm, incoming=True)
@@ -212,12 +214,12 @@ class Restores:
             return None
         await self._trash.require_pools(pools_of_vm(vm))
         known = {snapshot.id for snapshot in vm.snapshots}
-        earlier = _volumes(undo.hardware)
+        earlier = _writable_volumes(undo.hardware)
         # A purge can run while this rollback is pending, and may have deleted the earlier state.
         intact = all([await driver_for(self._pools, pool).exists(name) for pool, name in earlier])
-        if intact and set(_volumes(vm)) == set(undo.made):
-            vm = await self._revert_record(vm, undo)
-        if set(_volumes(vm)) != set(earlier):
+        if intact and set(_writable_volumes(vm)) == set(undo.made):
+            vm = await self._revert_vm_record(vm, undo)
+        if set(_writable_volumes(vm)) != set(earlier):
             # The VM has changed since, so nothing of it belongs to this task any more.
             return None
         if vm.id not in self._power.guests and undo.entry:
@@ -226,9 +228,9 @@ class Restores:
         await self.clean_up_later(vm, undo.made)
         if vm.wanted == "running" and vm.id not in self._power.guests:
             await self._tasks.enqueue(StartTask(id=vm.id), vm.name, holds=[vm.id], resumes=True)
-        return [entry.summary() for entry in entries_of_vm(vm) if entry.id not in known]
+        return [entry.summary() for entry in trash_entries_of_vm(vm) if entry.id not in known]
 
-    async def _revert_record(self, vm: Vm, undo: UndoRestore) -> Vm:
+    async def _revert_vm_record(self, vm: Vm, undo: UndoRestore) -> Vm:
         await self._power.stop(vm, force=True, timeout_seconds=0)
         entry = None
         # The restored guest may have run for a long time if the node was killed mid-task.
@@ -239,14 +241,14 @@ class Restores:
                 await state_files.save(self._pools, vm, copies)
                 entry = entry.model_copy(update={"state_files": copies})
 
-        def swap(now: Vm) -> Vm:
+        def with_pre_restore_state(now: Vm) -> Vm:
             before = without_snapshot(now, undo.entry).with_hardware(undo.hardware)
             changes = {"current": undo.current, "wanted": undo.wanted}
-            return with_snapshot(before, entry).model_copy(update=changes)
+            return with_snapshot_added(before, entry).model_copy(update=changes)
 
-        vm = await self._inventory.modify(vm.id, swap)
+        vm = await self._inventory.modify(vm.id, with_pre_restore_state)
         if entry is not None:
-            log_trashed(entries_of_vm(vm)[-1])
+            log_new_trash_entry(trash_entries_of_vm(vm)[-1])
         return vm
 
     async def clean_up_later(
@@ -263,13 +265,15 @@ class Restores:
             if task.kind in (CleanUpTask.KIND, MergeOverlays.KIND):
                 # Leftovers must not block the move; `pool check` reports them.
                 with contextlib.suppress(VmError):
-                    await self._delete_unused(context, CleanUpTask.model_validate(task.arguments))
+                    await self._delete_unused_files(
+                        context, CleanUpTask.model_validate(task.arguments)
+                    )
 
-    async def _clean_up(self, context: TaskContext, arguments: CleanUpTask) -> None:
-        await self._delete_unused(context, arguments)
+    async def _run_clean_up_task(self, context: TaskContext, arguments: CleanUpTask) -> None:
+        await self._delete_unused_files(context, arguments)
         await context.commit()
 
-    async def _delete_unused(self, context: TaskContext, arguments: CleanUpTask) -> None:
+    async def _delete_unused_files(self, context: TaskContext, arguments: CleanUpTask) -> None:
         vm = self._inventory.vms.get(arguments.id)
         # A pending rollback needs the copies of the state files.
         if vm is not None and self._tasks.pending_rollback(vm.id) is None:
@@ -297,5 +301,5 @@ def vm_at_snapshot(vm: Vm, snapshot: Snapshot) -> Vm:
     return vm.with_hardware(hardware).model_copy(update=changes)
 
 
-def _volumes(hardware: Hardware) -> list[tuple[str, str]]:
+def _writable_volumes(hardware: Hardware) -> list[tuple[str, str]]:
     return [(disk.pool, disk.file) for disk in writable_disks(hardware)]

@@ -14,20 +14,20 @@ from novacron.orchestration.requests import (
     EditVm,
     OfVm,
 )
-from novacron.orchestration.vms.admission import Admission, Purpose
+from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.blueprint import apply_edit, build_vm, needs_restart
 from novacron.orchestration.vms.clones import Clones
 from novacron.orchestration.vms.cpu_model import checked_cpu_model
 from novacron.orchestration.vms.disks import Disks
-from novacron.orchestration.vms.exports import Exports
+from novacron.orchestration.vms.exports import VmExports
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.guest_access import GuestAccess
-from novacron.orchestration.vms.imports import Imports
+from novacron.orchestration.vms.imports import VmImports
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import Power
-from novacron.orchestration.vms.power_commands import PowerCommands
+from novacron.orchestration.vms.power import VmPower
+from novacron.orchestration.vms.power_commands import VmPowerCommands
 from novacron.orchestration.vms.protection import check_unprotected
-from novacron.orchestration.vms.provisioner import Provisioner
+from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.orchestration.vms.snapshots import Snapshots
 from novacron.orchestration.vms.views import details, summary
 from novacron.tasks.queue import Task, Tasks
@@ -54,16 +54,16 @@ class VmService:
         inventory: Inventory,
         pools: Pools,
         hypervisor: Hypervisor,
-        power: Power,
-        admission: Admission,
+        power: VmPower,
+        admission: VmAdmission,
         tasks: Tasks,
-        provisioner: Provisioner,
+        provisioner: VmProvisioner,
         snapshots: Snapshots,
         disks: Disks,
         clones: Clones,
-        exports: Exports,
-        imports: Imports,
-        commands: PowerCommands,
+        exports: VmExports,
+        imports: VmImports,
+        commands: VmPowerCommands,
         access: GuestAccess,
         node_name: str,
         fence: Fence,
@@ -106,7 +106,8 @@ class VmService:
         busy = self._tasks.all_busy()
         accelerator = self._hypervisor.accelerator_name
         return [
-            summary(vm, self._power, busy.get(vm.id, ""), accelerator) | self._cluster_fields(vm)
+            summary(vm, self._power, busy.get(vm.id, ""), accelerator)
+            | self._node_and_failover_fields(vm)
             for vm in sorted(vms, key=lambda vm: vm.name.lower())
         ]
 
@@ -133,11 +134,11 @@ class VmService:
                 self._hypervisor.accelerator_name,
             ),
             **details(vm, guest, used, str(self._hypervisor.directory(vm.id))),
-            **self._cluster_fields(vm),
+            **self._node_and_failover_fields(vm),
             "possible_loss_seconds": copied_at and max(0.0, time.time() - copied_at),
         }
 
-    def _cluster_fields(self, vm: Vm) -> JsonObject:
+    def _node_and_failover_fields(self, vm: Vm) -> JsonObject:
         pending = self._tasks.pending_rollback(vm.id)
         return {
             **self._node,
@@ -186,7 +187,7 @@ class VmService:
             request = request.model_copy(update={"cpu_model": model})
         while True:
             before = self._inventory.find_vm(id)
-            self._check_idle(before)
+            self._check_no_active_task(before)
             after = apply_edit(before, request, self._inventory)
             await self._admission.admit(after, Purpose.EDIT, before=before)
             if request.eject and (guest := self._power.guests.get(id)) is not None:
@@ -211,7 +212,7 @@ class VmService:
         """Return the edited VM, provided that the record has not changed since admission."""
         if current != before:
             raise _ConcurrentEditError
-        self._check_idle(current)
+        self._check_no_active_task(current)
         if current.id in self._power.guests and needs_restart(before, after):
             return after.model_copy(update={"restart_needed": True})
         return after
@@ -224,7 +225,7 @@ class VmService:
         await self._commands.resume(request)
         return await self.view(request.vm)
 
-    def _check_idle(self, vm: Vm) -> None:
+    def _check_no_active_task(self, vm: Vm) -> None:
         if busy := self._tasks.busy(vm.id):
             raise VmConflictError(
                 f"cannot change {vm.name} now",

@@ -12,9 +12,9 @@ from novacron.component import JsonObject
 from novacron.orchestration.requests import DeleteSnapshot, RestoreSnapshot, TakeSnapshot
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.overlays import Overlays
-from novacron.orchestration.vms.power import Power
-from novacron.orchestration.vms.restores import Restores, vm_at_snapshot
-from novacron.orchestration.vms.trash.entries import with_snapshot, without_snapshot
+from novacron.orchestration.vms.power import VmPower
+from novacron.orchestration.vms.restores import VmRestores, vm_at_snapshot
+from novacron.orchestration.vms.trash.entries import with_snapshot_added, without_snapshot
 from novacron.orchestration.vms.trash.store import pools_of_vm
 from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext, Tasks
@@ -72,10 +72,10 @@ class Snapshots:
         inventory: Inventory,
         pools: Pools,
         hypervisor: Hypervisor,
-        power: Power,
+        power: VmPower,
         tasks: Tasks,
         overlays: Overlays,
-        restores: Restores,
+        restores: VmRestores,
     ) -> None:
         self._inventory = inventory
         self._pools = pools
@@ -84,10 +84,10 @@ class Snapshots:
         self._tasks = tasks
         self._overlays = overlays
         self._restores = restores
-        tasks.register(SnapshotTask, self._create)
-        tasks.register(RestoreTask, self._restore)
-        tasks.register(DeleteSnapshotTask, self._delete, despite_rollback=True)
-        tasks.register_undo(RemoveFile, self._remove_file, safe_later=True)
+        tasks.register(SnapshotTask, self._run_snapshot_task)
+        tasks.register(RestoreTask, self._run_restore_task)
+        tasks.register(DeleteSnapshotTask, self._run_delete_task, despite_rollback=True)
+        tasks.register_undo(RemoveFile, self._remove_saved_file, safe_later=True)
 
     def find(self, vm: Vm, reference: str) -> Snapshot:
         """Look up a snapshot of *vm* by name or id. Raises VmNotFoundError, VmInvalidError."""
@@ -105,10 +105,10 @@ class Snapshots:
         arguments = SnapshotTask(
             id=vm.id, snapshot=new_id(), name=request.name, memory=request.memory
         )
-        await self._check_create(vm, arguments)
+        await self._check_can_create(vm, arguments)
         return await self._tasks.enqueue(arguments, vm.name, caller=caller, holds=[vm.id])
 
-    async def _check_create(self, vm: Vm, arguments: SnapshotTask) -> None:
+    async def _check_can_create(self, vm: Vm, arguments: SnapshotTask) -> None:
         for snapshot in vm.visible_snapshots():
             if snapshot.name.lower() == arguments.name.lower():
                 raise VmConflictError(
@@ -125,10 +125,10 @@ class Snapshots:
         pool = self._pools.get(vm.pool)
         await self._pools.require_space(pool, vm.memory_bytes if memory else 0, "a snapshot")
 
-    async def _create(self, context: TaskContext, arguments: SnapshotTask) -> None:
+    async def _run_snapshot_task(self, context: TaskContext, arguments: SnapshotTask) -> None:
         guest = await self._overlays.reconciled_guest(arguments.id)
         vm = self._inventory.find_vm(arguments.id)
-        await self._check_create(vm, arguments)
+        await self._check_can_create(vm, arguments)
         with_memory = guest is not None and arguments.memory
         snapshot = Snapshot(
             id=arguments.snapshot,
@@ -136,7 +136,7 @@ class Snapshots:
             parent=vm.current,
             disks={disk.id: disk.file for disk in writable_disks(vm)},
             hardware=await self._hypervisor.hardware(vm) if with_memory else vm.hardware(),
-            memory=_memory_file(vm, arguments.snapshot) if with_memory else None,
+            memory=_saved_memory_path(vm, arguments.snapshot) if with_memory else None,
             state_files=state_files.snapshot_copies(vm, arguments.snapshot),
         )
         for file in snapshot.saved_files():
@@ -144,23 +144,23 @@ class Snapshots:
         context.progress("preparing disks")
         overlays = await self._overlays.prepare(context, vm)
 
-        async def capture() -> None:
+        async def snapshot_disks_and_state() -> None:
             if guest is not None:
                 await live_layers.switch_overlays(guest, overlays)
             await state_files.save(self._pools, vm, snapshot.state_files)
 
         if guest is None:
-            await capture()
+            await snapshot_disks_and_state()
         elif snapshot.memory is None:
             async with guest.frozen():
-                await capture()
+                await snapshot_disks_and_state()
         else:
             size = vm.memory_bytes
             saved = await saved_memory.save(
                 guest,
                 driver_for(self._pools, vm.pool),
                 snapshot.memory,
-                capture,
+                snapshot_disks_and_state,
                 lambda part: context.progress("saving memory", int(part * size), size, "bytes"),
             )
             snapshot = snapshot.model_copy(
@@ -175,25 +175,27 @@ class Snapshots:
         }
         await self._inventory.modify(
             vm.id,
-            lambda now: with_snapshot(now, snapshot).model_copy(update={"current": snapshot.id}),
+            lambda now: with_snapshot_added(now, snapshot).model_copy(
+                update={"current": snapshot.id}
+            ),
             partial(context.commit, result=result),
         )
 
-    async def _remove_file(self, step: RemoveFile) -> None:
+    async def _remove_saved_file(self, step: RemoveFile) -> None:
         await driver_for(self._pools, step.pool).delete(step.file)
 
     async def restore(self, request: RestoreSnapshot, caller: str) -> Task:
         """Queue a task that restores a snapshot; later writes go to the trash. Raises VmError."""
         vm = self._inventory.find_vm(request.vm)
         snapshot = self.find(vm, request.snapshot)
-        _check_not_temporary(vm, snapshot, "restore")
+        _check_not_export_snapshot(vm, snapshot, "restore")
         await self._restores.check(vm, snapshot)
         arguments = RestoreTask(id=vm.id, snapshot=snapshot.id)
         return await self._tasks.enqueue(
             arguments, vm.name, caller=caller, holds=[vm.id], resumes=True
         )
 
-    async def _restore(self, context: TaskContext, arguments: RestoreTask) -> None:
+    async def _run_restore_task(self, context: TaskContext, arguments: RestoreTask) -> None:
         vm = self._inventory.find_vm(arguments.id)
         snapshot = next((one for one in vm.snapshots if one.id == arguments.snapshot), None)
         if snapshot is None:
@@ -204,7 +206,7 @@ class Snapshots:
         """Queue a task that deletes a snapshot and merges its overlays while the VM runs."""
         vm = self._inventory.find_vm(request.vm)
         snapshot = self.find(vm, request.snapshot)
-        _check_not_temporary(vm, snapshot, "delete")
+        _check_not_export_snapshot(vm, snapshot, "delete")
         arguments = DeleteSnapshotTask(
             id=vm.id, snapshot=snapshot.id, gone=_volumes_of(vm, snapshot)
         )
@@ -212,7 +214,7 @@ class Snapshots:
             arguments, vm.name, caller=caller, holds=[vm.id], resumes=True
         )
 
-    async def _delete(self, context: TaskContext, arguments: DeleteSnapshotTask) -> None:
+    async def _run_delete_task(self, context: TaskContext, arguments: DeleteSnapshotTask) -> None:
         vm = self._inventory.find_vm(arguments.id)
         resumed = context.task.attempts > 1
         if not resumed and all(one.id != arguments.snapshot for one in vm.snapshots):
@@ -230,7 +232,7 @@ class Snapshots:
         for name in pools_of_vm(vm):
             await self._pools.check(self._pools.get(name))
         result: JsonObject = {"id": vm.id, "name": vm.name}
-        files = [_memory_file(vm, snapshot_id)]
+        files = [_saved_memory_path(vm, snapshot_id)]
         files += state_files.snapshot_copies(vm, snapshot_id).values()
         # A merge may have renamed its volumes since the task was submitted.
         current = [_volumes_of(vm, one) for one in vm.snapshots if one.id == snapshot_id]
@@ -238,7 +240,7 @@ class Snapshots:
         await self._inventory.modify(vm.id, lambda now: without_snapshot(now, snapshot_id))
         try:
             for file in files:
-                await self._remove_file(RemoveFile(pool=vm.pool, file=file))
+                await self._remove_saved_file(RemoveFile(pool=vm.pool, file=file))
             if postponed := await self._overlays.consolidate(vm.id, discarded, context):
                 result["warning"] = f"the snapshot's space will be freed later: {postponed}"
         except VmError as exc:
@@ -260,7 +262,7 @@ def _volumes_of(vm: Vm, snapshot: Snapshot) -> tuple[tuple[str, str], ...]:
     return tuple((disk.pool, disk.file) for disk in writable_disks(vm_at_snapshot(vm, snapshot)))
 
 
-def _check_not_temporary(vm: Vm, snapshot: Snapshot, verb: str) -> None:
+def _check_not_export_snapshot(vm: Vm, snapshot: Snapshot, verb: str) -> None:
     if snapshot.temporary:
         raise VmConflictError(
             f"cannot {verb} the snapshot {snapshot.name} of {vm.name}",
@@ -277,5 +279,5 @@ def _snapshot_deleted_error(vm: Vm, verb: str) -> VmNotFoundError:
     )
 
 
-def _memory_file(vm: Vm, snapshot_id: str) -> str:
+def _saved_memory_path(vm: Vm, snapshot_id: str) -> str:
     return f"{volumes.directory_of(vm.id)}/{snapshot_id}.memory"

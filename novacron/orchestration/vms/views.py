@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from novacron.component import JsonObject
-from novacron.orchestration.vms.power import Power
+from novacron.orchestration.vms.power import VmPower
 from novacron.vm.qemu.command_line import CONSOLE_LOG, OPERATORS_MONITOR, SCREEN
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.settings import SETTINGS
@@ -22,7 +22,7 @@ _STATE_BY_TASK = {
 """The state shown for a stopped VM while a task works on it."""
 
 
-def summary(vm: Vm, power: Power, busy: str, accelerator: str) -> JsonObject:
+def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> JsonObject:
     """Return the fields of a VM that appear in a list."""
     guest = power.guests.get(vm.id)
     started = guest.started_at if guest else None
@@ -41,7 +41,7 @@ def summary(vm: Vm, power: Power, busy: str, accelerator: str) -> JsonObject:
         "accelerator": accelerator if guest else None,
         "wanted": vm.wanted,
         "restart_needed": vm.restart_needed and guest is not None,
-        **_settings(vm, listed=True),
+        **_vm_settings_as_json(vm, listed=True),
         "replicate_seconds": vm.replicate_seconds or None,
         "taken_from": taken.node_name if taken else None,
         "taken_at": taken.at if taken else None,
@@ -78,7 +78,7 @@ def details(vm: Vm, guest: Guest | None, used: dict[str, int], directory: str) -
             }
             for snapshot in vm.visible_snapshots()
         ],
-        **_settings(vm, listed=False),
+        **_vm_settings_as_json(vm, listed=False),
         "machine_type": vm.machine_type,
         "kernel": vm.kernel,
         "initrd": vm.initrd,
@@ -90,7 +90,7 @@ def details(vm: Vm, guest: Guest | None, used: dict[str, int], directory: str) -
     }
 
 
-def _settings(vm: Vm, *, listed: bool) -> JsonObject:
+def _vm_settings_as_json(vm: Vm, *, listed: bool) -> JsonObject:
     values = {
         name: getattr(vm, name) for name in SETTINGS if SETTINGS[name].setting.listed == listed
     }

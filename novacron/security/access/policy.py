@@ -239,13 +239,13 @@ def decide(
             f"no rule allows {action}",
             "list the available actions with `novacron access list`",
         )
-    by_role = _check_role(principal.role, action, rule)
+    by_role = _authorize_by_role(principal.role, action, rule)
     if not by_role.allowed or not is_restricted(principal.resources):
         return by_role
-    return _check_resources(principal.resources, action, rule, resources, by_role)
+    return _authorize_by_resource_scope(principal.resources, action, rule, resources, by_role)
 
 
-def _check_role(role: Role, action: str, rule: Rule) -> Decision:
+def _authorize_by_role(role: Role, action: str, rule: Rule) -> Decision:
     allowed = rule.node if role is Role.NODE else rule.role is not None and role.allows(rule.role)
     if allowed:
         return Decision(True, action, f"{action} is allowed for the role {role}", "")
@@ -257,36 +257,36 @@ def _check_role(role: Role, action: str, rule: Rule) -> Decision:
     return Decision(False, action, f"{action} is not allowed for the role {role.value}", remedy)
 
 
-def _check_resources(
+def _authorize_by_resource_scope(
     patterns: Collection[str],
     action: str,
     rule: Rule,
     resources: Collection[str] | None,
     by_role: Decision,
 ) -> Decision:
-    narrowed = "the token is restricted to " + (", ".join(patterns) or "nothing")
+    restriction = "the token is restricted to " + (", ".join(patterns) or "nothing")
     remedy = "use an unrestricted token, or one that covers this resource"
     if not rule.resources:
         if not rule.changes and rule.role is Role.VIEWER:
             return by_role
         return Decision(
-            False, action, f"{narrowed}, but {action} applies to the whole node", remedy
+            False, action, f"{restriction}, but {action} applies to the whole node", remedy
         )
     kinds = [kind for kind in rule.resources if is_restricted(tuple(patterns), kind)]
     if not kinds:
         of = " or ".join(rule.resources)
-        return Decision(False, action, f"{narrowed}, but {action} applies to a {of}", remedy)
+        return Decision(False, action, f"{restriction}, but {action} applies to a {of}", remedy)
     if resources is None:
         return by_role
     for kind in kinds:
-        concerned = [name for name in resources if name.startswith(f"{kind}:")]
-        if not concerned:
+        involved = [name for name in resources if name.startswith(f"{kind}:")]
+        if not involved:
             return Decision(
-                False, action, f"{narrowed}, but the {kind} of this request is unknown", remedy
+                False, action, f"{restriction}, but the {kind} of this request is unknown", remedy
             )
-        for name in concerned:
+        for name in involved:
             if not any(matches(pattern, name) for pattern in patterns):
                 return Decision(
-                    False, action, f"{narrowed}, which does not include {name[:200]}", remedy
+                    False, action, f"{restriction}, which does not include {name[:200]}", remedy
                 )
     return Decision(True, action, f"{by_role.why}, and the resources are within the token's scope")

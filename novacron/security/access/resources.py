@@ -54,7 +54,7 @@ def matches(pattern: str, resource: str) -> bool:
 
 def check_patterns(patterns: Iterable[str]) -> tuple[str, ...]:
     """Return resource patterns normalized, sorted and deduplicated, or raise TokenInvalidError."""
-    unique = sorted({_normalize_pattern(pattern) for pattern in patterns})
+    unique = sorted({_normalize_resource_pattern(pattern) for pattern in patterns})
     if not unique:
         raise _invalid_token_error(
             "the resource list is empty", "specify a resource, or omit the list"
@@ -67,7 +67,7 @@ def check_patterns(patterns: Iterable[str]) -> tuple[str, ...]:
     return UNRESTRICTED if "*" in unique else tuple(unique)
 
 
-def _normalize_pattern(pattern: str) -> str:
+def _normalize_resource_pattern(pattern: str) -> str:
     kind, _, name = pattern.partition(":")
     if pattern == "*":
         return pattern

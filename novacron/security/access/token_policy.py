@@ -122,12 +122,12 @@ def new_token(
             why="the role must be viewer, operator or admin",
             remedy="choose the least privileged role that suffices",
         )
-    check_name(name)
-    _check_ttl(ttl)
-    narrowed = check_patterns(resources)
+    check_token_name(name)
+    _check_token_ttl(ttl)
+    patterns = check_patterns(resources)
     id, secret = created = generate_secret(prefix)
     expires = None if ttl is None else now + ttl
-    return Token(id, name, Role(role), hash_token(secret), now, expires, None, narrowed), created
+    return Token(id, name, Role(role), hash_token(secret), now, expires, None, patterns), created
 
 
 def verify(token: Token | None, secret: str, now: float, checks: Counter) -> Principal | None:
@@ -163,7 +163,7 @@ def rotate_token(
             why="the grace period must be between 0 seconds and 30 days",
             remedy="choose a grace period long enough to deploy the new secret",
         )
-    _check_ttl(ttl)
+    _check_token_ttl(ttl)
     if (state := token.state(now)) != "active":
         raise TokenNotFoundError(
             f"cannot rotate the token {token.id}",
@@ -204,7 +204,7 @@ def hash_token(secret: str) -> bytes:
     return hashlib.sha256(secret[:MAX_SECRET_LENGTH].encode("utf-8", "surrogateescape")).digest()
 
 
-def check_name(name: str) -> None:
+def check_token_name(name: str) -> None:
     if re.fullmatch(NAME_PATTERN, name) is None:
         raise TokenInvalidError(
             "cannot create the token",
@@ -213,7 +213,7 @@ def check_name(name: str) -> None:
         )
 
 
-def _check_ttl(ttl: float | None) -> None:
+def _check_token_ttl(ttl: float | None) -> None:
     if ttl is not None and not 1 <= ttl <= MAX_TTL_SECONDS:
         raise TokenInvalidError(
             "cannot create the token",

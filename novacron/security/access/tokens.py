@@ -78,7 +78,7 @@ class TokenFile(ABC, Generic[T]):
     file_name: ClassVar[str]
     versions: ClassVar[tuple[int, ...]]
     kind: ClassVar[str]
-    remedy: ClassVar[str]
+    corrupt_file_remedy: ClassVar[str]
 
     def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = time.time) -> None:
         self.path = directory.secrets / self.file_name
@@ -88,31 +88,31 @@ class TokenFile(ABC, Generic[T]):
         self._cache: tuple[dict[str, T], documents.Stamp | None] = ({}, None)
 
     @abstractmethod
-    def _decode(self, entry: Any) -> T: ...
+    def _decode_token_entry(self, entry: Any) -> T: ...
 
     @abstractmethod
-    def _encode(self, tokens: Iterable[T]) -> dict[str, Any]: ...
+    def _encode_token_document(self, tokens: Iterable[T]) -> dict[str, Any]: ...
 
     @abstractmethod
-    def _current_tokens(self) -> dict[str, T]:
+    def _load_tokens_if_changed(self) -> dict[str, T]:
         """Return the current tokens. Costs a ``stat``, plus a read if the file has changed."""
 
-    def find(self, id: str | None) -> T | None:
-        return self._current_tokens().get(id or "")
+    def find_by_id(self, id: str | None) -> T | None:
+        return self._load_tokens_if_changed().get(id or "")
 
     def list(self) -> list[dict[str, Any]]:
         """List all tokens, oldest first, including recently expired and revoked ones."""
-        found = [token.describe(self._now()) for token in self._current_tokens().values()]
+        found = [token.describe(self._now()) for token in self._load_tokens_if_changed().values()]
         return sorted(found, key=lambda entry: (entry["created"], entry["id"]))
 
     def revoke_blocking(self, id: str) -> None:
         """Revoke a token (idempotent). Raises TokenNotFoundError for an unknown id."""
         with self._locked_tokens() as tokens:
-            token = _require_token(tokens, id, "revoke")
+            token = _get_token_or_raise(tokens, id, "revoke")
             if token.revoked is None:
-                self._save({**tokens, id: token._replace(revoked=self._now())})
+                self._prune_and_save({**tokens, id: token._replace(revoked=self._now())})
 
-    def _add(self, token: T) -> None:
+    def _store_new_token(self, token: T) -> None:
         with self._locked_tokens() as tokens:
             if sum(each.state(self._now()) == "active" for each in tokens.values()) >= MAX_TOKENS:
                 raise TokenLimitError(
@@ -120,7 +120,7 @@ class TokenFile(ABC, Generic[T]):
                     why=f"the limit of {MAX_TOKENS} active tokens is reached",
                     remedy="revoke unused tokens with `novacron token revoke`",
                 )
-            self._save({**tokens, token.id: token})
+            self._prune_and_save({**tokens, token.id: token})
 
     @contextlib.contextmanager
     def _locked_tokens(self) -> Iterator[dict[str, T]]:
@@ -134,34 +134,36 @@ class TokenFile(ABC, Generic[T]):
         try:
             if (body := read_document(self.path, *self.versions)) is None:
                 return None
-            tokens = {token.id: token for token in map(self._decode, body["tokens"])}
+            tokens = {token.id: token for token in map(self._decode_token_entry, body["tokens"])}
         except (ValueError, KeyError, TypeError) as exc:
             why = str(exc) if isinstance(exc, ValueError) else "a field is missing or invalid"
             raise TokenInvalidError(
-                f"cannot read the {self.kind}s {self.path}", why=why, remedy=self.remedy
+                f"cannot read the {self.kind}s {self.path}",
+                why=why,
+                remedy=self.corrupt_file_remedy,
             ) from exc
         self._cache = tokens, stamp
         return tokens
 
-    def _save(self, tokens: dict[str, T]) -> None:
+    def _prune_and_save(self, tokens: dict[str, T]) -> None:
         horizon = self._now() - token_policy.RETENTION_SECONDS
-        kept = {
+        retained = {
             id: token
             for id, token in tokens.items()
             if max(token.revoked or 0.0, token.expires or 0.0) > horizon
             or (token.revoked is None and token.expires is None)
         }
-        write_document(self.path, self._encode(kept.values()))
-        self._cache = kept, documents.file_stamp(self.path)
+        write_document(self.path, self._encode_token_document(retained.values()))
+        self._cache = retained, documents.file_stamp(self.path)
 
 
-class Tokens(TokenFile[Token]):
+class NodeTokens(TokenFile[Token]):
     """The API tokens of one node."""
 
     file_name = "tokens.json"
     versions = (1, 2)
     kind = "API token"
-    remedy = "restore the file from a backup, or start the node to quarantine it and create a new admin token"
+    corrupt_file_remedy = "restore the file from a backup, or start the node to quarantine it and create a new admin token"
 
     def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = time.time) -> None:
         super().__init__(directory, now=now)
@@ -193,7 +195,9 @@ class Tokens(TokenFile[Token]):
             # adopts, rather than a token whose secret is lost.
             id, secret = self._ensure_admin_secret()
             hash = token_policy.hash_token(secret)
-            self._save({id: Token(id, "first administrator", Role.ADMIN, hash, self._now(), None)})
+            self._prune_and_save(
+                {id: Token(id, "first administrator", Role.ADMIN, hash, self._now(), None)}
+            )
         return True, warnings
 
     def _ensure_admin_secret(self) -> CreatedToken:
@@ -209,14 +213,14 @@ class Tokens(TokenFile[Token]):
 
     def authenticate(self, secret: str) -> Principal | None:
         """Return the principal for *secret*, or None if it is unknown, expired or revoked."""
-        holder = token_policy.verify(
-            self.find(parse_token_id(secret)), secret, self._now(), _CHECKS
+        principal = token_policy.verify(
+            self.find_by_id(parse_token_id(secret)), secret, self._now(), _CHECKS
         )
-        if holder is not None and hash(secret) not in self._masked:
+        if principal is not None and hash(secret) not in self._masked:
             # Redact the secret from any log line that quotes a request.
             self._masked.add(hash(secret))
             register_token(secret)
-        return holder
+        return principal
 
     def create_blocking(
         self,
@@ -227,16 +231,16 @@ class Tokens(TokenFile[Token]):
     ) -> CreatedToken:
         """Create and store an API token. Raises TokenLimitError if there are too many."""
         token, created = token_policy.new_token(PREFIX, name, role, ttl, resources, self._now())
-        self._add(token)
+        self._store_new_token(token)
         return created
 
     def rotate_blocking(self, id: str, grace: float, ttl: float | None = None) -> CreatedToken:
         """Give a token a new secret; see :func:`token_policy.rotate_token`."""
         with self._locked_tokens() as tokens:
-            before = _require_token(tokens, id, "rotate")
+            before = _get_token_or_raise(tokens, id, "rotate")
             token, created = token_policy.rotate_token(PREFIX, before, grace, ttl, self._now())
-            self._save({**tokens, id: token})
-            if self._is_in_admin_file(id):
+            self._prune_and_save({**tokens, id: token})
+            if self._is_admin_file_token(id):
                 # Written after the hash: until then, the old secret in this file is the valid one.
                 write_file(self.admin_path, f"{created.secret}\n".encode())
         return created
@@ -244,17 +248,17 @@ class Tokens(TokenFile[Token]):
     def revoke_blocking(self, id: str) -> None:
         """Revoke an API token, and delete the admin token file if it holds that token."""
         super().revoke_blocking(id)
-        if self._is_in_admin_file(id):
+        if self._is_admin_file_token(id):
             # If the list is ever lost, a boot must not adopt the revoked token from this file.
             remove_durably(self.admin_path)
 
-    def _is_in_admin_file(self, id: str) -> bool:
+    def _is_admin_file_token(self, id: str) -> bool:
         try:
             return parse_token_id(self.admin_path.read_text("ascii", "replace").strip()) == id
         except OSError:
             return False
 
-    def _current_tokens(self) -> dict[str, Token]:
+    def _load_tokens_if_changed(self) -> dict[str, Token]:
         stamp = documents.file_stamp(self.path)
         if stamp not in (self._cache[1], self._reported_stamp):
             try:
@@ -271,7 +275,7 @@ class Tokens(TokenFile[Token]):
                 )
         return self._cache[0]
 
-    def _decode(self, entry: Any) -> Token:
+    def _decode_token_entry(self, entry: Any) -> Token:
         entry = {"resources": UNRESTRICTED, "former": (), **entry}  # older releases wrote neither
         former = tuple(
             (base64.b64decode(each["hash"], validate=True), float(each["until"]))
@@ -279,21 +283,21 @@ class Tokens(TokenFile[Token]):
         )
         return read_record(Token, entry, role=Role(entry["role"]), former=former)
 
-    def _encode(self, tokens: Iterable[Token]) -> dict[str, Any]:
+    def _encode_token_document(self, tokens: Iterable[Token]) -> dict[str, Any]:
         entries = []
         for token in tokens:
-            former = [{"hash": as_base64(hash), "until": until} for hash, until in token.former]
-            entries.append({**token._asdict(), "hash": as_base64(token.hash), "former": former})
+            former = [{"hash": encode_base64(hash), "until": until} for hash, until in token.former]
+            entries.append({**token._asdict(), "hash": encode_base64(token.hash), "former": former})
         # A release that knows only version 1 would ignore the resources: it must refuse the file.
-        narrowed = any(is_restricted(entry["resources"]) for entry in entries)
-        return {"version": 2 if narrowed else 1, "tokens": entries}
+        restricted = any(is_restricted(entry["resources"]) for entry in entries)
+        return {"version": 2 if restricted else 1, "tokens": entries}
 
 
-def as_base64(data: bytes) -> str:
+def encode_base64(data: bytes) -> str:
     return base64.b64encode(data).decode()
 
 
-def _require_token(tokens: dict[str, T], id: str, verb: str) -> T:
+def _get_token_or_raise(tokens: dict[str, T], id: str, verb: str) -> T:
     if id not in tokens:
         raise TokenNotFoundError(
             f"cannot {verb} the token {id[:32]!r}",

@@ -49,11 +49,11 @@ class AuditCheckpoint(Record):
         return {"node_id": self.node_id, "seq": self.seq, "hash": self.hash, "recorded": self.when}
 
 
-def read_anchors(document: Any, where: str) -> list[AuditCheckpoint]:
+def read_anchors(document: Any, source_name: str) -> list[AuditCheckpoint]:
     """Parse the output of ``novacron audit anchors --json``, or raise AnchorsInvalidError."""
     entries = document.get("anchors") if isinstance(document, dict) else None
     if not isinstance(entries, list):
-        raise _anchors_error(where, 'expected {"anchors": [...]}')
+        raise _unreadable_anchors_error(source_name, 'expected {"anchors": [...]}')
     found = []
     for number, entry in enumerate(entries):
         try:
@@ -63,7 +63,7 @@ def read_anchors(document: Any, where: str) -> list[AuditCheckpoint]:
             found.append(AuditCheckpoint(*fields, documents.parse_time(entry["recorded"])))
         except (TypeError, KeyError, ValueError):
             why = f"entry {number} needs valid node_id, seq, hash and recorded fields"
-            raise _anchors_error(where, why) from None
+            raise _unreadable_anchors_error(source_name, why) from None
     return found
 
 
@@ -72,13 +72,13 @@ def read_anchors_file(path: Path) -> list[AuditCheckpoint]:
     try:
         document = json.loads(path.read_bytes())
     except OSError as exc:
-        raise _anchors_error(str(path), exc.strerror or type(exc).__name__) from exc
+        raise _unreadable_anchors_error(str(path), exc.strerror or type(exc).__name__) from exc
     except (ValueError, RecursionError):
-        raise _anchors_error(str(path), "invalid JSON") from None
+        raise _unreadable_anchors_error(str(path), "invalid JSON") from None
     return read_anchors(document, str(path))
 
 
-def _anchors_error(where: str, why: str) -> AnchorsInvalidError:
+def _unreadable_anchors_error(where: str, why: str) -> AnchorsInvalidError:
     return AnchorsInvalidError(
         f"cannot read anchors from {where}",
         why=why,
@@ -90,10 +90,10 @@ class CheckpointVerifier:
     """Compares the checkpoints past record *after* with the audit log, read from the start."""
 
     def __init__(self, anchors: Iterable[AuditCheckpoint], after: int = 0) -> None:
-        self._given = sorted(
+        self._checkpoints = sorted(
             {a for a in anchors if a.seq > after}, key=lambda a: (a.seq, a.recorded)
         )
-        self._anchored_seqs = {anchor.seq for anchor in self._given}
+        self._anchored_seqs = {anchor.seq for anchor in self._checkpoints}
         self._found: dict[int, str] = {}
 
     def add_record(self, seq: int, hash: str) -> None:
@@ -111,13 +111,13 @@ class CheckpointVerifier:
           last: The sequence number of the last record.
           filtered: Whether the log was filtered, so that anchored records may be absent.
         """
-        matching = [a for a in self._given if self._found.get(a.seq) == a.hash]
-        differing = [a for a in self._given if self._found.get(a.seq, a.hash) != a.hash]
-        beyond = [a for a in self._given if a.seq > last] if not filtered else []
-        older = [a for a in self._given if first is not None and a.seq < first]
+        matching = [a for a in self._checkpoints if self._found.get(a.seq) == a.hash]
+        differing = [a for a in self._checkpoints if self._found.get(a.seq, a.hash) != a.hash]
+        beyond = [a for a in self._checkpoints if a.seq > last] if not filtered else []
+        older = [a for a in self._checkpoints if first is not None and a.seq < first]
         newest = matching[-1] if matching else None
         findings = [
-            (each.seq, self._describe_mismatch(each, matching))
+            (each.seq, self._describe_hash_mismatch(each, matching))
             for each in differing[:MAX_LISTED_MISMATCHES]
         ]
         if more := differing[MAX_LISTED_MISMATCHES:]:
@@ -126,13 +126,15 @@ class CheckpointVerifier:
             )
             findings.append((more[-1].seq, text))
         if beyond:
-            findings.append((beyond[-1].seq, _describe_truncation(beyond[-1], last)))
-        if not self._given:
+            findings.append((beyond[-1].seq, _describe_log_truncation(beyond[-1], last)))
+        if not self._checkpoints:
             findings.append((0, "no anchors to verify the log against"))
         elif not matching and not findings:
-            findings.append((self._given[-1].seq, _describe_unverified(self._given[-1], first)))
+            findings.append(
+                (self._checkpoints[-1].seq, _explain_unverifiable_log(self._checkpoints[-1], first))
+            )
         document = {
-            "given": len(self._given),
+            "given": len(self._checkpoints),
             "comparable": bool(matching or differing or beyond),
             "fitting": len(matching),
             "not_fitting": [anchor.document() for anchor in differing[:100]],
@@ -142,8 +144,10 @@ class CheckpointVerifier:
         }
         return document, findings
 
-    def _describe_mismatch(self, anchor: AuditCheckpoint, fitting: list[AuditCheckpoint]) -> str:
-        before = [a for a in fitting if a.seq < anchor.seq]
+    def _describe_hash_mismatch(
+        self, anchor: AuditCheckpoint, matching: list[AuditCheckpoint]
+    ) -> str:
+        before = [a for a in matching if a.seq < anchor.seq]
         proven = (
             f"the log is intact up to record {before[-1].seq}, anchored at {before[-1].when}"
             if before
@@ -152,12 +156,12 @@ class CheckpointVerifier:
         return f"the record has hash {self._found[anchor.seq]}, but {anchor.hash} was anchored at {anchor.when}: this or an earlier record was rewritten, or the anchor is forged ({proven})"
 
 
-def _describe_truncation(newest: AuditCheckpoint, last: int) -> str:
+def _describe_log_truncation(newest: AuditCheckpoint, last: int) -> str:
     missing = f"{last + 1}" if newest.seq == last + 1 else f"{last + 1} to {newest.seq}"
     return f"the log ends at record {last}, but record {newest.seq} was anchored at {newest.when} (missing: {missing}): the log was truncated, or this is an older copy"
 
 
-def _describe_unverified(newest: AuditCheckpoint, first: int | None) -> str:
+def _explain_unverifiable_log(newest: AuditCheckpoint, first: int | None) -> str:
     begins = "is empty" if first is None else f"begins with record {first}"
     return f"the log {begins} and does not contain the record of the newest anchor ({newest.when}), so the anchors cannot verify it"
 
@@ -171,10 +175,10 @@ def read_record_hash(directory: Path, seq: int) -> str | None:
     Blocks: about 1 ms for a record near the end of its file, otherwise 50 ms per 64 MiB scanned.
     """
     files = audit_files(directory)
-    holding = [path for path in files if first_seq(path) <= seq]
-    if not holding:
+    candidates = [path for path in files if first_seq(path) <= seq]
+    if not candidates:
         return None if files else ""
-    path = holding[-1]
+    path = candidates[-1]
     lines, from_end = tail(path), -1
     with contextlib.suppress(ValueError):
         from_end = last_record(path, lines)["seq"] - seq

@@ -80,7 +80,7 @@ def render(record: dict[str, Any], line: bytes, format: str, version: str) -> st
         cells = [str(values[column]) for column in COLUMNS]
         return _format_csv_row([f"'{cell}" if _FORMULA.match(cell) else cell for cell in cells])
     if format == "cef":
-        return _format_cef(record, version) + "\n"
+        return _format_record_as_cef(record, version) + "\n"
     return line.decode("ascii", "replace") + "\n"
 
 
@@ -92,16 +92,16 @@ def is_csv(first_line: bytes) -> bool:
 def row_to_line(row: list[str]) -> bytes:
     """Rebuild the audit log line from a CSV row; an invalid row yields an invalid line."""
     plain = [cell.removeprefix("'") if _FORMULA.match(cell) else cell for cell in row]
-    line = _encode_row(plain)
+    line = _csv_row_to_json(plain)
     if plain != row:
         try:
             parse(line)
         except ValueError:
-            return _encode_row(row)  # Earlier releases did not escape: the apostrophe is data.
+            return _csv_row_to_json(row)  # Earlier releases did not escape: the apostrophe is data.
     return line
 
 
-def _encode_row(row: list[str]) -> bytes:
+def _csv_row_to_json(row: list[str]) -> bytes:
     try:
         record: dict[str, Any] = dict(zip(COLUMNS, row, strict=True))
         record["seq"] = int(record["seq"])
@@ -124,12 +124,12 @@ def _format_csv_row(values: tuple[str, ...] | list[str]) -> str:
     return buffer.getvalue()
 
 
-def _format_cef(record: dict[str, Any], version: str) -> str:
+def _format_record_as_cef(record: dict[str, Any], version: str) -> str:
     action, outcome = str(record["action"]), str(record["outcome"])
     severity = 8 if action in _NOTABLE else _SEVERITIES.get(outcome, 3)
     head = ("NovaCron", "NovaCron", version, action, action)
     fields = {
-        "rt": _epoch_milliseconds(record["time"]),
+        "rt": _to_epoch_milliseconds(record["time"]),
         "externalId": str(record["seq"]),
         "suser": str(record["actor"]),
         "outcome": outcome,
@@ -140,11 +140,11 @@ def _format_cef(record: dict[str, Any], version: str) -> str:
         "cs2": str(record["hash"]),
         "msg": documents.canonical_json(record["details"]).decode(),
     }
-    named = " ".join(f"{name}={_escape(value, '=')}" for name, value in fields.items() if value)
-    return "CEF:0|" + "|".join(_escape(part, "|") for part in head) + f"|{severity}|{named}"
+    named = " ".join(f"{name}={_escape_cef(value, '=')}" for name, value in fields.items() if value)
+    return "CEF:0|" + "|".join(_escape_cef(part, "|") for part in head) + f"|{severity}|{named}"
 
 
-def _epoch_milliseconds(time: Any) -> str:
+def _to_epoch_milliseconds(time: Any) -> str:
     try:
         return str(round(documents.parse_time(time) * 1000))
     except ValueError:
@@ -164,7 +164,7 @@ def _cef_source_fields(source: str) -> dict[str, str]:
     return named | ({"spt": port} if port and port.isdecimal() else {})
 
 
-def _escape(text: str, reserved: str) -> str:
+def _escape_cef(text: str, reserved: str) -> str:
     for character in ("\\", reserved):
         text = text.replace(character, "\\" + character)
     return text.replace("\r", "\\r").replace("\n", "\\n")

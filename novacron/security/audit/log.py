@@ -24,7 +24,7 @@ from novacron.durable import fsync_directory
 from novacron.observe import Counter
 from novacron.security.audit.denials import DenialBudget
 from novacron.security.audit.head import AuditHead
-from novacron.security.audit.record import GENESIS, Entry, seal
+from novacron.security.audit.record import GENESIS, AuditEntry, seal
 from novacron.security.audit.recovery import AuditPosition, recover
 from novacron.security.audit.retention import ACTION as PRUNED
 from novacron.security.audit.retention import find_expired
@@ -51,7 +51,7 @@ _FAILURES = Counter("novacron_audit_failures_total", "Audit records that could n
 class _PendingRecord:
     __slots__ = ("entry", "error", "written")
 
-    def __init__(self, entry: Entry) -> None:
+    def __init__(self, entry: AuditEntry) -> None:
         self.entry = entry
         self.written = False
         self.error: StorageFailedError | None = None
@@ -111,7 +111,7 @@ class AuditLog:
         """
         try:
             with file_lock(self._lock_path):
-                return self._recover()
+                return self._recover_end_position()
         except (OSError, StorageFailedError, LockedError) as exc:
             failure = self._record_failure(exc, 0)
             if self._on_failure == "stop":
@@ -152,10 +152,12 @@ class AuditLog:
 
         if self._write_lock is None:
             self._write_lock = trio.Lock()
-        pending = _PendingRecord(self._build_entry(action, actor, target, outcome, source, details))
+        pending = _PendingRecord(
+            self._build_redacted_entry(action, actor, target, outcome, source, details)
+        )
         if len(self._waiting) >= MAX_PENDING_RECORDS:
             self.failure = f"{MAX_PENDING_RECORDS} records are already waiting to be written"
-            self._apply_failure_policy(
+            self._raise_if_policy_is_stop(
                 AuditUnavailableError("cannot write the audit log", why=self.failure)
             )
             return
@@ -179,7 +181,7 @@ class AuditLog:
                 self._waiting.remove(pending)
             raise
         if pending.error is not None:
-            self._apply_failure_policy(pending.error)
+            self._raise_if_policy_is_stop(pending.error)
 
     async def retry(self) -> None:
         """Retry writing to a failed audit log, so that an idle node also clears :attr:`failure`."""
@@ -229,10 +231,12 @@ class AuditLog:
         details: Mapping[str, Any] | None = None,
     ) -> None:
         """Append an audit record without an event loop, for the CLI; see :meth:`append`."""
-        pending = _PendingRecord(self._build_entry(action, actor, target, outcome, source, details))
+        pending = _PendingRecord(
+            self._build_redacted_entry(action, actor, target, outcome, source, details)
+        )
         self._write([pending])
         if pending.error is not None:
-            self._apply_failure_policy(pending.error)
+            self._raise_if_policy_is_stop(pending.error)
 
     def flush_denials_blocking(self) -> None:
         """Write the summary of suppressed denials immediately, for shutdown."""
@@ -245,7 +249,7 @@ class AuditLog:
         """Delete audit log files past the retention limits. Raises StorageFailedError."""
         with disk_errors("remove old files from", self.directory), file_lock(self._lock_path):
             if self._is_position_stale():
-                self._recover()
+                self._recover_end_position()
             self._prune()
 
     def status(self) -> dict[str, Any]:
@@ -259,7 +263,7 @@ class AuditLog:
             "kept_though_old": self._prune_blocker,
         }
 
-    def _build_entry(
+    def _build_redacted_entry(
         self,
         action: str,
         actor: str,
@@ -267,10 +271,10 @@ class AuditLog:
         outcome: str,
         source: str,
         details: Mapping[str, Any] | None,
-    ) -> Entry:
+    ) -> AuditEntry:
         from novacron.log.redaction import mask
 
-        return Entry(
+        return AuditEntry(
             documents.format_time(self._now()),
             # Action and outcome are fixed terms and are not redacted: a weak password equal to one
             # would make all such records unsearchable.
@@ -279,10 +283,10 @@ class AuditLog:
             mask(target),
             outcome,
             mask(source),
-            _redact(dict(details or {}), mask),
+            _redact_recursively(dict(details or {}), mask),
         )
 
-    def _apply_failure_policy(self, error: Exception) -> None:
+    def _raise_if_policy_is_stop(self, error: Exception) -> None:
         if self._on_failure == "stop":
             raise AuditUnavailableError(
                 "cannot write the audit log",
@@ -296,13 +300,17 @@ class AuditLog:
         try:
             with file_lock(self._lock_path):
                 if self._is_position_stale():
-                    self._recover()
+                    self._recover_end_position()
                 entries = [pending.entry for pending in batch]
                 if self._lost:
-                    entries.insert(0, self._system_entry("audit.lost", {"records": self._lost}))
-                entries = entries or [self._system_entry("audit.resumed", {"after": self.failure})]
+                    entries.insert(
+                        0, self._build_system_entry("audit.lost", {"records": self._lost})
+                    )
+                entries = entries or [
+                    self._build_system_entry("audit.resumed", {"after": self.failure})
+                ]
                 before = self._position.path if self._position else None
-                self._append(entries)
+                self._write_entries_durably(entries)
                 self._lost = 0
                 if before is not None and self._position and self._position.path != before:
                     self._prune_after_rotation()
@@ -339,20 +347,22 @@ class AuditLog:
             or size != position.size
         )
 
-    def _recover(self) -> list[str]:
+    def _recover_end_position(self) -> list[str]:
         self.close_blocking()
         position, warnings, events = recover(self._data, self.head)
         self._position = position
         if events:
-            self._append([self._system_entry(action, details) for action, details in events])
+            self._write_entries_durably(
+                [self._build_system_entry(action, details) for action, details in events]
+            )
         return warnings
 
-    def _system_entry(self, action: str, details: dict[str, Any]) -> Entry:
-        return Entry(
+    def _build_system_entry(self, action: str, details: dict[str, Any]) -> AuditEntry:
+        return AuditEntry(
             documents.format_time(self._now()), action, "system", "audit", "success", "", details
         )
 
-    def _append(self, entries: list[Entry]) -> None:
+    def _write_entries_durably(self, entries: list[AuditEntry]) -> None:
         position = self._position
         if position is None:
             raise StorageFailedError("cannot write the audit log", why="the log is not open")
@@ -407,7 +417,7 @@ class AuditLog:
         if old:
             # Record first: a file that is recorded as pruned but still exists is harmless.
             files = [file.document() for file in old]
-            self._append([self._system_entry(PRUNED, {"files": files})])
+            self._write_entries_durably([self._build_system_entry(PRUNED, {"files": files})])
             for file in old:
                 file.path.unlink()
             fsync_directory(self.directory)
@@ -444,14 +454,14 @@ class AuditLog:
         return failure
 
 
-def _redact(value: Any, mask: Callable[[str], str]) -> Any:
+def _redact_recursively(value: Any, mask: Callable[[str], str]) -> Any:
     if isinstance(value, str):
         return mask(value)
     if isinstance(value, dict):
         return {
-            mask(name) if isinstance(name, str) else name: _redact(inner, mask)
+            mask(name) if isinstance(name, str) else name: _redact_recursively(inner, mask)
             for name, inner in value.items()
         }
     if isinstance(value, list | tuple):
-        return [_redact(inner, mask) for inner in value]
+        return [_redact_recursively(inner, mask) for inner in value]
     return value

@@ -44,7 +44,7 @@ class AuditRecordError(SecurityError, LocalProtocolError):
     code = "security.audit_record"
 
 
-class Entry:
+class AuditEntry:
     """An audit record that has no sequence number or hash yet."""
 
     __slots__ = ("fields",)
@@ -66,27 +66,27 @@ class Entry:
                 f"cannot record the action {action}", why="the details are not JSON-serializable"
             ) from exc
         if len(encoded) > _MAX_DETAILS_BYTES:
-            kept: Any = {"left_out_bytes": len(encoded)}
+            stored_details: Any = {"left_out_bytes": len(encoded)}
         else:
             # Decoded again: a later change to the caller's objects must not change the record.
-            kept = json.loads(encoded)
+            stored_details = json.loads(encoded)
         self.fields: dict[str, Any] = {
             "time": time,
-            "action": _sanitize_field(action),
-            "actor": _sanitize_field(actor),
-            "target": _sanitize_field(target),
-            "outcome": _sanitize_field(outcome),
-            "source": _sanitize_field(source),
-            "details": kept,
+            "action": _truncate_and_escape(action),
+            "actor": _truncate_and_escape(actor),
+            "target": _truncate_and_escape(target),
+            "outcome": _truncate_and_escape(outcome),
+            "source": _truncate_and_escape(source),
+            "details": stored_details,
         }
 
 
-def _sanitize_field(value: str) -> str:
+def _truncate_and_escape(value: str) -> str:
     # Escape lone surrogates (from non-UTF-8 file names), which cannot be exported.
     return value[:_MAX_FIELD_LENGTH].encode("utf-8", "backslashreplace").decode()
 
 
-def seal(entry: Entry, seq: int, prev: str) -> tuple[bytes, str]:
+def seal(entry: AuditEntry, seq: int, prev: str) -> tuple[bytes, str]:
     """Chain *entry* to the hash *prev* as record *seq*; return its log line and hash."""
     record = {**entry.fields, "seq": seq, "prev": prev}
     hash = hashlib.sha256(canonical_json(record)).hexdigest()

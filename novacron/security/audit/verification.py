@@ -22,7 +22,7 @@ _MAX_ATTEMPTS = 3
 _MAX_PROBLEMS = 100
 
 
-class Problem(Record):
+class AuditProblem(Record):
     """A problem found while verifying the audit log."""
 
     file: str
@@ -39,7 +39,7 @@ class Problem(Record):
         return {"file": self.file, "line": self.line, "seq": self.seq, "problem": self.text}
 
 
-class Verification:
+class AuditVerification:
     """The result of a verification; ``audit verify --json`` prints each attribute."""
 
     def __init__(self) -> None:
@@ -52,16 +52,16 @@ class Verification:
         """The sequence number of the last record removed by retention; 0 if none."""
         self.anchors: dict[str, Any] | None = None
         """The summary from :meth:`CheckpointVerifier.summarize`; None without checkpoints."""
-        self.problems: list[Problem] = []
+        self.problems: list[AuditProblem] = []
 
     @property
     def ok(self) -> bool:
         """Whether the verification found no problems."""
         return not self.problems
 
-    def add(self, file: str, line: int, seq: int | None, text: str) -> None:
+    def add_problem(self, file: str, line: int, seq: int | None, text: str) -> None:
         if len(self.problems) < _MAX_PROBLEMS:
-            self.problems.append(Problem(file, line, seq, text))
+            self.problems.append(AuditProblem(file, line, seq, text))
 
     def document(self) -> dict[str, Any]:
         """Return the verification result as a JSON-serializable dict."""
@@ -76,7 +76,7 @@ def verify(
     after: int = 0,
     filtered: bool = False,
     anchors: Sequence[AuditCheckpoint] | None = None,
-) -> Verification:
+) -> AuditVerification:
     """Verify the hash chain of an audit log, its end against *head*, and its *anchors*.
 
     *directory* may also be one exported file. Blocks for about 1 s per 50,000 records; appends
@@ -95,29 +95,29 @@ def verify(
     with disk_errors("read", directory):
         for _ in range(_MAX_ATTEMPTS - 1):
             with contextlib.suppress(FileNotFoundError):  # the oldest file was pruned meanwhile
-                return _verify(directory, head, after, filtered, anchors)
-        return _verify(directory, head, after, filtered, anchors)
+                return _verify_log_once(directory, head, after, filtered, anchors)
+        return _verify_log_once(directory, head, after, filtered, anchors)
 
 
-def _verify(
+def _verify_log_once(
     directory: Path,
     head: AuditHead | None,
     after: int,
     filtered: bool,
     anchors: Sequence[AuditCheckpoint] | None,
-) -> Verification:
-    result = Verification()
-    compared = None if anchors is None else CheckpointVerifier(anchors, after)
+) -> AuditVerification:
+    result = AuditVerification()
+    verifier = None if anchors is None else CheckpointVerifier(anchors, after)
     lock = directory / "lock"
     # Snapshot the file sizes, to ignore concurrent appends.
     with file_lock(lock) if head is not None and lock.exists() else contextlib.nullcontext():
-        slot, problem = _read_head(head)
+        slot, problem = _read_audit_head(head)
         ends = [(path, path.stat().st_size) for path in _files_to_verify(directory)]
     if problem:
-        result.add("head", 0, None, problem)
+        result.add_problem("head", 0, None, problem)
     expected_seq, expected_prev = (1, GENESIS) if after == 0 else (after + 1, None)
     beginning: dict[str, Any] | None = None
-    noted: set[tuple[int, str]] = set()
+    pruned_ends: set[tuple[int, str]] = set()
     for path, end in ends:
         result.files += 1
         number = 0
@@ -125,7 +125,7 @@ def _verify(
             # Derive the sequence number from the position, since the line may be corrupt.
             known = first_seq(path) + number - 1 <= after
             if not terminated and not known:
-                result.add(
+                result.add_problem(
                     path.name,
                     number,
                     None,
@@ -137,7 +137,7 @@ def _verify(
             except ValueError as exc:
                 if known:
                     continue
-                result.add(path.name, number, expected_seq, str(exc))
+                result.add_problem(path.name, number, expected_seq, str(exc))
                 expected_prev = None
                 expected_seq += 1
                 continue
@@ -150,54 +150,58 @@ def _verify(
                 # Checked at the end: a later record may show that the earlier ones were pruned.
                 beginning = record
                 expected_seq, expected_prev = seq, None
-            _check_chain_link(result, path.name, number, record, expected_seq, expected_prev)
+            _check_hash_chain_link(result, path.name, number, record, expected_seq, expected_prev)
             if number == 1 and path != directory and first_seq(path) != seq:
-                result.add(
+                result.add_problem(
                     path.name, 1, seq, f"the file name does not match its first record, {seq}"
                 )
             if slot is not None and seq == slot.seq and record["hash"] != slot.hash:
-                result.add(path.name, number, seq, "the record's hash does not match the head")
-            if compared is not None:
-                compared.add_record(seq, record["hash"])
-            noted.update(pruned_boundaries(record))
+                result.add_problem(
+                    path.name, number, seq, "the record's hash does not match the head"
+                )
+            if verifier is not None:
+                verifier.add_record(seq, record["hash"])
+            pruned_ends.update(pruned_boundaries(record))
             result.records += 1
             result.first_seq = seq if result.first_seq is None else result.first_seq
             result.last_seq, result.last_hash = seq, record["hash"]
             expected_seq, expected_prev = seq + 1, record["hash"]
     if beginning is not None:
-        _check_log_start(result, ends[0][0], beginning, noted)
+        _check_missing_start_was_pruned(result, ends[0][0], beginning, pruned_ends)
     last = result.last_seq if result.last_seq is not None else after
     if slot is not None and last < slot.seq:
-        result.add(
+        result.add_problem(
             "head",
             0,
             slot.seq,
             f"records {last + 1} to {slot.seq} are missing at the end of the log",
         )
-    if compared is not None:
-        result.anchors, misfits = compared.summarize(result.first_seq, last, filtered=filtered)
-        for seq, text in misfits:
-            result.add(f"anchor of record {seq}" if seq else "anchors", 0, seq or None, text)
+    if verifier is not None:
+        result.anchors, findings = verifier.summarize(result.first_seq, last, filtered=filtered)
+        for seq, text in findings:
+            result.add_problem(
+                f"anchor of record {seq}" if seq else "anchors", 0, seq or None, text
+            )
     return result
 
 
-def _check_log_start(
-    result: Verification, path: Path, first: dict[str, Any], noted: set[tuple[int, str]]
+def _check_missing_start_was_pruned(
+    result: AuditVerification, path: Path, first: dict[str, Any], pruned_ends: set[tuple[int, str]]
 ) -> None:
     before = first["seq"] - 1
-    if (before, first["prev"]) in noted:
+    if (before, first["prev"]) in pruned_ends:
         result.pruned_through = before
         return
     missing = "1" if before == 1 else f"1 to {before}"
-    result.add(path.name, 1, first["seq"], f"preceding records are missing: {missing}")
+    result.add_problem(path.name, 1, first["seq"], f"preceding records are missing: {missing}")
 
 
 def _files_to_verify(directory: Path) -> list[Path]:
     return [directory] if directory.is_file() else audit_files(directory)
 
 
-def _check_chain_link(
-    result: Verification,
+def _check_hash_chain_link(
+    result: AuditVerification,
     file: str,
     number: int,
     record: dict[str, Any],
@@ -207,14 +211,16 @@ def _check_chain_link(
     seq = record["seq"]
     if seq > expected_seq:
         missing = f"{expected_seq}" if seq == expected_seq + 1 else f"{expected_seq} to {seq - 1}"
-        result.add(file, number, seq, f"preceding records are missing: {missing}")
+        result.add_problem(file, number, seq, f"preceding records are missing: {missing}")
     elif seq < expected_seq:
-        result.add(file, number, seq, f"record {seq} is out of order, {expected_seq} was expected")
+        result.add_problem(
+            file, number, seq, f"record {seq} is out of order, {expected_seq} was expected"
+        )
     elif expected_prev is not None and record["prev"] != expected_prev:
-        result.add(file, number, seq, "the hash chain to the previous record is broken")
+        result.add_problem(file, number, seq, "the hash chain to the previous record is broken")
 
 
-def _read_head(head: AuditHead | None) -> tuple[HeadSlot | None, str]:
+def _read_audit_head(head: AuditHead | None) -> tuple[HeadSlot | None, str]:
     if head is None:
         return None, ""
     try:

@@ -22,7 +22,7 @@ from novacron import documents
 from novacron.data_directory import DataDirectory
 from novacron.security.errors import KeyringError
 from novacron.security.keys.keyring_file import DataKey
-from novacron.security.keys.master import ModuleOptions
+from novacron.security.keys.master import Pkcs11Options
 from novacron.security.keys.ring_key import RingKey
 from novacron.security.keys.stored_keyring import StoredKeyring
 
@@ -57,7 +57,7 @@ class Keyring(StoredKeyring):
         reference: str = "file:",
         rotation_days: int = 90,
         *,
-        options: ModuleOptions | None = None,
+        options: Pkcs11Options | None = None,
         environ: Mapping[str, str] | None = None,
         now: Callable[[], float] = time.time,
     ) -> None:
@@ -75,7 +75,7 @@ class Keyring(StoredKeyring):
         now: Callable[[], float] = time.time,
     ) -> Keyring:
         """Create an unopened keyring from the security settings."""
-        options = ModuleOptions.from_settings(settings, directory, retry_pin)
+        options = Pkcs11Options.from_settings(settings, directory, retry_pin)
         return cls(
             directory, settings.master_key, settings.key_rotation_days, options=options, now=now
         )
@@ -93,11 +93,11 @@ class Keyring(StoredKeyring):
         """
         with self._mutex:
             if documents.file_stamp(self.path) is not None:
-                self._load()
+                self._load_and_verify_file()
                 if create and (not self._slots or self._source.next_path.exists()):
                     self.finish_rotation()
                 return False
-            if self._first_boot_done():
+            if self._has_booted_before():
                 raise KeyringError(
                     f"cannot find the keyring {self.path}",
                     why="this node has encrypted data, but its keys are missing",
@@ -113,23 +113,23 @@ class Keyring(StoredKeyring):
             with self._exclusive():
                 source = self._source
                 master = source.create() if source.is_missing() else source.read()
-                self._ring = RingKey.new()
+                self._ring = RingKey.generate()
                 self._slots = [master.seal(self._ring)]
                 self._keys = {}
                 # The first boot encrypts immediately, so reserving now saves a write.
-                self._keys[self._add_key()].reserved = MESSAGES_PER_BLOCK
-                self._write()
+                self._keys[self._create_active_data_key()].reserved = MESSAGES_PER_BLOCK
+                self._write_keyring_file()
                 self._budget = MESSAGES_PER_BLOCK
             return True
 
     def check(self) -> None:
         """Check that :meth:`open` would find its keys, and raise as it would. Blocks; read-only."""
-        if documents.file_stamp(self.path) is not None or self._first_boot_done():
+        if documents.file_stamp(self.path) is not None or self._has_booted_before():
             self.open(create=False)
         elif not self._source.is_missing():
             self._source.read()
 
-    def _first_boot_done(self) -> bool:
+    def _has_booted_before(self) -> bool:
         # The order of the first boot: master key, keyring, then anything that needs it.
         return any(
             path.exists()
@@ -155,7 +155,7 @@ class Keyring(StoredKeyring):
                 self._reserve_messages()
             self._budget -= 1
             key = self._keys[self._active]
-            cipher = self._cipher(key)
+            cipher = self._get_data_key_cipher(key)
         header = bytes((_CIPHERTEXT_VERSION,)) + bytes.fromhex(key.id)
         nonce = os.urandom(_NONCE_BYTES)
         return header + nonce + cipher.encrypt(nonce, plaintext, header + context)
@@ -191,7 +191,7 @@ class Keyring(StoredKeyring):
                     why=f"the keyring has no key {id}",
                     remedy="restore the keyring that encrypted the value",
                 )
-            cipher = self._cipher(key)
+            cipher = self._get_data_key_cipher(key)
         try:
             return cipher.decrypt(
                 nonce, ciphertext[_HEADER_BYTES + _NONCE_BYTES :], header + context
@@ -203,12 +203,14 @@ class Keyring(StoredKeyring):
                 remedy="restore the value from a backup",
             ) from None
 
-    def _cipher(self, key: DataKey) -> AESGCM:
+    def _get_data_key_cipher(self, key: DataKey) -> AESGCM:
         if key.cipher is None:
             from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
             try:
-                key.cipher = AESGCM(self._require_ring_key().unwrap(key.wrapped, key.context()))
+                key.cipher = AESGCM(
+                    self._require_ring_key().unwrap(key.wrapped, key.associated_data())
+                )
             except ValueError:
                 raise KeyringError(
                     f"cannot use the data key {key.id}",
@@ -229,8 +231,8 @@ class Keyring(StoredKeyring):
         """Create and activate a new data key, and return its id. Blocks."""
         with self._exclusive():
             self._prepare_update()
-            id = self._add_key()
-            self._write()
+            id = self._create_active_data_key()
+            self._write_keyring_file()
             return id
 
     def rotate_if_due(self) -> str | None:
@@ -262,10 +264,10 @@ class Keyring(StoredKeyring):
             ],
         }
 
-    def _add_key(self) -> str:
+    def _create_active_data_key(self) -> str:
         id = secrets.token_hex(8)
         key = DataKey(id, self._now(), b"", 0)
-        key.wrapped = self._require_ring_key().wrap(secrets.token_bytes(32), key.context())
+        key.wrapped = self._require_ring_key().wrap(secrets.token_bytes(32), key.associated_data())
         self._keys[id] = key
         self._active = id
         self._budget = 0
@@ -276,7 +278,7 @@ class Keyring(StoredKeyring):
         with self._exclusive():
             self._prepare_update()
             if self._keys[self._active].reserved + MESSAGES_PER_BLOCK > MAX_MESSAGES_PER_KEY:
-                self._add_key()
+                self._create_active_data_key()
             self._keys[self._active].reserved += MESSAGES_PER_BLOCK
-            self._write()
+            self._write_keyring_file()
             self._budget = MESSAGES_PER_BLOCK

@@ -38,12 +38,12 @@ class DataKey:
     def __repr__(self) -> str:
         return f"DataKey({self.id})"
 
-    def context(self) -> bytes:
+    def associated_data(self) -> bytes:
         return b"novacron data key " + self.id.encode()
 
     def rewrap(self, old: RingKey, new: RingKey) -> DataKey:
         """Return this data key wrapped by *new*. Raises ValueError if *old* cannot unwrap it."""
-        context = self.context()
+        context = self.associated_data()
         wrapped = new.wrap(old.unwrap(self.wrapped, context), context)
         key = DataKey(self.id, self.created, wrapped, self.reserved)
         key.cipher = self.cipher
@@ -90,7 +90,7 @@ class KeyringContent:
         if self.active not in self.keys:
             raise ValueError("the active key is missing")
 
-    def is_authentic(self, ring: RingKey) -> bool:
+    def has_valid_mac(self, ring: RingKey) -> bool:
         return ring.verify_mac(self.signed, self.mac)
 
 

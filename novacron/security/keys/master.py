@@ -26,7 +26,7 @@ Slot = Mapping[str, Any]
 _NONCE_BYTES = 16
 
 
-class ModuleOptions(Record):
+class Pkcs11Options(Record):
     """PKCS#11 module options, from the ``security.pkcs11_*`` settings."""
 
     module: str | None = None
@@ -41,8 +41,8 @@ class ModuleOptions(Record):
     def from_settings(
         cls, settings: SecuritySettings, directory: DataDirectory, retry_pin: bool = False
     ) -> Self:
-        given = settings.pkcs11_module, settings.pkcs11_pin, settings.pkcs11_timeout
-        return cls(*given, directory.secrets / "pin-refused.json", retry_pin)
+        values = settings.pkcs11_module, settings.pkcs11_pin, settings.pkcs11_timeout
+        return cls(*values, directory.secrets / "pin-refused.json", retry_pin)
 
 
 class MasterKey(ABC):
@@ -95,7 +95,7 @@ class LocalMasterKey(MasterKey):
     def seal(self, ring: RingKey) -> Slot:
         """Encrypt and authenticate the ring key with this master key, and return the key slot."""
         nonce = os.urandom(_NONCE_BYTES)
-        masked = self._xor_keystream(nonce, ring.key)
+        masked = self._xor_with_keystream(nonce, ring.key)
         return {
             "kind": self.kind,
             "reference": self.reference,
@@ -108,7 +108,7 @@ class LocalMasterKey(MasterKey):
         for index, slot in enumerate(slots):
             if slot.get("kind") != self.kind or slot.get("check") != self._check:
                 continue
-            sealed = decode_sealed(slot)
+            sealed = decode_sealed_key(slot)
             nonce, masked = (
                 sealed[:_NONCE_BYTES],
                 sealed[_NONCE_BYTES : _NONCE_BYTES + RING_KEY_BYTES],
@@ -116,14 +116,14 @@ class LocalMasterKey(MasterKey):
             if hmac.compare_digest(
                 self._compute_mac(nonce + masked), sealed[_NONCE_BYTES + RING_KEY_BYTES :]
             ) and (len(masked) == RING_KEY_BYTES):
-                return index, RingKey(self._xor_keystream(nonce, masked))
+                return index, RingKey(self._xor_with_keystream(nonce, masked))
         return None
 
     def legacy_ring_key(self) -> RingKey:
         """Return the master key as a ring key, which is how a version 1 keyring used it."""
         return self._legacy
 
-    def _xor_keystream(self, nonce: bytes, data: bytes) -> bytes:
+    def _xor_with_keystream(self, nonce: bytes, data: bytes) -> bytes:
         mask = derive(self._mask, nonce)
         return bytes(a ^ b for a, b in zip(mask, data, strict=True))
 
@@ -131,7 +131,7 @@ class LocalMasterKey(MasterKey):
         return derive(self._authenticate, data)
 
 
-def decode_sealed(slot: Slot) -> bytes:
+def decode_sealed_key(slot: Slot) -> bytes:
     try:
         return base64.b64decode(slot["sealed"], validate=True)
     except (KeyError, TypeError, ValueError):

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from novacron.data_directory import DataDirectory
 from novacron.durable import fsync_directory
 from novacron.security.errors import SecretReferenceError
-from novacron.security.keys.master import LocalMasterKey, MasterKey, ModuleOptions
+from novacron.security.keys.master import LocalMasterKey, MasterKey, Pkcs11Options
 from novacron.security.keys.references import (
     MASTER_KEY_BYTES,
     decode_master_key,
@@ -27,7 +27,7 @@ from novacron.security.keys.references import (
 from novacron.security.storage import disk_errors, write_file
 
 if TYPE_CHECKING:
-    from novacron.security.keys.pkcs11 import KeyModule
+    from novacron.security.keys.pkcs11 import Pkcs11Client
 
 _CONFIG_KEY = "security.master_key"
 _MANUAL_CREATION_HINTS = {
@@ -53,18 +53,18 @@ class KeyReference:
     def __init__(
         self,
         text: str,
-        options: ModuleOptions | None = None,
+        options: Pkcs11Options | None = None,
         environ: Mapping[str, str] | None = None,
     ) -> None:
         self.text = text
         self._environ = environ
         self._scheme, _, self._name = text.partition(":")
-        self.module: KeyModule | None = None
+        self.module: Pkcs11Client | None = None
         if self._scheme == "pkcs11":
             from novacron.security.keys import pkcs11, pkcs11_uri
 
             uri = pkcs11_uri.parse(text)
-            self.module = pkcs11.KeyModule(uri, options or ModuleOptions(), environ)
+            self.module = pkcs11.Pkcs11Client(uri, options or Pkcs11Options(), environ)
         elif self._scheme not in ("file", "env", "credential"):
             raise SecretReferenceError(
                 "cannot read a secret",
@@ -76,16 +76,16 @@ class KeyReference:
     def open(self) -> MasterKey:
         """Load the master key that the reference names, or return a handle to it in the HSM."""
         if self.module is not None:
-            from novacron.security.keys.pkcs11 import ModuleMasterKey
+            from novacron.security.keys.pkcs11 import HsmMasterKey
 
-            return ModuleMasterKey(self.module)
+            return HsmMasterKey(self.module)
         data = read_secret(self.text, key=_CONFIG_KEY, environ=self._environ)
         return LocalMasterKey(decode_master_key(data, self.text), self.text)
 
     def create(self) -> dict[str, Any]:
         """Create the referenced master key and describe it. Never overwrites an existing key."""
         if self._scheme == "file":
-            _create_key_file(Path(self._name).expanduser())
+            _create_master_key_file(Path(self._name).expanduser())
             return {"reference": self.text}
         if self.module is None:
             why, remedy = _MANUAL_CREATION_HINTS[self._scheme]
@@ -106,7 +106,7 @@ def _generate_key() -> bytes:
     return text + b"\n"
 
 
-def _create_key_file(path: Path) -> None:
+def _create_master_key_file(path: Path) -> None:
     with disk_errors("create", path):
         try:
             descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -135,7 +135,7 @@ class MasterKeySource:
         directory: DataDirectory,
         reference: str,
         environ: Mapping[str, str] | None = None,
-        options: ModuleOptions | None = None,
+        options: Pkcs11Options | None = None,
     ) -> None:
         self._environ = environ
         self._options = options

@@ -27,7 +27,7 @@ from novacron import documents
 from novacron.durable import remove_durably
 from novacron.log.redaction import mask
 from novacron.security.errors import SecretReferenceError
-from novacron.security.keys.master import MasterKey, ModuleOptions, Slot, decode_sealed
+from novacron.security.keys.master import MasterKey, Pkcs11Options, Slot, decode_sealed_key
 from novacron.security.keys.pkcs11_failures import error_from_response, is_retryable
 from novacron.security.keys.pkcs11_uri import KeyUri
 from novacron.security.keys.references import child_environment, read_secret
@@ -52,11 +52,11 @@ _abandoned: list[subprocess.Popen[bytes]] = []
 Operation = Mapping[str, Any]
 
 
-class KeyModule:
+class Pkcs11Client:
     """A client for one secret key in a PKCS#11 module."""
 
     def __init__(
-        self, uri: KeyUri, options: ModuleOptions, environ: Mapping[str, str] | None = None
+        self, uri: KeyUri, options: Pkcs11Options, environ: Mapping[str, str] | None = None
     ) -> None:
         self.uri = uri
         self._options = options
@@ -74,7 +74,9 @@ class KeyModule:
           SecretReferenceError: The PIN cannot be read.
         """
         encoded = base64.b64encode(data).decode()
-        (sealed,) = self._request([{"do": "encrypt", "data": encoded, "context": context}])
+        (sealed,) = self._run_operations_with_retry(
+            [{"do": "encrypt", "data": encoded, "context": context}]
+        )
         return base64.b64decode(sealed)
 
     def decrypt(self, sealed: Sequence[bytes], context: str) -> list[bytes | None]:
@@ -86,19 +88,24 @@ class KeyModule:
             {"do": "decrypt", "data": base64.b64encode(one).decode(), "context": context}
             for one in sealed
         ]
-        return [None if one is None else base64.b64decode(one) for one in self._request(operations)]
+        return [
+            None if one is None else base64.b64decode(one)
+            for one in self._run_operations_with_retry(operations)
+        ]
 
     def describe(self) -> dict[str, Any]:
         """Return the public attributes of the token and key. Raises like :meth:`encrypt`."""
-        (found,) = self._request([{"do": "describe"}])
+        (found,) = self._run_operations_with_retry([{"do": "describe"}])
         return dict(found)
 
     def generate(self) -> dict[str, Any]:
         """Generate a non-extractable key in the HSM. Raises like :meth:`encrypt`."""
-        (made,) = self._request([{"do": "generate"}], write=True)
-        return dict(made)
+        (attributes,) = self._run_operations_with_retry([{"do": "generate"}], write=True)
+        return dict(attributes)
 
-    def _request(self, operations: Sequence[Operation], *, write: bool = False) -> list[Any]:
+    def _run_operations_with_retry(
+        self, operations: Sequence[Operation], *, write: bool = False
+    ) -> list[Any]:
         options, uri = self._options, self.uri
         module = uri.module_path or options.module
         if not module:
@@ -123,13 +130,13 @@ class KeyModule:
             "deadline": options.timeout_seconds + _KILL_GRACE_SECONDS,
         }
         deadline = time.monotonic() + options.timeout_seconds
-        response = self._run_process(request)
+        response = self._run_request_in_subprocess(request)
         for pause in _RETRY_DELAYS_SECONDS:
             # Never retry key generation: the first attempt may have succeeded.
             if write or not is_retryable(response) or time.monotonic() >= deadline:
                 break
             time.sleep(pause)
-            response = self._run_process(request)
+            response = self._run_request_in_subprocess(request)
         if "results" in response:
             self._clear_rejected_pin(str(response["serial"]))
             results: list[Any] = response["results"]
@@ -138,7 +145,7 @@ class KeyModule:
             self._record_rejected_pin(str(response["serial"]), pin)
         raise error_from_response(response, module, str(uri))
 
-    def _run_process(self, request: Mapping[str, Any]) -> dict[str, Any]:
+    def _run_request_in_subprocess(self, request: Mapping[str, Any]) -> dict[str, Any]:
         try:
             # A new session keeps terminal interrupts from reaching the child.
             process = subprocess.Popen(
@@ -214,36 +221,36 @@ class KeyModule:
             return
         salt = secrets.token_bytes(16)
         others = {one: noted for one, noted in self._load_rejected_pins().items() if one != serial}
-        kept = dict(list(others.items())[-(_MAX_REJECTED_PINS - 1) :])
-        self._save_rejected_pins(path, {**kept, serial: (salt, _hash_pin(pin, salt))})
+        retained = dict(list(others.items())[-(_MAX_REJECTED_PINS - 1) :])
+        self._save_rejected_pins(path, {**retained, serial: (salt, _hash_pin(pin, salt))})
 
     def _clear_rejected_pin(self, serial: str) -> None:
         path = self._options.rejected_pins_path
         if path is None or not path.exists():
             return
-        noted = self._load_rejected_pins()
-        refused = noted.pop(serial, None)
-        if not noted:
+        rejected = self._load_rejected_pins()
+        refused = rejected.pop(serial, None)
+        if not rejected:
             with disk_errors("remove", path):
                 remove_durably(path)
         elif refused:
-            self._save_rejected_pins(path, noted)
+            self._save_rejected_pins(path, rejected)
 
-    def _save_rejected_pins(self, path: Path, noted: Mapping[str, tuple[bytes, bytes]]) -> None:
+    def _save_rejected_pins(self, path: Path, rejected: Mapping[str, tuple[bytes, bytes]]) -> None:
         body = {
             serial: {"salt": salt.hex(), "digest": digest.hex()}
-            for serial, (salt, digest) in noted.items()
+            for serial, (salt, digest) in rejected.items()
         }
         write_document(path, {"refused": body})
 
 
-class ModuleMasterKey(MasterKey):
+class HsmMasterKey(MasterKey):
     """A master key that never leaves its HSM, accessed through PKCS#11."""
 
     kind = "pkcs11"
     mechanism = "CKM_AES_GCM"
 
-    def __init__(self, module: KeyModule) -> None:
+    def __init__(self, module: Pkcs11Client) -> None:
         super().__init__(str(module.uri))
         self._module = module
 
@@ -259,15 +266,17 @@ class ModuleMasterKey(MasterKey):
 
     def unseal(self, slots: Sequence[Slot]) -> tuple[int, RingKey] | None:
         """Have the HSM decrypt this key's slot; return its index and the ring key, or None."""
-        mine = [
+        candidates = [
             index
             for index, slot in enumerate(slots)
             if slot.get("kind") == self.kind and slot.get("mechanism") == self.mechanism
         ]
-        if not mine:
+        if not candidates:
             return None
-        opened = self._module.decrypt([decode_sealed(slots[index]) for index in mine], _CONTEXT)
-        for index, key in zip(mine, opened, strict=True):
+        opened = self._module.decrypt(
+            [decode_sealed_key(slots[index]) for index in candidates], _CONTEXT
+        )
+        for index, key in zip(candidates, opened, strict=True):
             if key is not None and len(key) == RING_KEY_BYTES:
                 return index, RingKey(key)
         return None

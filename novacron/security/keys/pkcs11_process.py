@@ -35,7 +35,7 @@ def main() -> int:
     signal.setitimer(signal.ITIMER_REAL, request["deadline"])
     sys.path[:] = request["path"]
     try:
-        response = _handle_request(request)
+        response = _handle_pkcs11_request(request)
     except RequestError as refusal:
         response = refusal.response
     data = json.dumps(response).encode()
@@ -46,7 +46,7 @@ def main() -> int:
     os._exit(0)
 
 
-def _handle_request(request: dict[str, Any]) -> dict[str, Any]:
+def _handle_pkcs11_request(request: dict[str, Any]) -> dict[str, Any]:
     try:
         import pkcs11
     except ImportError as exc:
@@ -57,45 +57,48 @@ def _handle_request(request: dict[str, Any]) -> dict[str, Any]:
         kind = "load" if "while loading" in str(exc) else "initialize"
         raise RequestError(kind, detail=str(exc) or type(exc).__name__) from None
     try:
-        session = _open_session(library, request)
-        results = [_run_operation(session, request, wanted) for wanted in request["operations"]]
+        session = _open_pkcs11_session(library, request)
+        results = [
+            _run_pkcs11_operation(session, request, operation)
+            for operation in request["operations"]
+        ]
         # Report which token accepted the PIN: others may have rejected it.
         return {"results": results, "serial": session.token.serial.decode("utf-8", "replace")}
     except pkcs11.PKCS11Error as exc:
         raise RequestError("error", error=type(exc).__name__, detail=str(exc)) from None
 
 
-def _open_session(library: Any, request: dict[str, Any]) -> Any:
+def _open_pkcs11_session(library: Any, request: dict[str, Any]) -> Any:
     from pkcs11 import TokenFlag, exceptions
 
-    token = _find_token(library, request["token"])
+    token = _find_pkcs11_token(library, request["token"])
     flags = token.flags
-    about = {"label": token.label, "serial": token.serial.decode("utf-8", "replace")}
+    token_details = {"label": token.label, "serial": token.serial.decode("utf-8", "replace")}
     if not flags & TokenFlag.LOGIN_REQUIRED:
         return token.open(rw=request["write"])
     pin = request["pin"]
     if pin is None:
-        raise RequestError("pin-needed", **about)
+        raise RequestError("pin-needed", **token_details)
     # Leave the final attempt to a human: a wrong PIN here would lock the token.
     if flags & TokenFlag.USER_PIN_LOCKED:
-        raise RequestError("pin-locked", **about)
+        raise RequestError("pin-locked", **token_details)
     if flags & TokenFlag.USER_PIN_FINAL_TRY:
-        raise RequestError("pin-final-try", **about)
-    if about["serial"] in request["refused"]:
-        raise RequestError("pin-known-wrong", **about)
+        raise RequestError("pin-final-try", **token_details)
+    if token_details["serial"] in request["refused"]:
+        raise RequestError("pin-known-wrong", **token_details)
     if not flags & TokenFlag.USER_PIN_INITIALIZED:
-        raise RequestError("pin-not-set", **about)
+        raise RequestError("pin-not-set", **token_details)
     try:
         return token.open(rw=request["write"], user_pin=pin)
     except (exceptions.PinIncorrect, exceptions.PinInvalid, exceptions.PinLenRange):
-        raise RequestError("pin-wrong", **about) from None
+        raise RequestError("pin-wrong", **token_details) from None
     except exceptions.PinLocked:
-        raise RequestError("pin-locked", **about) from None
+        raise RequestError("pin-locked", **token_details) from None
     except exceptions.PinExpired:
-        raise RequestError("pin-expired", **about) from None
+        raise RequestError("pin-expired", **token_details) from None
 
 
-def _find_token(library: Any, criteria: dict[str, Any]) -> Any:
+def _find_pkcs11_token(library: Any, criteria: dict[str, Any]) -> Any:
     from pkcs11 import TokenFlag, exceptions
 
     found, seen = [], []
@@ -121,7 +124,7 @@ def _find_token(library: Any, criteria: dict[str, Any]) -> Any:
     return found[0]
 
 
-def _find_keys(session: Any, request: dict[str, Any]) -> list[Any]:
+def _find_hsm_keys(session: Any, request: dict[str, Any]) -> list[Any]:
     from pkcs11 import Attribute, ObjectClass
 
     search: dict[Any, Any] = {Attribute.CLASS: ObjectClass.SECRET_KEY}
@@ -132,14 +135,14 @@ def _find_keys(session: Any, request: dict[str, Any]) -> list[Any]:
     return list(session.get_objects(search))
 
 
-def _find_usable_key(session: Any, request: dict[str, Any]) -> Any:
+def _find_usable_hsm_key(session: Any, request: dict[str, Any]) -> Any:
     from pkcs11 import KeyType
 
-    found = _find_keys(session, request)
+    found = _find_hsm_keys(session, request)
     if len(found) != 1:
         raise RequestError("key-ambiguous" if found else "key-absent", label=session.token.label)
     key = found[0]
-    facts = _key_attributes(key)
+    facts = _read_hsm_key_attributes(key)
     if key.key_type != KeyType.AES or facts["bits"] != 256:
         raise RequestError("key-kind", bits=facts["bits"])
     if not facts["sensitive"]:
@@ -147,33 +150,33 @@ def _find_usable_key(session: Any, request: dict[str, Any]) -> Any:
     return key
 
 
-def _key_attributes(key: Any) -> dict[str, Any]:
+def _read_hsm_key_attributes(key: Any) -> dict[str, Any]:
     from pkcs11 import Attribute, exceptions
 
-    def read_attribute(attribute: Any) -> Any:
+    def read_key_attribute(attribute: Any) -> Any:
         try:
             return key[attribute]
         except (exceptions.AttributeTypeInvalid, exceptions.AttributeSensitive):
             return None
 
-    length = read_attribute(Attribute.VALUE_LEN)
+    length = read_key_attribute(Attribute.VALUE_LEN)
     return {
         "bits": None if length is None else length * 8,
-        "sensitive": bool(read_attribute(Attribute.SENSITIVE)),
-        "extractable": bool(read_attribute(Attribute.EXTRACTABLE)),
-        "never_extractable": bool(read_attribute(Attribute.NEVER_EXTRACTABLE)),
-        "made_inside": bool(read_attribute(Attribute.LOCAL)),
+        "sensitive": bool(read_key_attribute(Attribute.SENSITIVE)),
+        "extractable": bool(read_key_attribute(Attribute.EXTRACTABLE)),
+        "never_extractable": bool(read_key_attribute(Attribute.NEVER_EXTRACTABLE)),
+        "made_inside": bool(read_key_attribute(Attribute.LOCAL)),
     }
 
 
-def _run_operation(session: Any, request: dict[str, Any], operation: dict[str, Any]) -> Any:
+def _run_pkcs11_operation(session: Any, request: dict[str, Any], operation: dict[str, Any]) -> Any:
     from pkcs11 import exceptions
 
     kind = operation["do"]
     try:
         if kind == "generate":
-            return _generate_key(session, request)
-        key = _find_usable_key(session, request)
+            return _generate_hsm_key(session, request)
+        key = _find_usable_hsm_key(session, request)
         if kind == "describe":
             token = session.token
             return {
@@ -181,7 +184,7 @@ def _run_operation(session: Any, request: dict[str, Any], operation: dict[str, A
                 "serial": token.serial.decode("utf-8", "replace"),
                 "manufacturer": token.manufacturer_id,
                 "model": token.model,
-                **_key_attributes(key),
+                **_read_hsm_key_attributes(key),
             }
         if kind == "encrypt":
             nonce = os.urandom(12)
@@ -189,7 +192,7 @@ def _run_operation(session: Any, request: dict[str, Any], operation: dict[str, A
                 key, True, nonce, base64.b64decode(operation["data"]), operation["context"]
             )
             return base64.b64encode(nonce + sealed).decode()
-        return _decrypt(key, base64.b64decode(operation["data"]), operation["context"])
+        return _try_decrypt_in_hsm(key, base64.b64decode(operation["data"]), operation["context"])
     except (
         exceptions.MechanismInvalid,
         exceptions.MechanismParamInvalid,
@@ -199,7 +202,7 @@ def _run_operation(session: Any, request: dict[str, Any], operation: dict[str, A
         raise RequestError("mechanism", error=type(exc).__name__, operation=kind) from None
 
 
-def _decrypt(key: Any, sealed: bytes, context: str) -> str | None:
+def _try_decrypt_in_hsm(key: Any, sealed: bytes, context: str) -> str | None:
     from pkcs11 import PKCS11Error
 
     try:
@@ -225,10 +228,10 @@ def _aes_gcm(key: Any, encrypt: bool, nonce: bytes, data: bytes, context: str) -
     return bytes(method(data, mechanism=Mechanism.AES_GCM, mechanism_param=parameters))
 
 
-def _generate_key(session: Any, request: dict[str, Any]) -> dict[str, Any]:
+def _generate_hsm_key(session: Any, request: dict[str, Any]) -> dict[str, Any]:
     from pkcs11 import Attribute, KeyType
 
-    if _find_keys(session, request):
+    if _find_hsm_keys(session, request):
         raise RequestError("key-exists", label=session.token.label)
     id = base64.b64decode(request["id"]) if request["id"] is not None else os.urandom(8)
     template = {
@@ -246,7 +249,7 @@ def _generate_key(session: Any, request: dict[str, Any]) -> dict[str, Any]:
     key = session.generate_key(
         KeyType.AES, 256, label=request["object"], id=id, store=True, template=template
     )
-    return {"id": base64.b64encode(id).decode(), **_key_attributes(key)}
+    return {"id": base64.b64encode(id).decode(), **_read_hsm_key_attributes(key)}
 
 
 if __name__ == "__main__":

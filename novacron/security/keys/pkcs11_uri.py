@@ -60,7 +60,7 @@ def parse(reference: str) -> KeyUri:
     A URI that names no key, or contains a PIN, is invalid.
     """
     if not reference.startswith(SCHEME) or len(reference) > _MAX_URI_LENGTH:
-        _raise_invalid("the URI does not start with pkcs11:, or is too long")
+        _raise_invalid_uri("the URI does not start with pkcs11:, or is too long")
     path, _, query = reference[len(SCHEME) :].partition("?")
     found: dict[str, bytes] = {}
     for text, separator, known, plain in (
@@ -68,36 +68,36 @@ def parse(reference: str) -> KeyUri:
         (query, "&", _QUERY_ATTRIBUTES, _PLAIN_QUERY),
     ):
         for part in text.split(separator) if text else ():
-            name, value = _parse_attribute(part, known, plain)
+            name, value = _parse_uri_attribute(part, known, plain)
             if name in found:
-                _raise_invalid(f"duplicate attribute {name}")
+                _raise_invalid_uri(f"duplicate attribute {name}")
             found[name] = value
     texts = {name: _decode_utf8(name, found[name]) for name in found if name != "id"}
     if texts.get("type", "secret-key") != "secret-key":
-        _raise_invalid("type must be secret-key")
+        _raise_invalid_uri("type must be secret-key")
     if not texts.get("object") and not found.get("id"):
-        _raise_invalid(
+        _raise_invalid_uri(
             "the URI does not identify a key",
             "add object=LABEL, or id=%01%02 with the bytes of its id",
         )
     return KeyUri(
         **{name: texts.get(name) for name in _TEXT_ATTRIBUTES},
-        slot_id=_parse_slot_id(texts.get("slot-id")),
+        slot_id=_parse_pkcs11_slot_id(texts.get("slot-id")),
         id=found.get("id"),
         module_path=texts.get("module-path"),
-        pin_source=_normalize_pin_source(texts.get("pin-source")),
+        pin_source=_pin_source_to_reference(texts.get("pin-source")),
     )
 
 
-def _parse_attribute(
+def _parse_uri_attribute(
     part: str, known: tuple[str, ...], plain: re.Pattern[str]
 ) -> tuple[str, bytes]:
     matched = _ATTRIBUTE.fullmatch(part)
     if matched is None:
-        _raise_invalid("an attribute is not of the form name=value")
+        _raise_invalid_uri("an attribute is not of the form name=value")
     name, value = matched.groups()
     if name == "pin-value":
-        _raise_invalid(
+        _raise_invalid_uri(
             "the URI contains a PIN, which must not be stored in the configuration",
             "put the PIN in a file with mode 0600 and refer to it in security.pkcs11_pin; change the PIN if others may have read it",
         )
@@ -108,13 +108,13 @@ def _parse_attribute(
             if name in _PATH_ATTRIBUTES + _QUERY_ATTRIBUTES or name in _UNSUPPORTED
             else "an attribute"
         )
-        _raise_invalid(f"{shown} is not supported")
+        _raise_invalid_uri(f"{shown} is not supported")
     if plain.fullmatch(value) is None:
-        _raise_invalid(
+        _raise_invalid_uri(
             f"the value of {name} contains a character that must be percent-encoded (%XX)"
         )
     if not value:
-        _raise_invalid(f"{name} has no value")
+        _raise_invalid_uri(f"{name} has no value")
     raw = value.encode("ascii")
     return name, _ESCAPE.sub(lambda match: bytes((int(match[1], 16),)), raw)
 
@@ -135,24 +135,24 @@ def _decode_utf8(name: str, value: bytes) -> str:
     except UnicodeDecodeError:
         text = "\0"
     if "\0" in text:
-        _raise_invalid(f"the value of {name} is not UTF-8 text")
+        _raise_invalid_uri(f"the value of {name} is not UTF-8 text")
     return text
 
 
-def _parse_slot_id(text: str | None) -> int | None:
+def _parse_pkcs11_slot_id(text: str | None) -> int | None:
     if text is None:
         return None
     if not re.fullmatch(r"[0-9]{1,20}", text) or int(text) > _MAX_SLOT_ID:
-        _raise_invalid("slot-id is not a number")
+        _raise_invalid_uri("slot-id is not a number")
     return int(text)
 
 
-def _normalize_pin_source(text: str | None) -> str | None:
+def _pin_source_to_reference(text: str | None) -> str | None:
     # RFC 7512 allows a path; everywhere else a reference is written file:PATH.
     return f"file:{text}" if text is not None and text.startswith("/") else text
 
 
-def _raise_invalid(why: str, remedy: str = "") -> NoReturn:
+def _raise_invalid_uri(why: str, remedy: str = "") -> NoReturn:
     raise SecretReferenceError(
         "cannot use a pkcs11: reference",
         why=why,

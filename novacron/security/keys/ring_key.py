@@ -27,7 +27,7 @@ class RingKey:
         """Identifies the key in version 1 files."""
 
     @classmethod
-    def new(cls) -> RingKey:
+    def generate(cls) -> RingKey:
         return cls(secrets.token_bytes(RING_KEY_BYTES))
 
     def __repr__(self) -> str:

@@ -20,7 +20,7 @@ from novacron.record import Record
 from novacron.security.errors import KeyringError
 from novacron.security.keys import keyring_file
 from novacron.security.keys.keyring_file import DataKey, KeyringContent
-from novacron.security.keys.master import MasterKey, ModuleOptions, Slot
+from novacron.security.keys.master import MasterKey, Pkcs11Options, Slot
 from novacron.security.keys.master_source import MasterKeySource
 from novacron.security.keys.ring_key import RingKey
 from novacron.security.storage import file_lock, write_file
@@ -45,14 +45,14 @@ class StoredKeyring:
         directory: DataDirectory,
         reference: str,
         *,
-        options: ModuleOptions | None = None,
+        options: Pkcs11Options | None = None,
         environ: Mapping[str, str] | None = None,
     ) -> None:
         self.path = directory.secrets / "keyring.json"
         self._directory = directory
         self._environ = environ
         self._options = options
-        self._source = self._master_key_source(reference)
+        self._source = self._build_master_key_source(reference)
         self._mutex = threading.RLock()
         self._locked = False
         self._ring: RingKey | None = None
@@ -77,7 +77,7 @@ class StoredKeyring:
             self._active = ""
             self._budget = 0
             self._stamp = None
-            self._update_snapshot()
+            self._update_lock_free_snapshot()
 
     def rotate_master(self, replacement: str | None = None) -> None:
         """Rotate the master key without re-encrypting any data. Blocks.
@@ -104,11 +104,11 @@ class StoredKeyring:
             ring, current = self._require_ring_key(), source.read()
             found = current.unseal(self._slots)
             if found is None:
-                raise self._wrong_key_error(source)
+                raise self._wrong_master_key_error(source)
             if replacement is None:
                 new = source.create(next=True)
             else:
-                target = self._master_key_source(replacement)
+                target = self._build_master_key_source(replacement)
                 new = target.create() if target.is_missing() else target.read()
             slot = new.seal(ring)
             if current.unseal([slot]) is not None:
@@ -146,7 +146,7 @@ class StoredKeyring:
             master = self._source.read()
             found = master.unseal(self._slots)
             if found is None:
-                raise self._wrong_key_error(self._source)
+                raise self._wrong_master_key_error(self._source)
             if found[0] == 0:
                 return changed
             self._rotate_ring_key(master)
@@ -159,9 +159,9 @@ class StoredKeyring:
         """
         self._refresh()
         source = self._source
-        following = source.read_next()
-        if following is not None:
-            if self._is_sealed_by(following):
+        pending_key = source.read_next()
+        if pending_key is not None:
+            if self._is_sealed_by_master_key(pending_key):
                 source.promote_next()
             else:
                 remove_durably(source.next_path)
@@ -175,7 +175,7 @@ class StoredKeyring:
         return len(self._view.opened_by) > 1
 
     def switch_master_key(
-        self, reference: str, options: ModuleOptions | None = None, *, finish: bool = True
+        self, reference: str, options: Pkcs11Options | None = None, *, finish: bool = True
     ) -> None:
         """Switch to the master key that :meth:`rotate_master` has added.
 
@@ -202,7 +202,7 @@ class StoredKeyring:
 
     def _rotate_ring_key(self, master: MasterKey) -> None:
         """Replace the ring key with a new one, sealed only by *master*."""
-        old, new = self._require_ring_key(), RingKey.new()
+        old, new = self._require_ring_key(), RingKey.generate()
         try:
             keys = {id: key.rewrap(old, new) for id, key in self._keys.items()}
         except ValueError:
@@ -215,7 +215,7 @@ class StoredKeyring:
         slot = master.seal(new)
         self._save(new, [slot], keys)
 
-    def _is_sealed_by(self, master: MasterKey) -> bool:
+    def _is_sealed_by_master_key(self, master: MasterKey) -> bool:
         if self._slots:
             return master.unseal(self._slots) is not None
         legacy = master.legacy_ring_key()
@@ -235,7 +235,7 @@ class StoredKeyring:
                 finally:
                     self._locked = False
 
-    def _master_key_source(self, reference: str) -> MasterKeySource:
+    def _build_master_key_source(self, reference: str) -> MasterKeySource:
         return MasterKeySource(self._directory, reference, self._environ, self._options)
 
     def _require_ring_key(self) -> RingKey:
@@ -253,14 +253,14 @@ class StoredKeyring:
         before = self._ring, self._slots, self._keys
         self._ring, self._slots, self._keys = ring, slots, keys or self._keys
         try:
-            self._write()
+            self._write_keyring_file()
         except BaseException:
             # The next use rereads the file.
             self._ring, self._slots, self._keys = before
             self._stamp = None
             raise
 
-    def _write(self) -> None:
+    def _write_keyring_file(self) -> None:
         # Clear the stamp, so that a failed write makes the next use reread the file.
         self._stamp = None
         data = keyring_file.serialize(
@@ -268,13 +268,13 @@ class StoredKeyring:
         )
         write_file(self.path, data)
         self._stamp = documents.file_stamp(self.path)
-        self._update_snapshot()
+        self._update_lock_free_snapshot()
 
     def _refresh(self) -> None:
         """Reload the keyring if another process has changed the file."""
         self._require_ring_key()
         if documents.file_stamp(self.path) != self._stamp:
-            self._load()
+            self._load_and_verify_file()
 
     def _try_refresh(self) -> None:
         """Reload a changed keyring file, falling back to the loaded keys if it is unusable.
@@ -286,7 +286,7 @@ class StoredKeyring:
         if stamp in (self._stamp, self._reported_stamp):
             return
         try:
-            self._load()
+            self._load_and_verify_file()
         except NovaCronError as exc:
             if not self._keys:
                 raise
@@ -297,13 +297,13 @@ class StoredKeyring:
                 extra={"why": str(exc)},
             )
 
-    def _load(self) -> None:
+    def _load_and_verify_file(self) -> None:
         stamp = documents.file_stamp(self.path)
         content = keyring_file.read(self.path)
         ring = self._ring
-        if ring is None or not content.is_authentic(ring):
+        if ring is None or not content.has_valid_mac(ring):
             ring = self._unseal(content)
-            if not content.is_authentic(ring):
+            if not content.has_valid_mac(ring):
                 raise KeyringError(
                     f"cannot verify the keyring {self.path}",
                     why="MAC mismatch: the file was modified without the master key",
@@ -318,13 +318,16 @@ class StoredKeyring:
         self._ring, self._slots, self._stamp = ring, content.slots, stamp
         self._reported_stamp = None
         self._keys, self._active = content.keys, content.active
-        self._update_snapshot()
+        self._update_lock_free_snapshot()
 
     def _unseal(self, content: KeyringContent) -> RingKey:
         """Unseal the ring key with the pending or the current master key."""
         source = self._source
-        following = source.read_next()
-        if following is not None and (ring := _unseal_with(following, content)) is not None:
+        pending_key = source.read_next()
+        if (
+            pending_key is not None
+            and (ring := _unseal_ring_key_with(pending_key, content)) is not None
+        ):
             return ring
         if source.is_missing():
             raise KeyringError(
@@ -333,11 +336,11 @@ class StoredKeyring:
                 remedy="restore the file from a backup; see the runbook lost-master-key",
                 key="security.master_key",
             )
-        if (ring := _unseal_with(source.read(), content)) is None:
-            raise self._wrong_key_error(source)
+        if (ring := _unseal_ring_key_with(source.read(), content)) is None:
+            raise self._wrong_master_key_error(source)
         return ring
 
-    def _wrong_key_error(self, source: MasterKeySource) -> KeyringError:
+    def _wrong_master_key_error(self, source: MasterKeySource) -> KeyringError:
         return KeyringError(
             f"cannot open the keyring {self.path}",
             why=f"{source.reference} is not the master key that sealed the keyring",
@@ -345,7 +348,7 @@ class StoredKeyring:
             key="security.master_key",
         )
 
-    def _update_snapshot(self) -> None:
+    def _update_lock_free_snapshot(self) -> None:
         self._view = KeyringSnapshot(
             tuple(self._keys.values()),
             self._keys.get(self._active),
@@ -353,7 +356,7 @@ class StoredKeyring:
         )
 
 
-def _unseal_with(master: MasterKey, content: KeyringContent) -> RingKey | None:
+def _unseal_ring_key_with(master: MasterKey, content: KeyringContent) -> RingKey | None:
     if content.slots:
         found = master.unseal(content.slots)
         return None if found is None else found[1]

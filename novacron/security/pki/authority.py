@@ -76,7 +76,7 @@ class Authority:
         if self.key_path.exists():
             key = self.read_key_file(self.key_path)
         else:
-            key = inspection.new_key()
+            key = inspection.generate_p256_key()
             self.write_key(self.key_path, key)
         subject = [
             x509.NameAttribute(x509.NameOID.ORGANIZATION_NAME, "NovaCron"),
@@ -84,9 +84,9 @@ class Authority:
                 x509.NameOID.COMMON_NAME, inspection.CA_NAME_PREFIX + (name or node_id)
             ),
         ]
-        made = self.self_sign(key, x509.Name(subject), now, backdate_seconds).encode()
-        write_file(self.path, made, mode=0o644)
-        return made
+        pem = self.self_sign(key, x509.Name(subject), now, backdate_seconds).encode()
+        write_file(self.path, pem, mode=0o644)
+        return pem
 
     def _renew(self, now: float, backdate_seconds: float) -> bytes:
         """Renew the CA certificate with the current key."""
@@ -95,7 +95,7 @@ class Authority:
             # It must expire later even if the clock went back, or peers would reject it.
             min_end = current.not_valid_after_utc.timestamp() + 1
             early = now < current.not_valid_before_utc.timestamp()
-            made = self.self_sign(
+            pem = self.self_sign(
                 self._load_issuing_key(),
                 current.subject,
                 now,
@@ -103,10 +103,10 @@ class Authority:
                 min_end if early else 0.0,
             )
             if bundle is None:
-                write_file(self.path, made.encode(), mode=0o644)
-                return made.encode()
+                write_file(self.path, pem.encode(), mode=0o644)
+                return pem.encode()
             # Nodes trust what the bundle lists, so publish a new bundle.
-            renewed = bundle._replace(roots=(made, *bundle.roots[1:]), made=now)
+            renewed = bundle._replace(roots=(pem, *bundle.roots[1:]), made=now)
             return self.publish(renewed).pem()
 
     def issue(
@@ -117,11 +117,15 @@ class Authority:
         *names* are additional DNS and IP subject alternative names. *backdate_seconds* moves
         notBefore into the past, to tolerate clock skew.
         """
-        key = inspection.new_key()
-        made = self.certify(
+        key = inspection.generate_p256_key()
+        certificate = self.certify(
             key.public_key(), node_id, names, days, now, backdate_seconds, holder=True
         )
-        return inspection.private_bytes(key) + as_pem(made) + own_chain(self.bundle(), now)
+        return (
+            inspection.serialize_private_key(key)
+            + as_pem(certificate)
+            + own_chain(self.bundle(), now)
+        )
 
     def certify(
         self,
@@ -146,13 +150,13 @@ class Authority:
         builder = (
             x509.CertificateBuilder()
             .issuer_name(ca.subject)
-            .subject_name(inspection.node_subject(node_id))
+            .subject_name(inspection.node_subject_name(node_id))
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .add_extension(_key_usage(signs_certificates=False), critical=True)
+            .add_extension(_build_key_usage_extension(signs_certificates=False), critical=True)
             .add_extension(
                 x509.ExtendedKeyUsage([usage.SERVER_AUTH, usage.CLIENT_AUTH]), critical=False
             )
-            .add_extension(inspection.alternative_names(uris, names), critical=False)
+            .add_extension(inspection.build_san_extension(uris, names), critical=False)
         )
         return _sign_certificate(
             builder, key, self._load_issuing_key(), now - backdate_seconds, end
@@ -167,7 +171,7 @@ class Authority:
 
     def certificates(self) -> list[x509.Certificate]:
         """Return all trusted CA certificates, the issuer first. Raises like :meth:`certificate`."""
-        return load_certificates(self._read(), str(self.path), "security.ca_days")
+        return load_certificates(self._read_ca_pem(), str(self.path), "security.ca_days")
 
     def hashes(self) -> list[str]:
         """Return the key hashes of all trusted CAs, the issuer first."""
@@ -178,9 +182,9 @@ class Authority:
 
         Raises NotAuthorityError if this node has no CA, and TrustBundleError if it is corrupt.
         """
-        return read_bundle(self._read(), str(self.path))
+        return read_bundle(self._read_ca_pem(), str(self.path))
 
-    def _read(self) -> bytes:
+    def _read_ca_pem(self) -> bytes:
         if (data := read_file(self.path)) is None:
             raise NotAuthorityError(
                 "this node cannot issue certificates",
@@ -226,7 +230,9 @@ class Authority:
         """Return a self-signed CA certificate for *key*, as PEM."""
         end = max(min_end, now + self._days * _DAY_SECONDS)
         return as_pem(
-            _sign_certificate(_ca_builder(name), key.public_key(), key, now - backdate_seconds, end)
+            _sign_certificate(
+                _ca_certificate_builder(name), key.public_key(), key, now - backdate_seconds, end
+            )
         ).decode()
 
     def cross_sign(
@@ -237,12 +243,16 @@ class Authority:
         Subject and issuer of this handover certificate are equal, because only self-issued
         certificates are exempt from the old root's path length of 0 (RFC 5280 6.1.4 l).
         """
-        present = self.certificate()
-        end = min(end, present.not_valid_after_utc.timestamp())
-        made = _sign_certificate(
-            _ca_builder(present.subject), key, self._load_issuing_key(), now - backdate_seconds, end
+        current = self.certificate()
+        end = min(end, current.not_valid_after_utc.timestamp())
+        certificate = _sign_certificate(
+            _ca_certificate_builder(current.subject),
+            key,
+            self._load_issuing_key(),
+            now - backdate_seconds,
+            end,
         )
-        return as_pem(made).decode()
+        return as_pem(certificate).decode()
 
     def successor_path(self, hash: str) -> Path:
         """Return the path of a new CA's key, used until the old key is destroyed."""
@@ -266,7 +276,7 @@ class Authority:
 
     def write_key(self, path: Path, key: ec.EllipticCurvePrivateKey) -> None:
         """Encrypt a CA private key with the keyring and write it to *path*."""
-        der = inspection.private_bytes(key, serialization.Encoding.DER)
+        der = inspection.serialize_private_key(key, serialization.Encoding.DER)
         write_file(path, self._keyring.encrypt(der, _KEY_CONTEXT))
 
     def load_key(self, hash: str) -> ec.EllipticCurvePrivateKey:
@@ -302,7 +312,7 @@ class Authority:
         return key
 
 
-def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
+def _build_key_usage_extension(*, signs_certificates: bool) -> x509.KeyUsage:
     return x509.KeyUsage(
         digital_signature=not signs_certificates,
         content_commitment=False,
@@ -316,13 +326,13 @@ def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
     )
 
 
-def _ca_builder(name: x509.Name) -> x509.CertificateBuilder:
+def _ca_certificate_builder(name: x509.Name) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()
         .subject_name(name)
         .issuer_name(name)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(_key_usage(signs_certificates=True), critical=True)
+        .add_extension(_build_key_usage_extension(signs_certificates=True), critical=True)
     )
 
 

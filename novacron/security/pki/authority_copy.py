@@ -22,7 +22,7 @@ from novacron.security.pki.inspection import X509_ERRORS, key_hash
 from novacron.security.storage import disk_errors, file_lock, write_file
 
 
-class AuthorityCopy(Authority):
+class VoterAuthority(Authority):
     """The CA on a joined node, backed by a copy of the CA key. All methods block."""
 
     def __init__(self, directory: DataDirectory, keyring: Keyring, days: int) -> None:
@@ -31,12 +31,12 @@ class AuthorityCopy(Authority):
 
     def successor_path(self, hash: str) -> Path:
         """Return the path of this voter's copy of the CA key with the given hash."""
-        return key_files.copy_path(self._directory, hash)
+        return key_files.ca_key_copy_path(self._directory, hash)
 
     def successors(self) -> Iterator[Path]:
         """Yield this voter's CA key copies other than that of the issuing CA."""
         issuing = self.successor_path(self.hashes()[0])
-        return (path for path in key_files.list_copies(self._directory) if path != issuing)
+        return (path for path in key_files.list_ca_key_copies(self._directory) if path != issuing)
 
     def has_former_key(self, former: str) -> bool:
         """Return whether this voter still has a copy of the retired CA key *former*."""
@@ -82,7 +82,7 @@ def demote_to_copies(own: Authority, directory: DataDirectory, joined_document: 
     """
     with file_lock(own.lock_path):
         for hash in own.hashes():
-            own.write_key(key_files.copy_path(directory, hash), own.load_key(hash))
+            own.write_key(key_files.ca_key_copy_path(directory, hash), own.load_key(hash))
         write_file(directory.pki / "joined.json", joined_document)
         for path in (own.key_path, *own.successors()):
             with disk_errors("remove", path):

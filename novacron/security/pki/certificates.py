@@ -40,7 +40,7 @@ _EXPIRY = Gauge(
 _RENEWALS = Counter("novacron_certificate_renewals_total", "Certificate renewals on this node.")
 
 
-_MAX_PRESENTED = 4  # how much of a peer's chain is examined; a handover comes second
+_MAX_PRESENTED_CERTIFICATES = 4  # how much of a peer's chain is examined; a handover comes second
 
 
 class PeerIdentity(Record):
@@ -85,11 +85,13 @@ class Certificates:
           KeyringError: The CA key cannot be decrypted.
         """
         self.close()
-        self._source = self._external_source(node_id) or self._managed_source(node_id)
+        self._source = self._open_external_ca_source(node_id) or self._open_built_in_ca_source(
+            node_id
+        )
         self._material = self._source.material()
         _EXPIRY.set(self._material.not_after)
-        self._context("server")
-        warnings = self._take_warnings()
+        self._get_or_create_tls_context("server")
+        warnings = self._pop_source_warnings()
         return warnings + self.revocations.open_blocking(
             self._material.authorities, lambda: self._trusted_certificates()[0]
         )
@@ -100,11 +102,11 @@ class Certificates:
         Self-issued ones need no check, since they are reissued if unusable. *node_id* is empty
         before the first boot. Blocks; read-only.
         """
-        source = self._external_source(node_id)
+        source = self._open_external_ca_source(node_id)
         if source is not None:
             source.check()
 
-    def _external_source(self, node_id: str) -> ExternalMaterial | None:
+    def _open_external_ca_source(self, node_id: str) -> ExternalMaterial | None:
         settings = self._settings
         if not (settings.certificate or settings.ca_certificate or settings.private_key):
             return None
@@ -112,7 +114,7 @@ class Certificates:
 
         return ExternalMaterial(self._directory, settings, node_id, self._now)
 
-    def _managed_source(self, node_id: str) -> MaterialSource:
+    def _open_built_in_ca_source(self, node_id: str) -> MaterialSource:
         if (self._directory.pki / "joining.json").exists():
             # Complete a join that was interrupted after it was granted.
             from novacron.security.pki.join_journal import finish
@@ -151,7 +153,7 @@ class Certificates:
         else:
             found = source.material(force=force)
         changed = found.digest != current.digest
-        return (found if changed else None), self._take_warnings()
+        return (found if changed else None), self._pop_source_warnings()
 
     def install(self, material: Material) -> None:
         """Load *material* into all TLS contexts, effective from the next handshake.
@@ -169,11 +171,11 @@ class Certificates:
         if _key_type(before) is not _key_type(material):
             held, self._contexts = self._contexts, {}
         for context in self._contexts.values():
-            _load_into_context(context, material)
+            _load_certs_into_context(context, material)
         self._material = material
         if "api" in held:
             # The REST listener retains its context, so redirect each handshake.
-            self._context("api").minimum_version = held["api"].minimum_version
+            self._get_or_create_tls_context("api").minimum_version = held["api"].minimum_version
             held["api"].sni_callback = self._use_current_context
         self._roots = None
         self.revocations.set_trusted_cas(material.authorities)
@@ -184,10 +186,10 @@ class Certificates:
         self, connection: ssl.SSLObject | ssl.SSLSocket, name: str | None, held: ssl.SSLContext
     ) -> None:
         """Switch an incoming REST handshake to the newest TLS context (an SNI callback)."""
-        if (present := self._contexts.get("api")) is not None:
-            connection.context = present
+        if (current := self._contexts.get("api")) is not None:
+            connection.context = current
 
-    def _take_warnings(self) -> list[str]:
+    def _pop_source_warnings(self) -> list[str]:
         source = self._require_source()
         warnings, source.warnings = source.warnings, []
         return warnings
@@ -223,7 +225,7 @@ class Certificates:
         return tuple(
             hash
             for hash in self.authority_hashes()
-            if key_files.copy_path(self._directory, hash).exists()
+            if key_files.ca_key_copy_path(self._directory, hash).exists()
         )
 
     def become_member(self, bundle: bytes) -> None:
@@ -238,15 +240,15 @@ class Certificates:
         from novacron.security.pki import trust_bundle
         from novacron.security.pki.authority import Authority
         from novacron.security.pki.authority_copy import demote_to_copies
-        from novacron.security.pki.joined_material import Joined
+        from novacron.security.pki.joined_material import JoinRecord
 
         own = Authority(self._directory, self._keyring, self._settings.ca_days)
-        present = own.bundle()
+        current = own.bundle()
         offered = trust_bundle.check(bundle, own.certificates(), self._now())
-        if present is None or offered.number > present.number:
-            joined = Joined(self.authority_hashes()[0], self._now(), "a rotation", ())
+        if current is None or offered.number > current.number:
+            joined = JoinRecord(self.authority_hashes()[0], self._now(), "a rotation", ())
             demote_to_copies(own, self._directory, joined.encode())
-            self._source = self._managed_source(self.material.node_id)
+            self._source = self._open_built_in_ca_source(self.material.node_id)
 
     @property
     def joined(self) -> JoinedMaterial | None:
@@ -294,7 +296,7 @@ class Certificates:
 
     def server_context(self) -> ssl.SSLContext:
         """Return the mutual TLS context for the peer listener; see also :meth:`identify`."""
-        return self._context("server")
+        return self._get_or_create_tls_context("server")
 
     def client_context(self) -> ssl.SSLContext:
         """Return the TLS context for connections to peers.
@@ -302,11 +304,11 @@ class Certificates:
         Host names are not checked, because nodes are identified by id: the caller must pass the
         peer's certificate to :meth:`identify`.
         """
-        return self._context("client")
+        return self._get_or_create_tls_context("client")
 
     def api_context(self) -> ssl.SSLContext:
         """Return the REST listener's TLS context: TLS 1.2 or 1.3, client certificate optional."""
-        return self._context("api")
+        return self._get_or_create_tls_context("api")
 
     def identify(self, der: bytes, presented: Sequence[bytes] = ()) -> PeerIdentity:
         """Verify a peer's DER certificate and return its node identity.
@@ -326,19 +328,21 @@ class Certificates:
             certificate = inspection.load_der(der)
             not_before, not_after = inspection.validity(certificate)
         except inspection.X509_ERRORS as exc:
-            raise _rejection_error("not a valid X.509 certificate") from exc
+            raise _peer_rejected_error("not a valid X.509 certificate") from exc
         now = self._now()
         if now < not_before:
-            raise _rejection_error(
+            raise _peer_rejected_error(
                 f"the certificate is not valid before {documents.format_time(not_before)}; the clock of this host or the peer is wrong"
             )
         if now >= not_after:
-            raise _rejection_error(f"the certificate expired at {documents.format_time(not_after)}")
+            raise _peer_rejected_error(
+                f"the certificate expired at {documents.format_time(not_after)}"
+            )
         roots, intermediates = self._trusted_certificates()
         issuer = inspection.find_issuer(certificate, roots, intermediates, now)
         if issuer is None and presented and self._require_source().kind != "outside":
             handovers = []
-            for each in presented[:_MAX_PRESENTED]:
+            for each in presented[:_MAX_PRESENTED_CERTIFICATES]:
                 with contextlib.suppress(*inspection.X509_ERRORS):
                     if inspection.is_handover(found := inspection.load_der(each)):
                         handovers.append(found)
@@ -348,16 +352,16 @@ class Certificates:
             bundle = self.material.bundle
             if bundle is not None and bundle.former and certificate.issuer == roots[0].subject:
                 why += ", but possibly by a retired CA of this cluster: a node that was offline during a CA rotation must rejoin"
-            raise _rejection_error(why)
+            raise _peer_rejected_error(why)
         node_id = inspection.node_name(certificate)
         if node_id is None:
-            raise _rejection_error(
+            raise _peer_rejected_error(
                 f"the certificate must have exactly one URI SAN {inspection.NODE_URI}<id>"
             )
         serial = f"{certificate.serial_number:x}"
         revoked = self.revocations.find(serial)
         if revoked is not None:
-            error = _rejection_error(
+            error = _peer_rejected_error(
                 f"the certificate {serial} of node {node_id} {revoked}",
                 "see the runbook certificate-revoked",
             )
@@ -406,7 +410,7 @@ class Certificates:
                 self._roots = (roots, chain[1:])
             return self._roots
 
-    def _context(self, kind: str) -> ssl.SSLContext:
+    def _get_or_create_tls_context(self, kind: str) -> ssl.SSLContext:
         context = self._contexts.get(kind)
         if context is None:
             context = ssl.SSLContext(
@@ -423,7 +427,7 @@ class Certificates:
             if kind == "api":
                 # Order matters: clients that offer both, such as browsers, get HTTP/1.1.
                 context.set_alpn_protocols(["http/1.1", "h2"])
-            _load_into_context(context, self.material)
+            _load_certs_into_context(context, self.material)
             self._contexts[kind] = context
         return context
 
@@ -436,7 +440,7 @@ def _key_type(material: Material) -> type[object]:
     return type(certificate.public_key())
 
 
-def _load_into_context(context: ssl.SSLContext, material: Material) -> None:
+def _load_certs_into_context(context: ssl.SSLContext, material: Material) -> None:
     try:
         # Without a password callback, OpenSSL would prompt on the terminal and hang the boot.
         context.load_cert_chain(material.certificate, material.private_key, password=lambda: "")
@@ -450,7 +454,7 @@ def _load_into_context(context: ssl.SSLContext, material: Material) -> None:
         ) from exc
 
 
-def _rejection_error(
+def _peer_rejected_error(
     why: str, remedy: str = "give the peer a certificate issued by this cluster's CA"
 ) -> PeerRejectedError:
     return PeerRejectedError(

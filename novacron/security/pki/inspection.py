@@ -105,11 +105,13 @@ def authority_hash(certificate: x509.Certificate | None) -> str:
     return "" if certificate is None else key_hash(certificate.public_key())
 
 
-def new_key() -> ec.EllipticCurvePrivateKey:
+def generate_p256_key() -> ec.EllipticCurvePrivateKey:
     return ec.generate_private_key(ec.SECP256R1())
 
 
-def private_bytes(key: ec.EllipticCurvePrivateKey, encoding: Encoding = Encoding.PEM) -> bytes:
+def serialize_private_key(
+    key: ec.EllipticCurvePrivateKey, encoding: Encoding = Encoding.PEM
+) -> bytes:
     return key.private_bytes(encoding, PrivateFormat.PKCS8, NoEncryption())
 
 
@@ -132,11 +134,11 @@ def is_valid_signature(certificate: x509.Certificate, text: bytes, signature: by
     return True
 
 
-def node_subject(node_id: str) -> x509.Name:
+def node_subject_name(node_id: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, f"NovaCron node {node_id}")])
 
 
-def alternative_names(uris: Sequence[str], hosts: Sequence[str]) -> x509.SubjectAlternativeName:
+def build_san_extension(uris: Sequence[str], hosts: Sequence[str]) -> x509.SubjectAlternativeName:
     names: list[x509.GeneralName] = [x509.UniformResourceIdentifier(uri) for uri in uris]
     for host in hosts:
         try:
@@ -146,7 +148,7 @@ def alternative_names(uris: Sequence[str], hosts: Sequence[str]) -> x509.Subject
     return x509.SubjectAlternativeName(names)
 
 
-def _san_values(certificate: x509.Certificate, *kinds: type[x509.GeneralName]) -> list[str]:
+def _subject_alt_names(certificate: x509.Certificate, *kinds: type[x509.GeneralName]) -> list[str]:
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except X509_ERRORS:
@@ -156,12 +158,12 @@ def _san_values(certificate: x509.Certificate, *kinds: type[x509.GeneralName]) -
 
 def is_ca_holder(certificate: x509.Certificate) -> bool:
     """Return whether the certificate marks its node as a holder of the CA key."""
-    return AUTHORITY_URI in _san_values(certificate, x509.UniformResourceIdentifier)
+    return AUTHORITY_URI in _subject_alt_names(certificate, x509.UniformResourceIdentifier)
 
 
 def node_name(certificate: x509.Certificate) -> str | None:
     """Return the node id from the certificate's ``urn:novacron:node:`` URI SAN, or None."""
-    uris = _san_values(certificate, x509.UniformResourceIdentifier)
+    uris = _subject_alt_names(certificate, x509.UniformResourceIdentifier)
     ids = [uri.removeprefix(NODE_URI) for uri in uris if uri.startswith(NODE_URI)]
     # Two node ids would let the holder impersonate either node.
     return ids[0] if len(ids) == 1 else None
@@ -169,7 +171,7 @@ def node_name(certificate: x509.Certificate) -> str | None:
 
 def host_names(certificate: x509.Certificate) -> list[str]:
     """Return the certificate's DNS and IP subject alternative names."""
-    return _san_values(certificate, x509.DNSName, x509.IPAddress)
+    return _subject_alt_names(certificate, x509.DNSName, x509.IPAddress)
 
 
 def check_validity(certificate: x509.Certificate, where: str, key: str, now: float) -> None:

@@ -27,15 +27,15 @@ from novacron.security.errors import (
 from novacron.security.keys.keyring import Keyring
 from novacron.security.pki import inspection, key_files
 from novacron.security.pki.authority import Authority
-from novacron.security.pki.authority_copy import AuthorityCopy
+from novacron.security.pki.authority_copy import VoterAuthority
 from novacron.security.pki.join_tokens import JoinTokens
-from novacron.security.pki.ledger import Issued, Ledger
+from novacron.security.pki.ledger import IssuedCertificate, Ledger
 from novacron.security.pki.names import LOOPBACK, canonical_name
-from novacron.security.pki.requests import Csr, check_csr, create_csr, csr_error
+from novacron.security.pki.requests import Csr, check_csr, create_csr, csr_rejected_error
 from novacron.security.pki.revocations import (
+    Revocation,
     RevocationList,
     Revocations,
-    Revoked,
     crl_builder,
     verify_crl,
 )
@@ -59,7 +59,7 @@ _REASONS = {
 """The revocation reasons of RFC 5280 5.3.1 that apply to a node."""
 
 
-class Grant(Record):
+class CertificateGrant(Record):
     """An issued certificate, with the CA certificates that its holder needs."""
 
     node_id: str
@@ -78,7 +78,9 @@ class Grant(Record):
 def check_holds_authority(directory: DataDirectory, settings: SecuritySettings) -> None:
     """Raise NotAuthorityError unless this node holds the key of the built-in CA."""
     joined = (directory.pki / "joined.json").exists()
-    has_key = key_files.list_copies(directory) if joined else (directory.pki / "ca.key").exists()
+    has_key = (
+        key_files.list_ca_key_copies(directory) if joined else (directory.pki / "ca.key").exists()
+    )
     if settings.certificate is not None or not has_key:
         raise NotAuthorityError(
             "this node cannot issue or revoke certificates",
@@ -88,7 +90,7 @@ def check_holds_authority(directory: DataDirectory, settings: SecuritySettings) 
         )
 
 
-class Issuer:
+class CertificateIssuer:
     """Issues and revokes node certificates. Raises NotAuthorityError without the CA key."""
 
     def __init__(
@@ -109,11 +111,13 @@ class Issuer:
         self.node_id = node_id
         self.now = now
         self.has_joined = (directory.pki / "joined.json").exists()
-        kind = AuthorityCopy if self.has_joined else Authority
+        kind = VoterAuthority if self.has_joined else Authority
         self.authority = kind(directory, keyring, settings.ca_days)
         self.ledger = Ledger(directory, now=now)
 
-    def join(self, token: str, request: bytes, supersedes: Collection[str] = ()) -> Grant:
+    def join(
+        self, token: str, request: bytes, supersedes: Collection[str] = ()
+    ) -> CertificateGrant:
         """Redeem the join token with id *token* and issue a certificate for the CSR *request*.
 
         Idempotent for the same CSR while the token is valid. The nodes whose ids are in
@@ -137,18 +141,20 @@ class Issuer:
                     # A retry after a lost response. Check the token again anyway.
                     self.tokens.claim_blocking(token, csr.node_id, csr.key_hash)
                     return self._build_grant(entry, csr)
-            self._check_key_reuse(csr, entries)
-            self._check_id_conflict(csr, entries, token)
-            self._check_issue_limits(csr, entries)
+            self._reject_reused_key(csr, entries)
+            self._reject_duplicate_node_id(csr, entries, token)
+            self._enforce_issuance_limits(csr, entries)
             # Claim the token first: after a crash in between, only the same key can reuse it.
             claimed = self.tokens.claim_blocking(token, csr.node_id, csr.key_hash)
             if supersedes:
                 old = [entry.serial for entry in entries if entry.node_id in supersedes]
-                why = Revoked(self.now(), _REASONS["superseded"])
-                entries = self._revoke(entries, dict.fromkeys(old, why), whole_node=True)
-            return self._issue(csr, entries, token, claimed.node_name)
+                why = Revocation(self.now(), _REASONS["superseded"])
+                entries = self._revoke_and_publish(
+                    entries, dict.fromkeys(old, why), whole_node=True
+                )
+            return self._issue_and_record(csr, entries, token, claimed.node_name)
 
-    def renew(self, node_id: str, serial: str, request: bytes) -> Grant:
+    def renew(self, node_id: str, serial: str, request: bytes) -> CertificateGrant:
         """Issue a new certificate to *node_id*, which authenticated with the certificate *serial*.
 
         Each renewal needs a new key; a repeated CSR gets the existing certificate.
@@ -160,13 +166,15 @@ class Issuer:
         check_holds_authority(self.directory, self.settings)
         csr = check_csr(request)
         if csr.node_id != node_id:
-            raise csr_error(f"the CSR is for node {csr.node_id}, but was sent by node {node_id}")
+            raise csr_rejected_error(
+                f"the CSR is for node {csr.node_id}, but was sent by node {node_id}"
+            )
         with self.ledger.locked() as entries:
             now = self.now()
             revoked = {entry.serial for entry in entries if entry.revoked is not None}
             if serial in revoked or self._revocations.find(serial) is not None:
-                raise csr_error("the presented certificate is revoked")
-            self._check_key_reuse(csr, entries)
+                raise csr_rejected_error("the presented certificate is revoked")
+            self._reject_reused_key(csr, entries)
             for entry in reversed(entries):
                 if (
                     entry.key == csr.key_hash
@@ -174,22 +182,22 @@ class Issuer:
                     and self._is_from_current_ca(entry)
                 ):
                     return self._build_grant(entry, csr)
-            self._check_issue_limits(csr, entries)
+            self._enforce_issuance_limits(csr, entries)
             bound = [entry.node_name for entry in entries if entry.node_id == node_id]
-            return self._issue(csr, entries, None, bound[-1] if bound else "")
+            return self._issue_and_record(csr, entries, None, bound[-1] if bound else "")
 
-    def renew_own(self, names: Sequence[str]) -> tuple[bytes, Grant]:
+    def renew_own(self, names: Sequence[str]) -> tuple[bytes, CertificateGrant]:
         """Issue a new PEM key and certificate for this voter itself. Raises like :meth:`renew`."""
-        key, serial = inspection.new_key(), f"{self.own_certificate().serial_number:x}"
+        key, serial = inspection.generate_p256_key(), f"{self.own_certificate().serial_number:x}"
         grant = self.renew(self.node_id, serial, create_csr(key, self.node_id, names))
-        return inspection.private_bytes(key), grant
+        return inspection.serialize_private_key(key), grant
 
-    def _is_from_current_ca(self, entry: Issued) -> bool:
+    def _is_from_current_ca(self, entry: IssuedCertificate) -> bool:
         """Return whether the current issuing CA signed the certificate in *entry*."""
         bundle = self.authority.bundle()
         return bundle is None or (entry.authority or bundle.cluster) == self.authority.hashes()[0]
 
-    def _check_key_reuse(self, csr: Csr, entries: Sequence[Issued]) -> None:
+    def _reject_reused_key(self, csr: Csr, entries: Sequence[IssuedCertificate]) -> None:
         for entry in entries:
             if entry.key != csr.key_hash:
                 continue
@@ -206,7 +214,9 @@ class Issuer:
                     remedy="give each node its own data directory; copied directories share their keys",
                 )
 
-    def _check_id_conflict(self, csr: Csr, entries: Sequence[Issued], token: str) -> None:
+    def _reject_duplicate_node_id(
+        self, csr: Csr, entries: Sequence[IssuedCertificate], token: str
+    ) -> None:
         if csr.node_id == self.node_id:
             raise JoinConflictError(
                 f"node {csr.node_id} cannot join itself",
@@ -214,7 +224,7 @@ class Issuer:
                 remedy="start from an empty data directory",
                 key="system.node_id",
             )
-        bound = found.node_id if (found := self.tokens.find(token)) else None
+        bound = found.node_id if (found := self.tokens.find_by_id(token)) else None
         for entry in entries:
             if (
                 entry.node_id == csr.node_id
@@ -229,12 +239,14 @@ class Issuer:
                     key="system.node_id",
                 )
 
-    def _check_issue_limits(self, csr: Csr, entries: Sequence[Issued]) -> None:
+    def _enforce_issuance_limits(self, csr: Csr, entries: Sequence[IssuedCertificate]) -> None:
         yesterday = self.now() - 86400.0
-        lately = sum(entry.node_id == csr.node_id and entry.issued > yesterday for entry in entries)
+        recent_count = sum(
+            entry.node_id == csr.node_id and entry.issued > yesterday for entry in entries
+        )
         what = "certificate issuance limit reached"
-        if lately >= MAX_PER_NODE_PER_DAY:
-            why = f"node {csr.node_id} received {lately} certificates in the last 24 hours"
+        if recent_count >= MAX_PER_NODE_PER_DAY:
+            why = f"node {csr.node_id} received {recent_count} certificates in the last 24 hours"
             raise TokenLimitError(what, why=why, remedy="find out why the node renews so often")
         if len(entries) >= MAX_LEDGER_ENTRIES:
             why = f"the ledger holds {len(entries)} certificates"
@@ -242,7 +254,9 @@ class Issuer:
                 what, why=why, remedy="wait for entries to be pruned, 30 days after expiry"
             )
 
-    def _issue(self, csr: Csr, entries: list[Issued], token: str | None, node_name: str) -> Grant:
+    def _issue_and_record(
+        self, csr: Csr, entries: list[IssuedCertificate], token: str | None, node_name: str
+    ) -> CertificateGrant:
         if node_name:
             every = dict.fromkeys((*csr.names, canonical_name(node_name)))
             csr = csr._replace(names=tuple(every))
@@ -254,7 +268,7 @@ class Issuer:
         )
         # Derive the issuer from the certificate: the CA may be rotated between two reads.
         issuer = inspection.find_issuer(certificate, self.authority.certificates(), (), self.now())
-        entry = Issued(
+        entry = IssuedCertificate(
             f"{certificate.serial_number:x}",
             csr.node_id,
             csr.key_hash,
@@ -271,7 +285,7 @@ class Issuer:
         self.ledger.write([*entries, entry])
         return self._build_grant(entry, csr)
 
-    def _available_names(self, csr: Csr, entries: Sequence[Issued]) -> list[str]:
+    def _available_names(self, csr: Csr, entries: Sequence[IssuedCertificate]) -> list[str]:
         """Return the requested names that no other node has, to prevent REST API impersonation."""
         now = self.now()
         taken = {
@@ -291,12 +305,12 @@ class Issuer:
             return self.authority.certificate()
         return inspection.load_certificates(data, str(path))[0]
 
-    def own_entry(self) -> Issued:
+    def own_entry(self) -> IssuedCertificate:
         """Return this node's certificate as a ledger entry."""
         own = self.own_certificate()
         not_before, not_after = inspection.validity(own)
         issuer = inspection.find_issuer(own, self.authority.certificates(), (), self.now())
-        return Issued(
+        return IssuedCertificate(
             f"{own.serial_number:x}",
             self.node_id,
             inspection.key_hash(own.public_key()),
@@ -308,12 +322,12 @@ class Issuer:
             holder=inspection.is_ca_holder(own),
         )
 
-    def _build_grant(self, entry: Issued, csr: Csr) -> Grant:
+    def _build_grant(self, entry: IssuedCertificate, csr: Csr) -> CertificateGrant:
         """Package a ledger entry's certificate with the CA certificates for its holder."""
         left_out = tuple(name for name in csr.names if name not in entry.names)
         bundle = self.authority.bundle()
         chain = bundle.chain(self.now()) if bundle is not None else ""
-        return Grant(
+        return CertificateGrant(
             entry.node_id,
             entry.serial,
             entry.certificate + (chain if self._is_from_current_ca(entry) else ""),
@@ -338,9 +352,9 @@ class Issuer:
         check_holds_authority(self.directory, self.settings)
         target = target.lower().replace(":", "")
         with self.ledger.locked() as entries:
-            chosen = self._resolve_serials(target, entries)
-            added = dict.fromkeys(chosen, Revoked(self.now(), _REASONS[reason]))
-            self._revoke(entries, added, whole_node=target.lstrip("0") not in chosen)
+            chosen = self._find_serials_to_revoke(target, entries)
+            added = dict.fromkeys(chosen, Revocation(self.now(), _REASONS[reason]))
+            self._revoke_and_publish(entries, added, whole_node=target.lstrip("0") not in chosen)
             return sorted(chosen)
 
     def merge_crl(self, found: RevocationList) -> bool:
@@ -352,10 +366,10 @@ class Issuer:
         check_holds_authority(self.directory, self.settings)
         with self.ledger.locked() as entries:
             listed = self._required_revocations(entries)
-            lost = self._drop_expired(found.entries, entries)
+            lost = self._unexpired_revocations(found.entries, entries)
             if lost.keys() | listed.keys() <= self._revocations.current.entries.keys():
                 return False
-            self._revoke(entries, lost)
+            self._revoke_and_publish(entries, lost)
             return True
 
     def resign_crl(self) -> bool:
@@ -375,7 +389,9 @@ class Issuer:
                 return True
             return False
 
-    def _resolve_serials(self, target: str, entries: Sequence[Issued]) -> set[str]:
+    def _find_serials_to_revoke(
+        self, target: str, entries: Sequence[IssuedCertificate]
+    ) -> set[str]:
         own = self.own_certificate()
         # Other tools pad serial numbers to whole bytes.
         serial = target.lstrip("0")
@@ -419,11 +435,11 @@ class Issuer:
             remedy="list the issued certificates with `novacron certificate list`",
         )
 
-    def active_revocations(self, entries: Sequence[Issued]) -> dict[str, Revoked]:
+    def active_revocations(self, entries: Sequence[IssuedCertificate]) -> dict[str, Revocation]:
         """Return the CRL entries whose certificates have not expired."""
-        return self._drop_expired(self._revocations.current.entries, entries)
+        return self._unexpired_revocations(self._revocations.current.entries, entries)
 
-    def _required_revocations(self, entries: Sequence[Issued]) -> dict[str, Revoked]:
+    def _required_revocations(self, entries: Sequence[IssuedCertificate]) -> dict[str, Revocation]:
         """Return the unexpired revocations from both the CRL and the ledger.
 
         The CRL may be newer than a ledger restored from a backup.
@@ -432,12 +448,12 @@ class Issuer:
         known = dict(self._revocations.current.entries)
         for entry in entries:
             if entry.revoked is not None:
-                known.setdefault(entry.serial, Revoked(entry.revoked, entry.reason))
-        return self._drop_expired(known, entries)
+                known.setdefault(entry.serial, Revocation(entry.revoked, entry.reason))
+        return self._unexpired_revocations(known, entries)
 
-    def _drop_expired(
-        self, known: Mapping[str, Revoked], entries: Sequence[Issued]
-    ) -> dict[str, Revoked]:
+    def _unexpired_revocations(
+        self, known: Mapping[str, Revocation], entries: Sequence[IssuedCertificate]
+    ) -> dict[str, Revocation]:
         horizon = self.now() - 86400.0
         ends = {entry.serial: entry.not_after for entry in entries}
         return {
@@ -446,9 +462,13 @@ class Issuer:
             if ends.get(serial, each.at + _MAX_VALIDITY_SECONDS) > horizon
         }
 
-    def _revoke(
-        self, entries: Sequence[Issued], added: Mapping[str, Revoked], *, whole_node: bool = False
-    ) -> list[Issued]:
+    def _revoke_and_publish(
+        self,
+        entries: Sequence[IssuedCertificate],
+        added: Mapping[str, Revocation],
+        *,
+        whole_node: bool = False,
+    ) -> list[IssuedCertificate]:
         marked = [
             entry._replace(revoked=added[entry.serial].at, reason=added[entry.serial].reason)
             if entry.serial in added and entry.revoked is None
@@ -465,7 +485,9 @@ class Issuer:
         self._publish_crl(marked, added)
         return marked
 
-    def _publish_crl(self, entries: Sequence[Issued], added: Mapping[str, Revoked]) -> None:
+    def _publish_crl(
+        self, entries: Sequence[IssuedCertificate], added: Mapping[str, Revocation]
+    ) -> None:
         for _ in range(_MAX_ATTEMPTS):
             listed = {**added, **self._required_revocations(entries)}
             number = self._revocations.current.number + 1

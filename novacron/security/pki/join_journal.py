@@ -16,11 +16,11 @@ from novacron.durable import fsync_directory, remove_durably, write_durably
 from novacron.record import Record
 from novacron.security.keys.references import register
 from novacron.security.pki import key_files
-from novacron.security.pki.joined_material import Joined
+from novacron.security.pki.joined_material import JoinRecord
 from novacron.security.storage import disk_errors, read_document, write_document
 
 
-class Asked(Record):
+class PendingJoin(Record):
     """A pending join request, as stored in the journal."""
 
     node_id: str
@@ -30,10 +30,10 @@ class Asked(Record):
     token: str = ""  # the id of the join token
 
 
-class Granted(Record):
+class GrantedJoin(Record):
     """A granted join, as stored in the journal. Certificates and the CRL are PEM."""
 
-    asked: Asked
+    asked: PendingJoin
     certificate: str
     authority: str
     revocations: str  # empty if there is no CRL yet
@@ -41,47 +41,49 @@ class Granted(Record):
     since: float
     left_out: tuple[str, ...]
     names: tuple[str, ...]
-    """For this field and the next, see :class:`~novacron.security.pki.joined_material.Joined`."""
+    """For this field and the next, see :class:`~novacron.security.pki.joined_material.JoinRecord`."""
     peer: str = ""
     node_name: str = ""
 
 
-def journal_path(directory: DataDirectory) -> Path:
+def join_journal_path(directory: DataDirectory) -> Path:
     return directory.pki / "joining.json"
 
 
-def read_request(directory: DataDirectory) -> Asked | None:
+def read_request(directory: DataDirectory) -> PendingJoin | None:
     """Return the pending request of an earlier join attempt, or None."""
     try:
-        asked = Asked._read(_read(directory)["asked"])
+        request = PendingJoin._read(_read_join_journal(directory)["asked"])
     except (KeyError, TypeError):
         return None
-    register(asked.key)
-    return asked
+    register(request.key)
+    return request
 
 
-def write_request(directory: DataDirectory, asked: Asked) -> None:
+def write_request(directory: DataDirectory, request: PendingJoin) -> None:
     """Save a pending join request in the join journal, so that it can be repeated."""
     write_document(
-        journal_path(directory), {"version": 1, "state": "asked", "asked": asked._asdict()}
+        join_journal_path(directory), {"version": 1, "state": "asked", "asked": request._asdict()}
     )
 
 
-def write_granted(directory: DataDirectory, granted: Granted) -> None:
+def write_granted(directory: DataDirectory, granted: GrantedJoin) -> None:
     """Commit a granted join to the journal. On StorageFailedError, the request can be repeated."""
     body = {**granted._asdict(), "asked": granted.asked._asdict()}
-    write_document(journal_path(directory), {"version": 1, "state": "granted", "granted": body})
+    write_document(
+        join_journal_path(directory), {"version": 1, "state": "granted", "granted": body}
+    )
 
 
 def finish(directory: DataDirectory) -> bool:
     """Install a granted join's files; return whether there was one. Resumes after a disk error."""
     try:
-        fields = _read(directory)["granted"]
-        granted = Granted._read({**fields, "asked": Asked._read(fields["asked"])})
+        fields = _read_join_journal(directory)["granted"]
+        granted = GrantedJoin._read({**fields, "asked": PendingJoin._read(fields["asked"])})
     except (KeyError, TypeError):
         return False
     register(granted.asked.key)
-    joined = Joined(
+    joined = JoinRecord(
         granted.asked.authority,
         granted.since,
         granted.source,
@@ -115,14 +117,14 @@ def finish(directory: DataDirectory) -> bool:
                 directory.quarantine(path)
             if data and not path.exists():
                 write_durably(path, data, mode=mode)
-        remove_durably(journal_path(directory))
+        remove_durably(join_journal_path(directory))
         fsync_directory(pki)
     return True
 
 
-def _read(directory: DataDirectory) -> dict[str, Any]:
+def _read_join_journal(directory: DataDirectory) -> dict[str, Any]:
     try:
-        return read_document(journal_path(directory)) or {}
+        return read_document(join_journal_path(directory)) or {}
     except ValueError:
         # Written atomically, so this is external damage; the request can be repeated.
         return {}

@@ -24,11 +24,11 @@ from novacron.security.access.token_policy import (
     JOIN_PREFIX,
     RETENTION_SECONDS,
     CreatedToken,
-    check_name,
+    check_token_name,
     generate_secret,
     hash_token,
 )
-from novacron.security.access.tokens import TokenFile, as_base64
+from novacron.security.access.tokens import TokenFile, encode_base64
 from novacron.security.errors import JoinTokenError, JoinTokenSharedError, TokenInvalidError
 from novacron.security.keys.references import register_token
 from novacron.security.storage import read_record
@@ -141,7 +141,9 @@ class JoinTokens(TokenFile[JoinToken]):
     file_name = "join-tokens.json"
     versions = (1,)
     kind = "join token"
-    remedy = "move the file elsewhere, which invalidates its tokens, and create new ones"
+    corrupt_file_remedy = (
+        "move the file elsewhere, which invalidates its tokens, and create new ones"
+    )
 
     def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = time.time) -> None:
         super().__init__(directory, now=now)
@@ -154,20 +156,20 @@ class JoinTokens(TokenFile[JoinToken]):
         may retry; :meth:`claim_blocking` checks that. Costs a ``stat``, plus a read if the file has
         changed.
         """
-        token = self.find(parse_id(secret))
+        token = self.find_by_id(parse_id(secret))
         expected = token.hash if token is not None else _NO_HASH
         matches = hmac.compare_digest(hash_token(secret), expected)
         if token is None or not matches:
             _CHECKS.inc("unknown")
             if token is not None:
                 self._guesses[token.id] = self._guesses.get(token.id, 0) + 1
-            raise _rejection_error("this node did not issue the token")
+            raise _join_token_rejected_error("this node did not issue the token")
         if self._guesses.get(token.id, 0) >= MAX_FAILED_ATTEMPTS:
             _CHECKS.inc("guessed")
-            raise _rejection_error(
+            raise _join_token_rejected_error(
                 f"the token is locked after {MAX_FAILED_ATTEMPTS} attempts with a wrong secret"
             )
-        self._check_usable(token)
+        self._reject_revoked_or_expired(token)
         _CHECKS.inc("accepted")
         register_token(secret)
         return Principal("join", token.id, Role.JOIN)
@@ -185,7 +187,7 @@ class JoinTokens(TokenFile[JoinToken]):
         with self._locked_tokens() as tokens:
             token = tokens.get(id)
             if token is None:
-                raise _rejection_error("this node did not issue the token")
+                raise _join_token_rejected_error("this node did not issue the token")
             claimed = self.mark_used(token, node_id, key)
             if claimed != token:
                 if token.published:
@@ -194,14 +196,14 @@ class JoinTokens(TokenFile[JoinToken]):
                         why="other voters accept the token too, and this node cannot check whether it was used there",
                         remedy="join through a voter, or create a new token on this node",
                     )
-                self._save({**tokens, id: claimed})
+                self._prune_and_save({**tokens, id: claimed})
             return claimed
 
     def mark_used(self, token: JoinToken, node_id: str, key: str) -> JoinToken:
         """Return a copy of *token* marked as used by *key*. Raises like :meth:`claim_blocking`."""
-        self._check_usable(token)
+        self._reject_revoked_or_expired(token)
         if token.node_id is not None and token.node_id != node_id:
-            raise _rejection_error(
+            raise _join_token_rejected_error(
                 f"the token is for node {token.node_id}, but was presented by node {node_id}",
                 f"if this host was reinstalled, set system.node_id to {token.node_id} and join with an empty data directory; otherwise create a token for this node: `novacron token create --role node --node-id {node_id}`",
             )
@@ -209,7 +211,7 @@ class JoinTokens(TokenFile[JoinToken]):
             return token._replace(used=self._now(), used_by=node_id, used_key=key)
         if hmac.compare_digest(token.used_key, key) and token.used_by == node_id:
             return token
-        raise _rejection_error(
+        raise _join_token_rejected_error(
             f"the token was already used by node {token.used_by} at {documents.format_time(token.used)}",
             f"create a new token; if you do not recognize that node, revoke its certificate: `novacron certificate revoke {token.used_by}`",
         )
@@ -224,7 +226,7 @@ class JoinTokens(TokenFile[JoinToken]):
                     merged = token.merged(before.get(token.id, token))
                     tokens[token.id] = merged._replace(published=token.progress)
             if tokens != before:
-                self._save(tokens)
+                self._prune_and_save(tokens)
             return {id: token for id, token in tokens.items() if token.expires > horizon}
 
     def begin_publishing_blocking(self, id: str) -> None:
@@ -232,18 +234,18 @@ class JoinTokens(TokenFile[JoinToken]):
         with self._locked_tokens() as tokens:
             token = tokens.get(id)
             if token is not None and not token.published:
-                self._save({**tokens, id: token._replace(published=PENDING)})
+                self._prune_and_save({**tokens, id: token._replace(published=PENDING)})
 
-    def _check_usable(self, token: JoinToken) -> None:
+    def _reject_revoked_or_expired(self, token: JoinToken) -> None:
         now = self._now()
         if token.revoked is not None:
             _CHECKS.inc("revoked")
-            raise _rejection_error(
+            raise _join_token_rejected_error(
                 f"the token was revoked at {documents.format_time(token.revoked)}"
             )
         if now >= token.expires:
             _CHECKS.inc("expired")
-            raise _rejection_error(
+            raise _join_token_rejected_error(
                 f"the token expired at {documents.format_time(token.expires)}; the time on the issuing node is {documents.format_time(now)}",
             )
 
@@ -256,7 +258,7 @@ class JoinTokens(TokenFile[JoinToken]):
     ) -> CreatedToken:
         """Create and store a join token. Raises TokenInvalidError or TokenLimitError."""
         name, ttl = name or node_name or "a node", DEFAULT_TTL_SECONDS if ttl is None else ttl
-        check_name(name)
+        check_token_name(name)
         if not 1 <= ttl <= MAX_TTL_SECONDS:
             raise TokenInvalidError(
                 "cannot create the join token",
@@ -277,23 +279,23 @@ class JoinTokens(TokenFile[JoinToken]):
             )
         created, now = generate_secret(JOIN_PREFIX), self._now()
         token = JoinToken(created.id, name, hash_token(created.secret), now, now + ttl, node_id)
-        self._add(token._replace(node_name=node_name))
+        self._store_new_token(token._replace(node_name=node_name))
         return created
 
     def revoke_before_blocking(self, moment: float) -> int:
         """Revoke the active join tokens created before *moment*, and return their count."""
         with self._locked_tokens() as tokens:
             now = self._now()
-            voided = {
+            revoked = {
                 id: token._replace(revoked=now)
                 for id, token in tokens.items()
                 if token.created < moment and token.state(now) == "active"
             }
-            if voided:
-                self._save({**tokens, **voided})
-            return len(voided)
+            if revoked:
+                self._prune_and_save({**tokens, **revoked})
+            return len(revoked)
 
-    def _current_tokens(self) -> dict[str, JoinToken]:
+    def _load_tokens_if_changed(self) -> dict[str, JoinToken]:
         tokens, stamp = self._cache
         try:
             return tokens if documents.file_stamp(self.path) == stamp else self._load() or {}
@@ -301,11 +303,11 @@ class JoinTokens(TokenFile[JoinToken]):
             # Fail closed while the file is unreadable; the next token creation reports why.
             return {}
 
-    def _decode(self, entry: Any) -> JoinToken:
+    def _decode_token_entry(self, entry: Any) -> JoinToken:
         return read_record(JoinToken, {"node_name": "", "published": "", **entry})
 
-    def _encode(self, tokens: Iterable[JoinToken]) -> dict[str, Any]:
-        entries = [{**token._asdict(), "hash": as_base64(token.hash)} for token in tokens]
+    def _encode_token_document(self, tokens: Iterable[JoinToken]) -> dict[str, Any]:
+        entries = [{**token._asdict(), "hash": encode_base64(token.hash)} for token in tokens]
         return {"version": 1, "tokens": entries}
 
 
@@ -315,5 +317,5 @@ def parse_id(secret: str) -> str | None:
     return shaped[1] if shaped else None
 
 
-def _rejection_error(why: str, remedy: str = NEW_TOKEN_REMEDY) -> JoinTokenError:
+def _join_token_rejected_error(why: str, remedy: str = NEW_TOKEN_REMEDY) -> JoinTokenError:
     return JoinTokenError("join token rejected", why=why, remedy=remedy)

@@ -24,12 +24,12 @@ from novacron.security.pki.names import MAX_NAMES, canonical_name
 from novacron.security.storage import file_lock, read_document, read_file, read_record, write_file
 
 if TYPE_CHECKING:
-    from novacron.security.pki.issuer import Grant, Issuer
+    from novacron.security.pki.issuer import CertificateGrant, CertificateIssuer
 
 REJOIN_REMEDY = "rejoin: create a token on a voter with `novacron token create --role node --node-id {node_id}`, then run `novacron join HOST:PORT --token …` here; see the runbook join-refused"
 
 
-class Joined(Record):
+class JoinRecord(Record):
     """The content of ``joined.json``."""
 
     authority: str
@@ -53,12 +53,12 @@ class Joined(Record):
         return documents.encode({"version": 1, **self._asdict()})
 
 
-def read_joined(directory: DataDirectory) -> Joined | None:
+def read_joined(directory: DataDirectory) -> JoinRecord | None:
     """Read ``joined.json``, or return None if absent. Raises CertificateError if corrupt."""
     path = directory.pki / "joined.json"
     try:
         body = read_document(path)
-        return None if body is None else read_record(Joined, {"node_name": "", **body})
+        return None if body is None else read_record(JoinRecord, {"node_name": "", **body})
     except ValueError as exc:
         raise CertificateError(
             f"cannot read {path}",
@@ -78,7 +78,7 @@ class JoinedMaterial(MaterialSource):
         settings: SecuritySettings,
         node_id: str,
         names: Sequence[str],
-        joined: Joined,
+        joined: JoinRecord,
         now: Callable[[], float] = time.time,
     ) -> None:
         super().__init__(directory, settings, node_id, now)
@@ -98,8 +98,13 @@ class JoinedMaterial(MaterialSource):
                 why="the node joined another node's CA",
                 remedy="request a new certificate with `novacron certificate renew` while the node is running",
             )
-        data, ca_data = self._read(self.path), self._read(self.authority_path)
-        found = self._load_verified(data, ca_data) or self._verify(data, ca_data)
+        data, ca_data = (
+            self._read_required_file(self.path),
+            self._read_required_file(self.authority_path),
+        )
+        found = self._load_verified(data, ca_data) or self._verify_and_cache_certificate(
+            data, ca_data
+        )
         warning = ""
         if self.now() > found.not_after - self._renewal_window_seconds(found) / 2:
             # Half of the renewal window has passed without a renewal.
@@ -116,7 +121,7 @@ class JoinedMaterial(MaterialSource):
         """
         missing = set(self.required_names) - set(material.names) - set(self.joined.left_out)
         # Needs the CA key: a peer will not renew a certificate that it considers invalid.
-        early = self.now() < material.not_before and key_files.list_copies(self.directory)
+        early = self.now() < material.not_before and key_files.list_ca_key_copies(self.directory)
         if missing or early or material.issuer != material.authorities[0]:
             return 0.0
         return material.not_after - self._renewal_window_seconds(material)
@@ -125,7 +130,7 @@ class JoinedMaterial(MaterialSource):
         """Return how many seconds before its expiry the certificate becomes due for renewal."""
         return min(self.renew_before_seconds, (material.not_after - material.not_before) / 3)
 
-    def _read(self, path: Path) -> bytes:
+    def _read_required_file(self, path: Path) -> bytes:
         if (data := read_file(path)) is None:
             raise CertificateError(
                 f"cannot find {path}",
@@ -141,10 +146,13 @@ class JoinedMaterial(MaterialSource):
         """Parse the CA certificates and trust bundle from *ca_data*, or else from the CA file."""
         from novacron.security.pki.inspection import load_certificates
 
-        ca_data, where = ca_data or self._read(self.authority_path), str(self.authority_path)
+        ca_data, where = (
+            ca_data or self._read_required_file(self.authority_path),
+            str(self.authority_path),
+        )
         return load_certificates(ca_data, where), trust_bundle.read(ca_data, where)
 
-    def _verify(self, data: bytes, ca_data: bytes) -> Material:
+    def _verify_and_cache_certificate(self, data: bytes, ca_data: bytes) -> Material:
         from novacron.security.pki.inspection import load_certificates
 
         # rejects a key that other users can read
@@ -157,7 +165,7 @@ class JoinedMaterial(MaterialSource):
             if bundle is not None and bundle.former and issuer == roots[0].subject:
                 why += f": the cluster CA was rotated (as of {documents.format_time(bundle.made)}) before this node got a certificate from the new CA"
             remedy = REJOIN_REMEDY.format(node_id=self.node_id)
-            if key_files.list_copies(self.directory):
+            if key_files.list_ca_key_copies(self.directory):
                 remedy = f"run `novacron certificate renew` here, or {remedy}"
             raise CertificateError(exc.what, why=why, remedy=remedy) from exc
         register(data.partition(b"-----BEGIN CERTIFICATE")[0])
@@ -188,10 +196,10 @@ class JoinedMaterial(MaterialSource):
         # ignore but TLS does not.
         write_file(self.path, key + b"".join(map(as_pem, (granted, *shown))))
 
-    def renew_with(self, issuer: Issuer) -> Grant:
+    def renew_with(self, issuer: CertificateIssuer) -> CertificateGrant:
         """Renew this voter's certificate with its own copy of the CA key.
 
-        Raises like :meth:`Issuer.renew` and :meth:`install`.
+        Raises like :meth:`CertificateIssuer.renew` and :meth:`install`.
         """
         key, grant = issuer.renew_own(self.required_names)
         self.install(key, grant.certificate.encode())
@@ -216,9 +224,9 @@ class JoinedMaterial(MaterialSource):
 
         # On a voter, `novacron pki rotate` may be changing the same file.
         with file_lock(self.directory.pki / "ca.lock"):
-            roots, present = self._load_trust()
+            roots, current = self._load_trust()
             offered = trust_bundle.check(data, roots, self.now())
-            if present is not None and offered.number <= present.number:
+            if current is not None and offered.number <= current.number:
                 return False
             write_file(self.authority_path, offered.pem(), mode=0o644)
             key_files.remove_copies(self.directory, keep=map(authority_hash, self._load_trust()[0]))
@@ -232,11 +240,11 @@ class JoinedMaterial(MaterialSource):
         from novacron.security.pki import inspection
 
         where = "the renewed CA certificate"
-        present, bundle = self._load_trust()
+        current, bundle = self._load_trust()
         offered = inspection.load_certificates(data, where)
-        if bundle is not None or len(offered) != 1 or len(present) != 1 or offered[0] == present[0]:
+        if bundle is not None or len(offered) != 1 or len(current) != 1 or offered[0] == current[0]:
             return False
-        new, old = offered[0], present[0]
+        new, old = offered[0], current[0]
         same_key = inspection.key_hash(new.public_key()) == inspection.key_hash(old.public_key())
         if not same_key or new.subject != old.subject or not inspection.is_ca(new):
             raise CertificateError(

@@ -20,7 +20,7 @@ from novacron.security.storage import file_lock, read_document, read_record, wri
 RETENTION_SECONDS = 30 * 86400.0  # how long an entry stays listed after its certificate expires
 
 
-class Issued(Record):
+class IssuedCertificate(Record):
     """The ledger entry for one certificate. Times are seconds since the epoch."""
 
     serial: str
@@ -71,13 +71,13 @@ class Issued(Record):
         }
 
 
-def key_holders(entries: Sequence[Issued], now: float) -> set[str]:
+def key_holders(entries: Sequence[IssuedCertificate], now: float) -> set[str]:
     """Return the ids of the nodes whose newest valid certificate marks them as CA key holders."""
     newest = {entry.node_id: entry for entry in entries if entry.is_valid(now)}
     return {node_id for node_id, entry in newest.items() if entry.holder}
 
 
-def prune_expired(entries: Collection[Issued], now: float) -> list[Issued]:
+def prune_expired(entries: Collection[IssuedCertificate], now: float) -> list[IssuedCertificate]:
     """Return the ledger entries without those past their retention period.
 
     A revoked node's rejoin entry is retained as long as the revocation, which would otherwise apply
@@ -101,7 +101,7 @@ class Ledger:
         self._now = now
 
     @contextlib.contextmanager
-    def locked(self) -> Iterator[list[Issued]]:
+    def locked(self) -> Iterator[list[IssuedCertificate]]:
         """Lock the ledger and yield its entries; save changes with :meth:`write`.
 
         Raises as :meth:`read`, and LockedError.
@@ -109,7 +109,7 @@ class Ledger:
         with file_lock(self._lock_path):
             yield self.read()
 
-    def read(self) -> list[Issued]:
+    def read(self) -> list[IssuedCertificate]:
         """Return the ledger entries, oldest first.
 
         Raises CertificateError if the ledger is corrupt, and StorageFailedError if unreadable.
@@ -117,7 +117,10 @@ class Ledger:
         try:
             entries = (read_document(self.path, 1) or {}).get("issued", ())
             # Older releases wrote fewer fields.
-            return [read_record(Issued, {**Issued._defaults, **entry}) for entry in entries]
+            return [
+                read_record(IssuedCertificate, {**IssuedCertificate._defaults, **entry})
+                for entry in entries
+            ]
         except (ValueError, TypeError) as exc:
             # Continuing without the ledger could issue a node id twice.
             raise CertificateError(
@@ -126,7 +129,7 @@ class Ledger:
                 remedy="restore the file from a backup; otherwise move it elsewhere, after which duplicate node ids are no longer detected",
             ) from exc
 
-    def write(self, entries: Sequence[Issued]) -> None:
+    def write(self, entries: Sequence[IssuedCertificate]) -> None:
         """Prune and save the ledger entries. On StorageFailedError, the file is unchanged."""
-        kept = [entry._asdict() for entry in prune_expired(entries, self._now())]
-        write_document(self.path, {"version": 1, "issued": kept})
+        retained = [entry._asdict() for entry in prune_expired(entries, self._now())]
+        write_document(self.path, {"version": 1, "issued": retained})

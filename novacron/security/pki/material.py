@@ -93,7 +93,7 @@ class MaterialSource(ABC):
         if warning:
             self.warnings.append(warning)
 
-    def _digest(self, *parts: bytes) -> str:
+    def _verification_cache_key(self, *parts: bytes) -> str:
         sum = hashlib.sha256()
         for part in (self.node_id.encode(), *parts):
             sum.update(len(part).to_bytes(8, "big"))
@@ -104,7 +104,7 @@ class MaterialSource(ABC):
         """Return these files' cached verification result if the certificate is valid now."""
         try:
             body = documents.decode(self._record_path.read_bytes())
-            if body["digest"] != self._digest(data, ca_data, *key):
+            if body["digest"] != self._verification_cache_key(data, ca_data, *key):
                 return None
             found = self._build_material(body, data, ca_data)
         except (OSError, ValueError, KeyError):
@@ -121,7 +121,7 @@ class MaterialSource(ABC):
         times = (*inspection.validity(own), inspection.validity(roots[0])[1])
         body = {
             "version": 1,
-            "digest": self._digest(data, ca_data, *key),
+            "digest": self._verification_cache_key(data, ca_data, *key),
             "serial": f"{own.serial_number:x}",
             **dict(zip(_TIMES, map(documents.format_time, times), strict=True)),
             "names": inspection.host_names(own),

@@ -23,7 +23,7 @@ class ExternalMaterial(MaterialSource):
 
     def material(self, *, force: bool = False) -> Material:
         """Load and verify the externally issued certificate, and warn if it expires soon."""
-        files = self._read_files()
+        files = self._read_cert_ca_and_key()
         found = self._load_verified(*files)
         if found is None:
             self._verify(*files)
@@ -37,9 +37,9 @@ class ExternalMaterial(MaterialSource):
 
     def check(self) -> None:
         """Verify the external certificate files without changing anything."""
-        self._verify(*self._read_files())
+        self._verify(*self._read_cert_ca_and_key())
 
-    def _read_files(self) -> tuple[bytes, bytes, bytes]:
+    def _read_cert_ca_and_key(self) -> tuple[bytes, bytes, bytes]:
         names = ("ca_certificate", "certificate", "private_key")
         if missing := [name for name in names if not getattr(self.settings, name)]:
             raise CertificateError(
@@ -49,8 +49,8 @@ class ExternalMaterial(MaterialSource):
                 key=f"security.{missing[0]}",
             )
         return (
-            _read(self.path, "security.certificate"),
-            _read(self.authority_path, "security.ca_certificate"),
+            _read_certificate_file(self.path, "security.certificate"),
+            _read_certificate_file(self.authority_path, "security.ca_certificate"),
             read_secret(self.settings.private_key or "", key="security.private_key"),
         )
 
@@ -94,7 +94,7 @@ class ExternalMaterial(MaterialSource):
             self._descriptor, self._descriptor_digest = -1, ""
 
 
-def _read(path: Path, key: str) -> bytes:
+def _read_certificate_file(path: Path, key: str) -> bytes:
     try:
         data = path.read_bytes()
         if as_utf8(data) != data:

@@ -61,17 +61,19 @@ class OwnMaterial(MaterialSource):
                 and data.endswith(own_chain(found.bundle, now))
             ):
                 return found
-        return self._verify_or_issue(now, force)
+        return self._reuse_or_issue_certificate(now, force)
 
-    def reissue_backdated(self, present: Material) -> Material:
+    def reissue_backdated(self, current: Material) -> Material:
         """Reissue a certificate that is not yet valid because the clock went back.
 
         Either time could be the wrong one, so the new certificate is valid at both.
         """
         now = self.now()
-        return self._verify_or_issue(now, True, (present.not_after - now) / _DAY_SECONDS)
+        return self._reuse_or_issue_certificate(now, True, (current.not_after - now) / _DAY_SECONDS)
 
-    def _verify_or_issue(self, now: float, force: bool, min_days: float = 0.0) -> Material:
+    def _reuse_or_issue_certificate(
+        self, now: float, force: bool, min_days: float = 0.0
+    ) -> Material:
         from novacron.security.pki.authority import Authority
         from novacron.security.pki.inspection import load_certificates
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 from novacron.record import Record
-from novacron.security.pki.issuer import Issuer
+from novacron.security.pki.issuer import CertificateIssuer
 from novacron.security.pki.join_tokens import JoinToken
-from novacron.security.pki.ledger import Issued, prune_expired
-from novacron.security.pki.revocations import RevocationList, Revoked
+from novacron.security.pki.ledger import IssuedCertificate, prune_expired
+from novacron.security.pki.revocations import Revocation, RevocationList
 from novacron.security.pki.rotation_status import NodeReport, RotationStatus
 from novacron.security.pki.trust_bundle import SETTLED
 
@@ -21,12 +21,14 @@ class AuthorityRecords(Record):
     """A CA key holder's records: tokens by id, certificates and revocations by serial."""
 
     tokens: Mapping[str, JoinToken] = {}
-    certificates: Mapping[str, Issued] = {}
-    revocations: Mapping[str, Revoked] = {}
+    certificates: Mapping[str, IssuedCertificate] = {}
+    revocations: Mapping[str, Revocation] = {}
     reports: Mapping[str, NodeReport] = {}  # by node id; only during a rotation
 
 
-def merge_certificate(known: Issued | None, other: Issued) -> Issued:
+def merge_certificate(
+    known: IssuedCertificate | None, other: IssuedCertificate
+) -> IssuedCertificate:
     """Merge two ledger entries for one certificate; the earliest revocation wins."""
     if known is None:
         return other
@@ -42,7 +44,9 @@ def merge_certificate(known: Issued | None, other: Issued) -> Issued:
     )
 
 
-def merge_ledger(issuer: Issuer, others: Iterable[Issued]) -> list[Issued]:
+def merge_ledger(
+    issuer: CertificateIssuer, others: Iterable[IssuedCertificate]
+) -> list[IssuedCertificate]:
     """Merge *others* and this node's certificate into the ledger; return its entries. Blocks."""
     now = issuer.now()
     with issuer.ledger.locked() as before:
@@ -60,7 +64,9 @@ def merge_ledger(issuer: Issuer, others: Iterable[Issued]) -> list[Issued]:
         return entries
 
 
-def _revoke_late_renewals(entries: Sequence[Issued], now: float) -> list[Issued]:
+def _revoke_late_renewals(
+    entries: Sequence[IssuedCertificate], now: float
+) -> list[IssuedCertificate]:
     """Revoke certificates that were renewed while another holder was revoking their node.
 
     Only a new join restores a revoked node.
@@ -81,7 +87,7 @@ def _revoke_late_renewals(entries: Sequence[Issued], now: float) -> list[Issued]
     ]
 
 
-def merge_into_files(issuer: Issuer, others: AuthorityRecords) -> AuthorityRecords:
+def merge_into_files(issuer: CertificateIssuer, others: AuthorityRecords) -> AuthorityRecords:
     """Merge *others* into this node's files; returns all current records. Blocks."""
     entries = merge_ledger(issuer, others.certificates.values())
     issuer.merge_crl(RevocationList(0, others.revocations, b""))

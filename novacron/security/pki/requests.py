@@ -22,9 +22,9 @@ from novacron.security.errors import RequestRefusedError
 from novacron.security.pki.inspection import (
     NODE_URI,
     X509_ERRORS,
-    alternative_names,
+    build_san_extension,
     key_hash,
-    node_subject,
+    node_subject_name,
 )
 from novacron.security.pki.names import MAX_NAMES
 
@@ -48,8 +48,8 @@ def create_csr(key: CertificateIssuerPrivateKeyTypes, node_id: str, names: Seque
     """Create a PEM CSR for a node, signed with *key*."""
     return (
         x509.CertificateSigningRequestBuilder()
-        .subject_name(node_subject(node_id))
-        .add_extension(alternative_names([NODE_URI + node_id], names[:MAX_NAMES]), critical=False)
+        .subject_name(node_subject_name(node_id))
+        .add_extension(build_san_extension([NODE_URI + node_id], names[:MAX_NAMES]), critical=False)
         .sign(key, hashes.SHA256())
         .public_bytes(serialization.Encoding.PEM)
     )
@@ -66,24 +66,24 @@ def check_csr(data: bytes) -> Csr:
         and at most sixteen hosts.
     """
     if len(data) > MAX_CSR_BYTES:
-        raise csr_error(f"the CSR is larger than {MAX_CSR_BYTES} bytes")
+        raise csr_rejected_error(f"the CSR is larger than {MAX_CSR_BYTES} bytes")
     try:
         request = x509.load_pem_x509_csr(data)
         key = request.public_key()
         signed = request.is_signature_valid
     except X509_ERRORS as exc:
-        raise csr_error("not a valid PEM CSR") from exc
+        raise csr_rejected_error("not a valid PEM CSR") from exc
     if not isinstance(key, ec.EllipticCurvePublicKey) or key.curve.name not in (
         "secp256r1",
         "secp384r1",
     ):
-        raise csr_error("the key must be ECDSA P-256 or P-384")
+        raise csr_rejected_error("the key must be ECDSA P-256 or P-384")
     if not signed:
-        raise csr_error("the CSR signature does not match its public key")
+        raise csr_rejected_error("the CSR signature does not match its public key")
     try:
         alternatives = request.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except X509_ERRORS as exc:
-        raise csr_error("the CSR has no subject alternative names") from exc
+        raise csr_rejected_error("the CSR has no subject alternative names") from exc
     uris: list[str] = []
     names: list[str] = []
     for name in alternatives:
@@ -97,25 +97,29 @@ def check_csr(data: bytes) -> Csr:
             names.append(str(mapped or name.value))
         elif isinstance(name, x509.DNSName):
             host = name.value.lower()
-            if _is_address(host):
+            if _is_ip_address(host):
                 # It would become an IP SAN, and a different spelling would evade the check against
                 # other nodes' names.
-                raise csr_error(f"{host[:80]!r} is an IP address, but was requested as a DNS name")
+                raise csr_rejected_error(
+                    f"{host[:80]!r} is an IP address, but was requested as a DNS name"
+                )
             names.append(host)
         else:
-            raise csr_error("unsupported type of subject alternative name")
+            raise csr_rejected_error("unsupported type of subject alternative name")
     node_id = uris[0].removeprefix(NODE_URI) if len(uris) == 1 else ""
     if not uris or uris[0] == node_id or UUID.fullmatch(node_id) is None:
-        raise csr_error(f"the CSR must have exactly one URI SAN {NODE_URI}<UUID>")
+        raise csr_rejected_error(f"the CSR must have exactly one URI SAN {NODE_URI}<UUID>")
     if len(names) > MAX_NAMES:
-        raise csr_error(f"the CSR has {len(names)} host names, but the limit is {MAX_NAMES}")
+        raise csr_rejected_error(
+            f"the CSR has {len(names)} host names, but the limit is {MAX_NAMES}"
+        )
     for name in names:
-        if not _is_address(name) and _HOST.fullmatch(name) is None:
-            raise csr_error(f"invalid host name or IP address {name[:80]!r}")
+        if not _is_ip_address(name) and _HOST.fullmatch(name) is None:
+            raise csr_rejected_error(f"invalid host name or IP address {name[:80]!r}")
     return Csr(node_id, tuple(dict.fromkeys(names)), key, key_hash(key))
 
 
-def _is_address(name: str) -> bool:
+def _is_ip_address(name: str) -> bool:
     try:
         ipaddress.ip_address(name)
     except ValueError:
@@ -123,5 +127,5 @@ def _is_address(name: str) -> bool:
     return True
 
 
-def csr_error(why: str) -> RequestRefusedError:
+def csr_rejected_error(why: str) -> RequestRefusedError:
     return RequestRefusedError("CSR rejected", why=why)

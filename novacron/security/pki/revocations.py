@@ -43,7 +43,7 @@ _NUMBER = Gauge(
 _ENTRIES = Gauge("novacron_revoked_certificates", "Certificates on the revocation list.")
 
 
-class Revoked(Record):
+class Revocation(Record):
     at: float  # seconds since the epoch
     reason: str
     """The RFC 5280 reason, such as ``keyCompromise``; empty if unspecified."""
@@ -57,7 +57,7 @@ class RevocationList(Record):
     """A verified CRL. The empty one has number 0."""
 
     number: int
-    entries: Mapping[str, Revoked]  # by hexadecimal serial
+    entries: Mapping[str, Revocation]  # by hexadecimal serial
     pem: bytes
 
 
@@ -72,20 +72,20 @@ def verify_crl(data: bytes, roots: Sequence[x509.Certificate]) -> RevocationList
     from novacron.security.pki.inspection import X509_ERRORS
 
     if len(data) > 2 * MAX_CRL_BYTES:
-        raise _crl_error("the CRL is too large")
+        raise _crl_rejected_error("the CRL is too large")
     try:
         found = x509.load_pem_x509_crl(data)
         der = found.public_bytes(Encoding.DER)
         number = found.extensions.get_extension_for_class(x509.CRLNumber).value.crl_number
         issuer = found.issuer
     except x509.ExtensionNotFound as exc:
-        raise _crl_error("the CRL Number extension is missing") from exc
+        raise _crl_rejected_error("the CRL Number extension is missing") from exc
     except X509_ERRORS as exc:
-        raise _crl_error("not a valid PEM CRL") from exc
+        raise _crl_rejected_error("not a valid PEM CRL") from exc
     if len(der) > MAX_CRL_BYTES or len(found) > MAX_CRL_ENTRIES:
-        raise _crl_error(f"the CRL has more than {MAX_CRL_ENTRIES} entries")
+        raise _crl_rejected_error(f"the CRL has more than {MAX_CRL_ENTRIES} entries")
     if not 0 < number < 2**63:
-        raise _crl_error("the CRL number is out of range")
+        raise _crl_rejected_error("the CRL number is out of range")
     for root in roots:
         if root.subject != issuer:
             continue
@@ -95,26 +95,26 @@ def verify_crl(data: bytes, roots: Sequence[x509.Certificate]) -> RevocationList
         except X509_ERRORS:
             continue
     else:
-        raise _crl_error("the CRL is not signed by a trusted CA")
+        raise _crl_rejected_error("the CRL is not signed by a trusted CA")
     try:
-        entries = {f"{each.serial_number:x}": _parse_entry(each) for each in found}
+        entries = {f"{each.serial_number:x}": _parse_crl_entry(each) for each in found}
     except X509_ERRORS as exc:
-        raise _crl_error("a CRL entry is corrupt") from exc
+        raise _crl_rejected_error("a CRL entry is corrupt") from exc
     return RevocationList(number, entries, data)
 
 
-def _parse_entry(found: x509.RevokedCertificate) -> Revoked:
+def _parse_crl_entry(found: x509.RevokedCertificate) -> Revocation:
     from cryptography import x509
 
     try:
         reason = found.extensions.get_extension_for_class(x509.CRLReason).value.reason.value
     except x509.ExtensionNotFound:
         reason = ""
-    return Revoked(found.revocation_date_utc.timestamp(), reason)
+    return Revocation(found.revocation_date_utc.timestamp(), reason)
 
 
 def crl_builder(
-    listed: Mapping[str, Revoked], number: int, authority: x509.Certificate, now: float
+    listed: Mapping[str, Revocation], number: int, authority: x509.Certificate, now: float
 ) -> x509.CertificateRevocationListBuilder:
     """Build an unsigned CRL for the CA *authority*. Raises RevocationListError if it is full."""
     from datetime import UTC, datetime
@@ -168,9 +168,9 @@ class Revocations:
         self._mutex = threading.Lock()
         self.current = EMPTY_CRL
         self._earlier_path = directory.pki / "crl-earlier.json"
-        self._earlier: dict[str, Revoked] = {}
+        self._earlier: dict[str, Revocation] = {}
 
-    def find(self, serial: str) -> Revoked | None:
+    def find(self, serial: str) -> Revocation | None:
         """Return the revocation of the certificate with the hex *serial*, or None."""
         return self.current.entries.get(serial) or self._earlier.get(serial)
 
@@ -188,8 +188,8 @@ class Revocations:
         signature must be verified.
         """
         self._authorities, self._roots = tuple(authorities), roots
-        self._set_current(EMPTY_CRL, None)
-        self._read_earlier()
+        self._set_current_crl(EMPTY_CRL, None)
+        self._load_earlier_crl_entries()
         try:
             self.refresh_blocking()
         except RevocationListError as exc:
@@ -216,7 +216,7 @@ class Revocations:
         """
         with self._mutex:
             if self.current is not EMPTY_CRL:
-                self._save_verified(verify_crl(self.current.pem, self._roots()))
+                self._cache_verified_crl(verify_crl(self.current.pem, self._roots()))
 
     def refresh_blocking(self) -> bool:
         """Reload the CRL file if it changed; return whether it holds a newer CRL.
@@ -234,7 +234,7 @@ class Revocations:
                 # Deleted at run time: continue to use the loaded CRL.
                 self._stamp = stamp
                 return False
-            found = self._load_verified(data)
+            found = self._load_cached_verified_crl(data)
             if found is None:
                 try:
                     found = verify_crl(data, self._roots())
@@ -242,11 +242,11 @@ class Revocations:
                     # Do not reread an invalid CRL; a valid one that cannot be cached is retried.
                     self._stamp = stamp
                     raise
-                self._save_verified(found)
+                self._cache_verified_crl(found)
             newer = found.number > self.current.number
             if newer:
-                self._read_earlier()
-            self._set_current(found if newer else self.current, stamp)
+                self._load_earlier_crl_entries()
+            self._set_current_crl(found if newer else self.current, stamp)
             return newer
 
     def install_blocking(self, data: bytes) -> bool:
@@ -264,16 +264,16 @@ class Revocations:
                     return False
                 self._save_dropped_entries(found)
                 write_file(self.path, found.pem, mode=0o644)
-                self._save_verified(found)
-                self._set_current(found, documents.file_stamp(self.path))
+                self._cache_verified_crl(found)
+                self._set_current_crl(found, documents.file_stamp(self.path))
                 return True
 
-    def _read_earlier(self) -> None:
+    def _load_earlier_crl_entries(self) -> None:
         # Ignore corruption: the voters' merged CRL has these entries too, or soon will.
         with contextlib.suppress(ValueError, KeyError, TypeError, AttributeError):
             stored = (read_document(self._earlier_path, 1) or {"entries": {}})["entries"]
             self._earlier = {
-                str(serial): Revoked(float(at), str(reason))
+                str(serial): Revocation(float(at), str(reason))
                 for serial, (at, reason) in stored.items()
             }
 
@@ -287,21 +287,21 @@ class Revocations:
             write_document(self._earlier_path, {"version": 1, "entries": entries})
             self._earlier = earlier
 
-    def _set_current(self, found: RevocationList, stamp: documents.Stamp | None) -> None:
+    def _set_current_crl(self, found: RevocationList, stamp: documents.Stamp | None) -> None:
         self.current, self._stamp = found, stamp
         _NUMBER.set(found.number)
         _ENTRIES.set(len(found.entries))
 
-    def _digest(self, data: bytes) -> str:
+    def _verification_cache_key(self, data: bytes) -> str:
         return hashlib.sha256(data + ",".join(self._authorities).encode()).hexdigest()
 
-    def _load_verified(self, data: bytes) -> RevocationList | None:
+    def _load_cached_verified_crl(self, data: bytes) -> RevocationList | None:
         try:
             body: dict[str, Any] = documents.decode(self._record_path.read_bytes())
-            if body["digest"] != self._digest(data):
+            if body["digest"] != self._verification_cache_key(data):
                 return None
             entries = {
-                str(serial): Revoked(float(at), str(reason))
+                str(serial): Revocation(float(at), str(reason))
                 for serial, (at, reason) in body["entries"].items()
             }
             return RevocationList(int(body["number"]), entries, data)
@@ -309,10 +309,10 @@ class Revocations:
             # Missing or corrupt: verify again.
             return None
 
-    def _save_verified(self, found: RevocationList) -> None:
+    def _cache_verified_crl(self, found: RevocationList) -> None:
         body = {
             "version": 1,
-            "digest": self._digest(found.pem),
+            "digest": self._verification_cache_key(found.pem),
             "number": found.number,
             "entries": {serial: [each.at, each.reason] for serial, each in found.entries.items()},
         }
@@ -320,5 +320,5 @@ class Revocations:
             write_atomically(self._record_path, documents.encode(body))
 
 
-def _crl_error(why: str) -> RevocationListError:
+def _crl_rejected_error(why: str) -> RevocationListError:
     return RevocationListError("CRL rejected", why=why)

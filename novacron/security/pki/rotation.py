@@ -26,8 +26,8 @@ from novacron import documents
 from novacron.durable import remove_durably
 from novacron.record import Record
 from novacron.security.errors import RotationError
-from novacron.security.pki.inspection import as_pem, key_hash, load_certificates, new_key
-from novacron.security.pki.issuer import Issuer
+from novacron.security.pki.inspection import as_pem, generate_p256_key, key_hash, load_certificates
+from novacron.security.pki.issuer import CertificateIssuer
 from novacron.security.pki.rotation_status import RotationStatus
 from novacron.security.pki.trust_bundle import BEGUN, ISSUING, MAX_FORMER_CAS, SETTLED, TrustBundle
 from novacron.security.storage import disk_errors, file_lock
@@ -42,7 +42,7 @@ _NEXT_COMMANDS = {
 }
 
 
-class NodeState(Record):
+class NodeRotationState(Record):
     """One node's progress in a CA rotation."""
 
     node_id: str
@@ -60,7 +60,7 @@ class NodeState(Record):
         return {**self._asdict(), "valid_until": documents.format_time(self.valid_until)}
 
 
-class Progress(Record):
+class RotationProgress(Record):
     stage: str
     """``none``, ``beginning``, ``begun``, ``issuing`` or ``finishing``.
 
@@ -70,7 +70,7 @@ class Progress(Record):
     cluster: str
     old: str  # the old CA's key hash
     new: str  # the new CA's key hash; empty before there is one
-    nodes: tuple[NodeState, ...]
+    nodes: tuple[NodeRotationState, ...]
 
     @property
     def next(self) -> str:
@@ -78,7 +78,7 @@ class Progress(Record):
         return _NEXT_COMMANDS[self.stage]
 
     @property
-    def lagging_nodes(self) -> list[NodeState]:
+    def lagging_nodes(self) -> list[NodeRotationState]:
         """The nodes that are not ready for the next step of the CA rotation."""
         return [node for node in self.nodes if node.lacks]
 
@@ -96,17 +96,17 @@ class Progress(Record):
         }
 
 
-class Rotation:
+class CaRotation:
     """The steps of a CA rotation. Methods block; they raise NotAuthorityError without a CA key."""
 
-    def __init__(self, issuer: Issuer) -> None:
+    def __init__(self, issuer: CertificateIssuer) -> None:
         self._issuer = issuer
         self._settings = issuer.settings
         self._authority = issuer.authority
         self._now = issuer.now
         self.status = RotationStatus(issuer.directory)
 
-    def progress(self) -> Progress:
+    def progress(self) -> RotationProgress:
         """Return the stage of the CA rotation and the readiness of each node."""
         bundle = self._bundle()
         roots = self._authority.hashes()
@@ -114,26 +114,26 @@ class Rotation:
         if bundle.stage != SETTLED:
             stage = bundle.stage
             new, old = roots if stage == ISSUING else reversed(roots)
-        elif self._successor_key_path() is not None:
+        elif self._find_new_ca_key_file() is not None:
             if bundle.former and self._authority.has_former_key(bundle.former[-1]):
                 stage, new, old = "finishing", roots[0], bundle.former[-1]
             else:
                 stage = "beginning"
         nodes = self._node_states(stage, bundle.number, new)
-        return Progress(stage, bundle.number, bundle.cluster, old, new, nodes)
+        return RotationProgress(stage, bundle.number, bundle.cluster, old, new, nodes)
 
     def _bundle(self) -> TrustBundle:
         """Return the trust bundle; before the first rotation, an empty one with number 0."""
         authority = self._authority
         return authority.bundle() or TrustBundle(0, SETTLED, 0.0, authority.hashes()[0], ())
 
-    def _publish(self, stage: str, **changes: Any) -> None:
+    def _publish_trust_bundle(self, stage: str, **changes: Any) -> None:
         self._authority.publish(self._bundle()._replace(stage=stage, made=self._now(), **changes))
 
-    def _successor_key_path(self) -> Path | None:
+    def _find_new_ca_key_file(self) -> Path | None:
         return next(iter(sorted(self._authority.successors())), None)
 
-    def _node_states(self, stage: str, number: int, new: str) -> tuple[NodeState, ...]:
+    def _node_states(self, stage: str, number: int, new: str) -> tuple[NodeRotationState, ...]:
         """Return each node's readiness for the next rotation step, from its latest report."""
         if stage not in (BEGUN, ISSUING):
             return ()
@@ -159,11 +159,11 @@ class Rotation:
             elif stage == ISSUING and certificate == "old":
                 lacks = "still uses a certificate from the old CA"
             if lacks or node_id != self._issuer.node_id:
-                found.append(NodeState(node_id, roots, certificate, entry.not_after, lacks))
+                found.append(NodeRotationState(node_id, roots, certificate, entry.not_after, lacks))
         return tuple(found)
 
     @contextmanager
-    def _locked_at_stage(self, *stages: str, step: str) -> Iterator[Progress]:
+    def _locked_at_stage(self, *stages: str, step: str) -> Iterator[RotationProgress]:
         """Lock ``ca.pem``, and raise RotationError unless the rotation is at one of *stages*."""
         with file_lock(self._authority.lock_path):
             progress = self.progress()
@@ -175,25 +175,25 @@ class Rotation:
                 )
             yield progress
 
-    def begin(self) -> Progress:
+    def begin(self) -> RotationProgress:
         """Generate the new CA key and trust both CAs (idempotent); RotationError if past that."""
         with self._locked_at_stage("none", "beginning", BEGUN, step=BEGIN) as progress:
             if progress.stage == BEGUN:
                 return progress
             authority, now = self._authority, self._now()
-            left = self._successor_key_path()
-            if left is not None:
-                key = authority.read_key_file(left)
+            existing_key_path = self._find_new_ca_key_file()
+            if existing_key_path is not None:
+                key = authority.read_key_file(existing_key_path)
             else:
-                key = new_key()
+                key = generate_p256_key()
                 authority.write_key(authority.successor_path(key_hash(key.public_key())), key)
             root = authority.certificate()
             new = authority.self_sign(key, root.subject, now, self._settings.clock_tolerance)
             self.status.clear()
-            self._publish(BEGUN, roots=(as_pem(root).decode(), new))
+            self._publish_trust_bundle(BEGUN, roots=(as_pem(root).decode(), new))
         return self.progress()
 
-    def issue(self) -> Progress:
+    def issue(self) -> RotationProgress:
         """Make the new CA the issuer (idempotent); RotationError unless a rotation is running."""
         with self._locked_at_stage(BEGUN, ISSUING, step=ISSUE) as progress:
             if progress.stage == BEGUN:
@@ -205,13 +205,15 @@ class Rotation:
                 handover = authority.cross_sign(key, now, self._settings.clock_tolerance, ends)
                 ends = load_certificates(handover.encode(), "")[0].not_valid_after_utc.timestamp()
                 roots = self._bundle().roots[::-1]
-                self._publish(ISSUING, roots=roots, handover=handover, handover_ends=ends)
+                self._publish_trust_bundle(
+                    ISSUING, roots=roots, handover=handover, handover_ends=ends
+                )
         self._issuer.resign_crl()
         return self.progress()
 
     def finish(
         self, renew_own: Callable[[], object], *, force: bool = False
-    ) -> tuple[Progress, int]:
+    ) -> tuple[RotationProgress, int]:
         """Trust only the new CA and destroy the old CA key (idempotent).
 
         Returns the progress and the number of old join tokens revoked.
@@ -226,24 +228,24 @@ class Rotation:
         if self.progress().stage == ISSUING:
             renew_own()
             self._issuer.resign_crl()
-        voided = 0
+        revoked_count = 0
         with self._locked_at_stage(ISSUING, "finishing", step=FINISH) as progress:
             if progress.stage == ISSUING:
                 if progress.lagging_nodes and not force:
-                    raise _not_ready_error(progress)
+                    raise _nodes_not_ready_error(progress)
                 bundle = self._bundle()
-                voided = self._issuer.tokens.revoke_before_blocking(bundle.made)
+                revoked_count = self._issuer.tokens.revoke_before_blocking(bundle.made)
                 former = (*bundle.former, progress.old)[-MAX_FORMER_CAS:]
-                self._publish(SETTLED, roots=bundle.roots[:1], former=former)
+                self._publish_trust_bundle(SETTLED, roots=bundle.roots[:1], former=former)
             self.status.clear()
             self._authority.destroy_former_key()
-        return self.progress(), voided
+        return self.progress(), revoked_count
 
-    def abort(self) -> Progress:
+    def abort(self) -> RotationProgress:
         """Discard the new CA key (idempotent). Raises RotationError once it is the issuer."""
         with self._locked_at_stage("none", "beginning", BEGUN, step=ABORT) as progress:
             if progress.stage == BEGUN:
-                self._publish(SETTLED, roots=self._bundle().roots[:1])
+                self._publish_trust_bundle(SETTLED, roots=self._bundle().roots[:1])
             for path in list(self._authority.successors()):
                 with disk_errors("remove", path):
                     remove_durably(path)
@@ -269,7 +271,7 @@ _REMEDIES = {
 }
 
 
-def _not_ready_error(progress: Progress) -> RotationError:
+def _nodes_not_ready_error(progress: RotationProgress) -> RotationError:
     behind = progress.lagging_nodes
     named = [f"node {node.node_id}: {node.lacks}" for node in behind[:8]]
     more = [f"and {len(behind) - 8} more"] if len(behind) > 8 else []

@@ -71,8 +71,10 @@ class TrustBundle(Record):
         from novacron.security.pki.inspection import sign
 
         text = self.signed_text()
-        made = {hash: base64.b64encode(sign(key, text)).decode() for hash, key in keys.items()}
-        return self._replace(signatures=made)
+        signatures = {
+            hash: base64.b64encode(sign(key, text)).decode() for hash, key in keys.items()
+        }
+        return self._replace(signatures=signatures)
 
     def block(self) -> bytes:
         """Encode the bundle as the PEM block that peers exchange."""
@@ -89,17 +91,17 @@ def read(data: bytes, where: str = "the trust bundle") -> TrustBundle | None:
         return None
     text, end, _ = data.partition(_BEGIN)[2].partition(_END)
     if not end:
-        raise _bundle_error(where, "the bundle is truncated")
+        raise _bundle_rejected_error(where, "the bundle is truncated")
     try:
         body = json.loads(base64.b64decode(text.replace(b"\n", b""), validate=True))
-        return _from_document(body)
+        return _bundle_from_json(body)
     except (ValueError, TypeError, KeyError, RecursionError):
         # Raise outside the handler: the decoder's exception holds the whole bundle.
         pass
-    raise _bundle_error(where, "the bundle is corrupt")
+    raise _bundle_rejected_error(where, "the bundle is corrupt")
 
 
-def _from_document(body: Any) -> TrustBundle:
+def _bundle_from_json(body: Any) -> TrustBundle:
     if type(body) is not dict or body.keys() != set(TrustBundle._fields):
         raise ValueError
     # No type coercion: the signature covers these exact values.
@@ -132,23 +134,23 @@ def check(data: bytes, trusted: Sequence[x509.Certificate], now: float) -> Trust
     """
     where = "the received trust bundle"
     if len(data) > MAX_BUNDLE_BYTES:
-        raise _bundle_error(where, "the bundle is too large")
+        raise _bundle_rejected_error(where, "the bundle is too large")
     found = read(data, where)
     if found is None:
-        raise _bundle_error(where, "the data contains no bundle")
+        raise _bundle_rejected_error(where, "the data contains no bundle")
     from novacron.security.pki.inspection import key_hash
 
     for root in trusted:
         hash = key_hash(root.public_key())
-        if not _is_signed_by(found, hash, root):
-            raise _bundle_error(
+        if not _is_bundle_signed_by(found, hash, root):
+            raise _bundle_rejected_error(
                 where, f"the signature of the trusted CA {hash[:16]}… is missing or invalid"
             )
-    _check_roots(found, now, lambda why: _bundle_error(where, why))
+    _validate_bundle_certificates(found, now, lambda why: _bundle_rejected_error(where, why))
     return found
 
 
-def _is_signed_by(found: TrustBundle, hash: str, root: x509.Certificate) -> bool:
+def _is_bundle_signed_by(found: TrustBundle, hash: str, root: x509.Certificate) -> bool:
     from novacron.security.pki.inspection import is_valid_signature
 
     try:
@@ -158,8 +160,8 @@ def _is_signed_by(found: TrustBundle, hash: str, root: x509.Certificate) -> bool
         return False
 
 
-def _check_roots(
-    found: TrustBundle, now: float, refused: Callable[[str], TrustBundleError]
+def _validate_bundle_certificates(
+    found: TrustBundle, now: float, make_error: Callable[[str], TrustBundleError]
 ) -> None:
     from novacron.security.pki import inspection
 
@@ -167,23 +169,23 @@ def _check_roots(
     try:
         listed = [inspection.load_certificates(pem.encode(), "it") for pem in texts]
     except CertificateError as exc:
-        raise refused("a certificate in the bundle is corrupt") from exc
+        raise make_error("a certificate in the bundle is corrupt") from exc
     roots = listed[: len(found.roots)]
     for each in listed:
         # Extra certificates in one entry would be trusted by TLS but never counted.
         if len(each) != 1 or not inspection.is_ca(each[0]):
-            raise refused("a bundle entry is not a single CA certificate")
+            raise make_error("a bundle entry is not a single CA certificate")
     names = {inspection.key_hash(root.public_key()) for (root,) in roots}
     if len(names) != len(roots):
-        raise refused("the bundle lists a CA twice")
+        raise make_error("the bundle lists a CA twice")
     for (root,) in roots:
         if not inspection.chains_to_root(root, [root], (), now):
-            raise refused(
+            raise make_error(
                 f"a CA certificate in the bundle is not self-signed, or is not valid at the host time {format_time(now)}"
             )
 
 
-def _bundle_error(where: str, why: str) -> TrustBundleError:
+def _bundle_rejected_error(where: str, why: str) -> TrustBundleError:
     return TrustBundleError(
         f"refusing {where}",
         why=why,

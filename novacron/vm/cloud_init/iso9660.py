@@ -20,26 +20,28 @@ def build_iso(volume: str, files: Mapping[str, bytes]) -> bytes:
 
     Raises ValueError: the directory does not fit into one sector.
     """
-    places: dict[str, tuple[int, int]] = {}
+    extents: dict[str, tuple[int, int]] = {}
     sector = FIRST_FILE
     for name, data in files.items():
-        places[name] = sector, len(data)
+        extents[name] = sector, len(data)
         sector += -(-len(data) // SECTOR_BYTES)
     sector += PADDING_SECTORS
     image = bytearray(sector * SECTOR_BYTES)
 
-    def put(at: int, data: bytes) -> None:
+    def write_at_sector(at: int, data: bytes) -> None:
         image[at * SECTOR_BYTES : at * SECTOR_BYTES + len(data)] = data
 
-    put(PRIMARY, _volume_descriptor(volume, sector, joliet=False))
-    put(JOLIET, _volume_descriptor(volume, sector, joliet=True))
-    put(END, b"\xffCD001\x01")
+    write_at_sector(PRIMARY, _iso_volume_descriptor(volume, sector, joliet=False))
+    write_at_sector(JOLIET, _iso_volume_descriptor(volume, sector, joliet=True))
+    write_at_sector(END, b"\xffCD001\x01")
     for index, directory in enumerate((PRIMARY_DIRECTORY, JOLIET_DIRECTORY)):
-        put(FIRST_TABLE + 2 * index, struct.pack("<BBIHBB", 1, 0, directory, 1, 0, 0))
-        put(FIRST_TABLE + 2 * index + 1, struct.pack(">BBIHBB", 1, 0, directory, 1, 0, 0))
-        put(directory, _directory_sector(directory, places, joliet=index == 1))
-    for name, (at, _) in places.items():
-        put(at, files[name])
+        write_at_sector(FIRST_TABLE + 2 * index, struct.pack("<BBIHBB", 1, 0, directory, 1, 0, 0))
+        write_at_sector(
+            FIRST_TABLE + 2 * index + 1, struct.pack(">BBIHBB", 1, 0, directory, 1, 0, 0)
+        )
+        write_at_sector(directory, _iso_directory_sector(directory, extents, joliet=index == 1))
+    for name, (at, _) in extents.items():
+        write_at_sector(at, files[name])
     return bytes(image)
 
 
@@ -48,60 +50,64 @@ def _both_endian_u32(value: int) -> bytes:
     return struct.pack("<I", value) + struct.pack(">I", value)
 
 
-def _both_endian_u16(value: int) -> bytes:
+def _encode_both_endian_u16(value: int) -> bytes:
     return struct.pack("<H", value) + struct.pack(">H", value)
 
 
-def _padded_text(value: str, length: int, joliet: bool) -> bytes:
+def _pad_iso_text_field(value: str, length: int, joliet: bool) -> bytes:
     if joliet:
         return value.ljust(length // 2).encode("utf-16-be").ljust(length, b"\0")
     return value.ljust(length).encode("ascii")
 
 
-def _volume_descriptor(volume: str, sectors: int, *, joliet: bool) -> bytes:
+def _iso_volume_descriptor(volume: str, sectors: int, *, joliet: bool) -> bytes:
     directory = JOLIET_DIRECTORY if joliet else PRIMARY_DIRECTORY
     tables = FIRST_TABLE + (2 if joliet else 0)
     return b"".join(
         (
             b"\x02" if joliet else b"\x01",
             b"CD001\x01\0",
-            _padded_text("", 32, joliet),  # system
-            _padded_text(volume, 32, joliet),
+            _pad_iso_text_field("", 32, joliet),  # system
+            _pad_iso_text_field(volume, 32, joliet),
             bytes(8),
             _both_endian_u32(sectors),
             (b"%/E" if joliet else b"").ljust(32, b"\0"),  # Joliet, level 3
-            _both_endian_u16(1),  # volumes of the set
-            _both_endian_u16(1),  # volume sequence number
-            _both_endian_u16(SECTOR_BYTES),
+            _encode_both_endian_u16(1),  # volumes of the set
+            _encode_both_endian_u16(1),  # volume sequence number
+            _encode_both_endian_u16(SECTOR_BYTES),
             _both_endian_u32(10),  # bytes of a path table
             struct.pack("<II", tables, 0),
             struct.pack(">II", tables + 1, 0),
-            _directory_record(b"\0", directory, SECTOR_BYTES, directory=True),
-            _padded_text("", 128 * 4, joliet),  # set, publisher, preparer, application
-            _padded_text("", 37 * 3, joliet),  # copyright, abstract, bibliography
+            _iso_directory_record(b"\0", directory, SECTOR_BYTES, directory=True),
+            _pad_iso_text_field("", 128 * 4, joliet),  # set, publisher, preparer, application
+            _pad_iso_text_field("", 37 * 3, joliet),  # copyright, abstract, bibliography
             NO_DATE * 4,
             b"\x01",
         )
     )
 
 
-def _directory_sector(at: int, places: Mapping[str, tuple[int, int]], *, joliet: bool) -> bytes:
+def _iso_directory_sector(
+    at: int, extents: Mapping[str, tuple[int, int]], *, joliet: bool
+) -> bytes:
     records = [
-        _directory_record(b"\0", at, SECTOR_BYTES, directory=True),
-        _directory_record(b"\1", at, SECTOR_BYTES, directory=True),
+        _iso_directory_record(b"\0", at, SECTOR_BYTES, directory=True),
+        _iso_directory_record(b"\1", at, SECTOR_BYTES, directory=True),
     ]
-    for name in sorted(places):
+    for name in sorted(extents):
         # Linux shows the plain ISO name in lower case and without its suffix, so it finds the files
         # even without Joliet support.
         identifier = name.encode("utf-16-be") if joliet else f"{name.upper()}.;1".encode("ascii")
-        records.append(_directory_record(identifier, *places[name]))
+        records.append(_iso_directory_record(identifier, *extents[name]))
     data = b"".join(records)
     if len(data) > SECTOR_BYTES:
         raise ValueError("too many files for one ISO directory sector")
     return data
 
 
-def _directory_record(identifier: bytes, at: int, size: int, *, directory: bool = False) -> bytes:
+def _iso_directory_record(
+    identifier: bytes, at: int, size: int, *, directory: bool = False
+) -> bytes:
     body = b"".join(
         (
             b"\0",
@@ -110,7 +116,7 @@ def _directory_record(identifier: bytes, at: int, size: int, *, directory: bool 
             EPOCH,
             b"\x02" if directory else b"\0",
             b"\0\0",
-            _both_endian_u16(1),
+            _encode_both_endian_u16(1),
             bytes((len(identifier),)),
             identifier,
         )

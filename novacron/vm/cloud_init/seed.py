@@ -77,9 +77,9 @@ def check_user_data(data: bytes | str) -> str:
     # cloud-init only checks the first line, and people put comments above it.
     text = re.sub(r"\A(?:[ \t]*\n|# .*\n|---[ \t]*\n)+(?=#cloud-config)", "", text, flags=re.I)
     text = text.strip("\n") + "\n"
-    kind = _content_type(text)
+    kind = _detect_user_data_type(text)
     if kind == "text/cloud-config":
-        _check_cloud_config(text)
+        _validate_cloud_config(text)
     return text
 
 
@@ -88,16 +88,14 @@ def instance_id(vm: Vm) -> str:
     return vm.instance_id or vm.id
 
 
-def seed_files(machine: Vm) -> dict[str, bytes]:
+def seed_files(vm: Vm) -> dict[str, bytes]:
     """Return the content of the VM's cloud-init seed files, by name. Pure."""
     # JSON is valid YAML except for surrogate escapes, so non-ASCII text is not escaped.
     files = {
-        "meta-data": _encode_json(
-            {"instance-id": instance_id(machine), "local-hostname": machine.name}
-        ),
-        "user-data": _merged_user_data(machine),
+        "meta-data": _encode_json({"instance-id": instance_id(vm), "local-hostname": vm.name}),
+        "user-data": _merged_user_data(vm),
     }
-    if len(machine.nics) > 1:
+    if len(vm.nics) > 1:
         # By default cloud-init only brings up the first NIC.
         files["network-config"] = _encode_json(
             {
@@ -109,28 +107,28 @@ def seed_files(machine: Vm) -> dict[str, bytes]:
                         "mac_address": nic.mac.lower(),
                         "subnets": [{"type": "dhcp"}],
                     }
-                    for index, nic in enumerate(machine.nics)
+                    for index, nic in enumerate(vm.nics)
                 ],
             }
         )
     return files
 
 
-def seed_image(machine: Vm) -> bytes:
+def seed_image(vm: Vm) -> bytes:
     """Build the VM's cloud-init seed ISO. Raises VmInvalidError for invalid user data."""
-    return build_iso(LABEL, seed_files(machine))
+    return build_iso(LABEL, seed_files(vm))
 
 
-async def write_seed(pool: Pool, machine: Vm) -> tuple[str, int]:
+async def write_seed(pool: Pool, vm: Vm) -> tuple[str, int]:
     """Write the VM's seed ISO; return its path in *pool* and size. Raises as :func:`seed_image`."""
-    file = f"{directory_of(machine.id)}/seed.iso"
-    image = seed_image(machine)
+    file = f"{directory_of(vm.id)}/seed.iso"
+    image = seed_image(vm)
     async with creating(pool, file, replace=True) as path:
         await trio.to_thread.run_sync(path.write_bytes, image)
     return file, len(image)
 
 
-def _merged_user_data(machine: Vm) -> bytes:
+def _merged_user_data(vm: Vm) -> bytes:
     """Return the operator's cloud-init user data combined with our SSH keys and agent setup."""
     ours: dict[str, Any] = {
         # On a conflict the operator's value wins; lists are concatenated.
@@ -140,18 +138,20 @@ def _merged_user_data(machine: Vm) -> bytes:
         ],
         "runcmd": [["sh", "-c", INSTALL_AGENT_SCRIPT]],
     }
-    if machine.ssh_keys:
-        ours["ssh_authorized_keys"] = list(machine.ssh_keys)
+    if vm.ssh_keys:
+        ours["ssh_authorized_keys"] = list(vm.ssh_keys)
     config = b"#cloud-config\n" + _encode_json(ours)
-    theirs = check_user_data(machine.user_data)
+    theirs = check_user_data(vm.user_data)
     if not theirs:
         return config
-    kind = _content_type(theirs)
+    kind = _detect_user_data_type(theirs)
     boundary = f"==={hashlib.sha256(theirs.encode() + config).hexdigest()[:32]}==="
     parts = [
         # A multipart message is nested unchanged.
-        theirs.encode() if kind == "multipart" else _mime_part(kind, "user-data", theirs.encode()),
-        _mime_part("text/cloud-config", "novacron", config),
+        theirs.encode()
+        if kind == "multipart"
+        else _encode_mime_part(kind, "user-data", theirs.encode()),
+        _encode_mime_part("text/cloud-config", "novacron", config),
     ]
     head = f'Content-Type: multipart/mixed; boundary="{boundary}"\nMIME-Version: 1.0\n'
     between = f"\n--{boundary}\n".encode()
@@ -160,7 +160,7 @@ def _merged_user_data(machine: Vm) -> bytes:
     )
 
 
-def _mime_part(kind: str, name: str, content: bytes) -> bytes:
+def _encode_mime_part(kind: str, name: str, content: bytes) -> bytes:
     head = (
         f'Content-Type: {kind}; charset="utf-8"\nMIME-Version: 1.0\n'
         f'Content-Transfer-Encoding: base64\nContent-Disposition: attachment; filename="{name}"\n\n'
@@ -172,7 +172,7 @@ def _encode_json(value: dict[str, Any]) -> bytes:
     return json.dumps(value, indent=1, ensure_ascii=False).encode() + b"\n"
 
 
-def _content_type(text: str) -> str:
+def _detect_user_data_type(text: str) -> str:
     for start, kind in CONTENT_TYPES.items():
         if text[:40].lower().startswith(start):
             return kind
@@ -185,7 +185,7 @@ def _content_type(text: str) -> str:
     raise _user_data_error(f"cloud-init does not recognise the first line {first!r}", remedy)
 
 
-def _check_cloud_config(text: str) -> None:
+def _validate_cloud_config(text: str) -> None:
     try:
         found = yaml.load(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
     except yaml.YAMLError as exc:

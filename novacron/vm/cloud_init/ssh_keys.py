@@ -25,18 +25,18 @@ def read_ssh_key(text: bytes | str) -> tuple[str, ...]:
     """
     text = read_text(text, "read the SSH key")
     if "PRIVATE KEY-----" in text or "PuTTY-User-Key-File" in text or "SSH PRIVATE KEY" in text:
-        raise _key_error(
+        raise _ssh_key_error(
             "this is a PRIVATE key, which must never leave its owner's computer",
             f"{PUBLIC_KEY_REMEDY}; generate a new key pair if the private key may have been exposed",
         )
     text = re.sub(
         r"-{4} ?BEGIN SSH2 PUBLIC KEY ?-{4}\n(.*?)-{4} ?END SSH2 PUBLIC KEY ?-{4}",
-        lambda found: _from_rfc4716(found[1]),
+        lambda match: _from_rfc4716(match[1]),
         text,
         flags=re.S,
     )
     if "BEGIN " in text and "PUBLIC KEY-----" in text:
-        raise _key_error(
+        raise _ssh_key_error(
             "the public key is not in OpenSSH format",
             "convert it: ssh-keygen -i -m PKCS8 -f FILE",
         )
@@ -46,20 +46,20 @@ def read_ssh_key(text: bytes | str) -> tuple[str, ...]:
         line = lines.pop(0)
         if not line or line.startswith("#"):
             continue
-        found = KEY_LINE.fullmatch(line)
-        if found is None:
-            raise _key_error(f"a line is not a public key: {line[:20]}…", PUBLIC_KEY_REMEDY)
+        match = KEY_LINE.fullmatch(line)
+        if match is None:
+            raise _ssh_key_error(f"a line is not a public key: {line[:20]}…", PUBLIC_KEY_REMEDY)
         # A key copied from a terminal may be wrapped over several lines.
-        while not _is_complete_key(found) and not found["comment"] and lines and lines[0]:
+        while not _is_complete_ssh_key(match) and not match["comment"] and lines and lines[0]:
             longer = KEY_LINE.fullmatch(line + lines[0])
             if longer is None or KEY_LINE.fullmatch(lines[0]):
                 break
-            line, found = line + lines.pop(0), longer
-        _check_key(found)
+            line, match = line + lines.pop(0), longer
+        _validate_ssh_public_key(match)
         if line not in keys:
             keys.append(line)
     if not keys:
-        raise _key_error("no public key found", PUBLIC_KEY_REMEDY)
+        raise _ssh_key_error("no public key found", PUBLIC_KEY_REMEDY)
     return tuple(keys)
 
 
@@ -91,20 +91,20 @@ def _decode_key_fields(key: str) -> list[bytes]:
     return fields if len(fields) > 1 else []
 
 
-def _is_complete_key(found: re.Match[str]) -> bool:
-    return bool(_decode_key_fields(found["key"]))
+def _is_complete_ssh_key(match: re.Match[str]) -> bool:
+    return bool(_decode_key_fields(match["key"]))
 
 
-def _check_key(found: re.Match[str]) -> None:
-    kind = found["kind"]
-    fields = _decode_key_fields(found["key"])
+def _validate_ssh_public_key(match: re.Match[str]) -> None:
+    kind = match["kind"]
+    fields = _decode_key_fields(match["key"])
     if not fields or fields[0] != kind.encode():
-        raise _key_error(f"the {kind} key is corrupt or truncated", "copy the whole line again")
+        raise _ssh_key_error(f"the {kind} key is corrupt or truncated", "copy the whole line again")
     if "-cert-" in kind:
-        raise _key_error("this is a certificate, not a public key", PUBLIC_KEY_REMEDY)
+        raise _ssh_key_error("this is a certificate, not a public key", PUBLIC_KEY_REMEDY)
     if kind == "ssh-dss":
-        raise _key_error("OpenSSH no longer accepts DSA keys", "run `ssh-keygen -t ed25519`")
+        raise _ssh_key_error("OpenSSH no longer accepts DSA keys", "run `ssh-keygen -t ed25519`")
 
 
-def _key_error(why: str, remedy: str) -> VmInvalidError:
+def _ssh_key_error(why: str, remedy: str) -> VmInvalidError:
     return VmInvalidError("cannot read the SSH key", why=why, remedy=remedy)

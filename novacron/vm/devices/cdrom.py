@@ -38,26 +38,26 @@ def without_iso(drive: Disk, vm_pool: str) -> Disk:
 
 
 class Cdrom(Drive):
-    def validate(self) -> None:
-        super().validate()
+    def validate_spec(self) -> None:
+        super().validate_spec()
         pci.check_slot(f"the CD-ROM drive {self.disk.name}", self.disk.slot, IDE_CHANNELS)
 
-    def copied_to(self, vm_id: str, pool: str) -> Disk | None:
+    def spec_for_vm_copy(self, vm_id: str, pool: str) -> Disk | None:
         # A copy boots, so it needs no empty drive. The ISO is shared with the original.
         return None if self.disk.ejected else self.disk
 
-    def frontend(self) -> dict[str, Any]:
+    def qemu_device_arguments(self) -> dict[str, Any]:
         medium = {} if self.disk.ejected else {"drive": self.node_name}
         bus = f"ide.{self.disk.slot}"
         return {"driver": "ide-cd", "id": self.device_id, "bus": bus, **medium, "bootindex": 2}
 
-    def blockdev(self, vm: Vm, pools: Pools) -> dict[str, Any] | None:
-        return None if self.disk.ejected else super().blockdev(vm, pools)
+    def qemu_blockdev_arguments(self, vm: Vm, pools: Pools) -> dict[str, Any] | None:
+        return None if self.disk.ejected else super().qemu_blockdev_arguments(vm, pools)
 
-    def migration_blocker(self, known_images: Container[str]) -> str:
+    def why_not_migratable(self, known_images: Container[str]) -> str:
         if self.disk.ejected or self.disk.image in known_images:
             return ""
         return "the ISO in the VM's CD-ROM drive is not an image on this node"
 
-    def required_images(self) -> Collection[str]:
+    def required_image_ids(self) -> Collection[str]:
         return [self.disk.image] if self.disk.image else []

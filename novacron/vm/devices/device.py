@@ -47,22 +47,22 @@ class Sandbox(Record):
 class Device(ABC):
     """One device of a VM. The defaults describe a device that needs nothing from its host."""
 
-    def validate(self) -> None:  # noqa: B027
+    def validate_spec(self) -> None:  # noqa: B027
         """Raise VmInvalidError if no host could run this device. Pure."""
 
-    def check_host(self, vm: Vm, allowed_bridges: tuple[str, ...]) -> None:  # noqa: B027
+    def check_host_support(self, vm: Vm, allowed_bridges: tuple[str, ...]) -> None:  # noqa: B027
         """Raise VmError if this host lacks something that the device needs."""
 
-    def pci_slots(self) -> Sequence[int]:
+    def occupied_pci_slots(self) -> Sequence[int]:
         """Return the slots that the device occupies on the root PCI bus."""
         return ()
 
-    def machine_properties(self) -> Sequence[str]:
+    def qemu_machine_properties(self) -> Sequence[str]:
         """Return the device's additions to QEMU's ``-machine`` option."""
         return ()
 
     @abstractmethod
-    def options(
+    def qemu_options(
         self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
     ) -> Sequence[Option]:
         """Return the device's QEMU command-line options.
@@ -75,10 +75,10 @@ class Device(ABC):
         """Open a file descriptor that the sandboxed QEMU cannot open. The caller closes it."""
         return None
 
-    def sandbox(self, vm: Vm, context: LaunchContext) -> Sandbox:
+    def sandbox_directories(self, vm: Vm, context: LaunchContext) -> Sandbox:
         return Sandbox()
 
-    def required_images(self) -> Collection[str]:
+    def required_image_ids(self) -> Collection[str]:
         """Return the ids of the images that QEMU opens directly, which must migrate with the VM."""
         return ()
 
@@ -86,7 +86,7 @@ class Device(ABC):
         """Return the files in which QEMU keeps the device's state; none by default."""
         return ()
 
-    def migration_blocker(self, known_images: Container[str]) -> str:
+    def why_not_migratable(self, known_images: Container[str]) -> str:
         """Return why this device prevents migration, or an empty string."""
         return ""
 

@@ -11,10 +11,10 @@ from novacron.vm.spec import Vm
 
 
 class VncDisplay(Device):
-    def pci_slots(self) -> Sequence[int]:
+    def occupied_pci_slots(self) -> Sequence[int]:
         return DISPLAY_SLOT, USB_SLOT
 
-    def options(
+    def qemu_options(
         self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
     ) -> Sequence[Option]:
         return [

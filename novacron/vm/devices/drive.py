@@ -7,12 +7,12 @@ from collections.abc import Iterator, Sequence
 from typing import Any, ClassVar
 
 from novacron.vm.devices.device import Device, LaunchContext, Sandbox, check_pattern
-from novacron.vm.qemu.command_line import Option, as_json, as_key_values
+from novacron.vm.qemu.command_line import Option, encode_compact_json, encode_qemu_key_values
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
-SERIAL_CHARACTERS = 20
+MAX_SERIAL_CHARACTERS = 20
 
 
 class Drive(Device):
@@ -24,52 +24,52 @@ class Drive(Device):
         self.node_name = f"disk-{disk.name}"
         self.device_id = f"device-{disk.name}"
 
-    def validate(self) -> None:
+    def validate_spec(self) -> None:
         check_pattern("disk name", self.disk.name, r"[A-Za-z0-9][A-Za-z0-9-]{0,30}")
 
-    def removal_blocker(self) -> str:
+    def why_not_removable(self) -> str:
         """Return why the drive cannot be removed from the VM, or an empty string."""
         return ""
 
     @abstractmethod
-    def copied_to(self, vm_id: str, pool: str) -> Disk | None:
+    def spec_for_vm_copy(self, vm_id: str, pool: str) -> Disk | None:
         """Return this drive's spec for a copy of the VM in *pool*; None if copies omit it."""
 
     @abstractmethod
-    def frontend(self) -> dict[str, Any]:
+    def qemu_device_arguments(self) -> dict[str, Any]:
         """Return the arguments of ``-device`` and ``device_add``."""
 
-    def blockdev(self, vm: Vm, pools: Pools) -> dict[str, Any] | None:
+    def qemu_blockdev_arguments(self, vm: Vm, pools: Pools) -> dict[str, Any] | None:
         """Return the arguments of ``-blockdev`` and ``blockdev-add``; None for an empty drive."""
         volume = driver_for(pools, self.disk.pool).blockdev(self.disk.file, self.disk.format)
         own = {"node-name": self.node_name, "read-only": not self.writable}
         return {"driver": volume["driver"]} | own | volume
 
-    def options(
+    def qemu_options(
         self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
     ) -> Sequence[Option]:
         # QEMU 6.2 never finishes unplugging a device that its command line gave as JSON.
-        encode = as_json if context.qemu_version >= (7, 0) else as_key_values
-        frontend = ("device", encode(self.frontend()))
-        node = self.blockdev(vm, context.pools)
-        return [frontend] if node is None else [("blockdev", as_json(node)), frontend]
+        encode = encode_compact_json if context.qemu_version >= (7, 0) else encode_qemu_key_values
+        frontend = ("device", encode(self.qemu_device_arguments()))
+        node = self.qemu_blockdev_arguments(vm, context.pools)
+        return [frontend] if node is None else [("blockdev", encode_compact_json(node)), frontend]
 
-    def sandbox(self, vm: Vm, context: LaunchContext) -> Sandbox:
+    def sandbox_directories(self, vm: Vm, context: LaunchContext) -> Sandbox:
         return Sandbox(read_only=(context.pools.get(self.disk.pool).images,))
 
 
 class VirtioDrive(Drive):
     """A drive in a PCI slot of its own. The guest sees its name as the serial number."""
 
-    def pci_slots(self) -> Sequence[int]:
+    def occupied_pci_slots(self) -> Sequence[int]:
         return [self.disk.slot]
 
-    def frontend(self) -> dict[str, Any]:
+    def qemu_device_arguments(self) -> dict[str, Any]:
         return {
             "driver": "virtio-blk-pci",
             "id": self.device_id,
             "bus": "pci.0",
             "addr": f"{self.disk.slot:#x}",
             "drive": self.node_name,
-            "serial": self.disk.name[:SERIAL_CHARACTERS],
+            "serial": self.disk.name[:MAX_SERIAL_CHARACTERS],
         }

@@ -8,7 +8,7 @@ from typing import Any
 import trio
 
 from novacron.vm.devices.device import Device, LaunchContext, StateFile, with_failover_options
-from novacron.vm.qemu.command_line import Option, as_json
+from novacron.vm.qemu.command_line import Option, encode_compact_json
 from novacron.vm.qemu.installation import find_uefi_files
 from novacron.vm.spec import Vm
 from novacron.vm.storage import volumes
@@ -20,39 +20,42 @@ VARIABLES_NAME = "uefi-variables.fd"
 
 
 class Uefi(Device):
-    def check_host(self, vm: Vm, allowed_bridges: tuple[str, ...]) -> None:
+    def check_host_support(self, vm: Vm, allowed_bridges: tuple[str, ...]) -> None:
         find_uefi_files()
 
-    def machine_properties(self) -> Sequence[str]:
+    def qemu_machine_properties(self) -> Sequence[str]:
         return f"pflash0={CODE_NODE}", f"pflash1={VARIABLES_NODE}"
 
-    def options(
+    def qemu_options(
         self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
     ) -> Sequence[Option]:
-        path = context.pools.get(vm.pool).path_of(_variables_file(vm).file)
-        code = _pflash_blockdev(CODE_NODE, find_uefi_files()[0], read_only=True)
+        path = context.pools.get(vm.pool).path_of(_uefi_variables_file(vm).file)
+        code = _firmware_flash_blockdev(CODE_NODE, find_uefi_files()[0], read_only=True)
         variables = with_failover_options(
-            vm, _pflash_blockdev(VARIABLES_NODE, str(path), read_only=False)
+            vm, _firmware_flash_blockdev(VARIABLES_NODE, str(path), read_only=False)
         )
-        return [("blockdev", as_json(code)), ("blockdev", as_json(variables))]
+        return [
+            ("blockdev", encode_compact_json(code)),
+            ("blockdev", encode_compact_json(variables)),
+        ]
 
     def state_files(self, vm: Vm) -> Sequence[StateFile]:
         """Return the file that holds the VM's UEFI variables."""
-        return [_variables_file(vm)]
+        return [_uefi_variables_file(vm)]
 
     async def create_files(self, vm: Vm, pools: Pools, skip_pools: Collection[str]) -> None:
         """Create the VM's UEFI variables file from the host's template."""
         if vm.pool not in skip_pools:
             template = await trio.Path(find_uefi_files()[1]).read_bytes()
-            await driver_for(pools, vm.pool).write_file(_variables_file(vm).file, template)
+            await driver_for(pools, vm.pool).write_file(_uefi_variables_file(vm).file, template)
 
 
-def _variables_file(vm: Vm) -> StateFile:
+def _uefi_variables_file(vm: Vm) -> StateFile:
     file = f"{volumes.directory_of(vm.id)}/{VARIABLES_NAME}"
     return StateFile(VARIABLES_NAME, VARIABLES_NODE, vm.pool, file)
 
 
-def _pflash_blockdev(node: str, path: str, *, read_only: bool) -> dict[str, Any]:
+def _firmware_flash_blockdev(node: str, path: str, *, read_only: bool) -> dict[str, Any]:
     return {
         "driver": "raw",
         "node-name": node,

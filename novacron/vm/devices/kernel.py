@@ -15,7 +15,7 @@ class DirectKernel(Device):
         self._images = {"kernel": kernel} | ({"initrd": initrd} if initrd else {})
         self._append = append
 
-    def options(
+    def qemu_options(
         self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
     ) -> Sequence[Option]:
         options: list[Option] = []
@@ -29,9 +29,9 @@ class DirectKernel(Device):
             append = f"{append} no_timer_check".strip()
         return [*options, ("append", append)] if append else options
 
-    def sandbox(self, vm: Vm, context: LaunchContext) -> Sandbox:
+    def sandbox_directories(self, vm: Vm, context: LaunchContext) -> Sandbox:
         pools = (context.pools.get(context.images[id].pool) for id in self._images.values())
         return Sandbox(read_only=tuple(pool.images for pool in pools))
 
-    def required_images(self) -> Collection[str]:
+    def required_image_ids(self) -> Collection[str]:
         return self._images.values()

@@ -17,7 +17,7 @@ class VirtioNic(Device):
         self._nic = nic
         self._bridge = (nic.bridge or "") if nic.kind == "bridge" else None
 
-    def validate(self) -> None:
+    def validate_spec(self) -> None:
         check_pattern("MAC address", self._nic.mac, r"([0-9A-Fa-f]{2}:){5}[0-9A-Fa-f]{2}")
         if self._bridge is not None:
             check_pattern("bridge name", self._bridge, r"[^\s/]{1,15}")
@@ -25,18 +25,18 @@ class VirtioNic(Device):
             check_pattern("host address", port.host_address, r"[0-9A-Fa-f.:]*")
         pci.check_slot(f"the NIC {self._nic.mac}", self._nic.slot, pci.NIC_SLOTS)
 
-    def check_host(self, vm: Vm, allowed_bridges: tuple[str, ...]) -> None:
+    def check_host_support(self, vm: Vm, allowed_bridges: tuple[str, ...]) -> None:
         if self._bridge is not None:
             check_bridge(self._bridge, allowed_bridges)
 
-    def pci_slots(self) -> Sequence[int]:
+    def occupied_pci_slots(self) -> Sequence[int]:
         return [self._nic.slot]
 
     async def open_descriptor(self, bridges: Bridges) -> int | None:
         """Open a TAP device on the NIC's bridge; None for a user-mode NIC."""
         return None if self._bridge is None else await bridges.open_tap(self._bridge)
 
-    def options(
+    def qemu_options(
         self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
     ) -> Sequence[Option]:
         nic, netdev = self._nic, f"net{self._index}"

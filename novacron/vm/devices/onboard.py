@@ -10,11 +10,11 @@ from novacron.vm.qemu.command_line import AGENT, CONSOLE, CONSOLE_LOG, Option
 from novacron.vm.spec import Vm
 
 
-class Onboard(Device):
-    def pci_slots(self) -> Sequence[int]:
+class OnboardDevices(Device):
+    def occupied_pci_slots(self) -> Sequence[int]:
         return SERIAL_SLOT, BALLOON_SLOT, RANDOM_SLOT
 
-    def options(
+    def qemu_options(
         self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
     ) -> Sequence[Option]:
         log = f"logfile={CONSOLE_LOG},logappend=on"

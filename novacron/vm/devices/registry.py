@@ -15,7 +15,7 @@ from novacron.vm.devices.drive import Drive
 from novacron.vm.devices.firmware import Uefi
 from novacron.vm.devices.kernel import DirectKernel
 from novacron.vm.devices.nic import VirtioNic
-from novacron.vm.devices.onboard import Onboard
+from novacron.vm.devices.onboard import OnboardDevices
 from novacron.vm.devices.seed import CloudInitSeed
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.qemu.command_line import FIRST_DEVICE_DESCRIPTOR, DeviceOptions
@@ -27,7 +27,7 @@ _DRIVES: Mapping[str, type[Drive]] = {"disk": VirtioDisk, "cdrom": Cdrom, "seed"
 
 def devices_of(hardware: Hardware) -> Iterator[Device]:
     """Yield the VM's devices in command-line order. Saved memory depends on it: add types last."""
-    yield Onboard()
+    yield OnboardDevices()
     if hardware.firmware == "uefi":
         yield Uefi()
     if hardware.display == "vnc":
@@ -48,13 +48,13 @@ def writable_disks(hardware: Hardware) -> list[Disk]:
     return [disk for disk in hardware.disks if drive_of(disk).writable]
 
 
-def cdroms(hardware: Hardware) -> list[Disk]:
+def cdrom_drives(hardware: Hardware) -> list[Disk]:
     return [disk for disk in hardware.disks if isinstance(drive_of(disk), Cdrom)]
 
 
 def required_images(hardware: Hardware) -> set[str]:
     """Return the image ids of the VM's ISOs, kernel and initrd, but not of disks' base images."""
-    return {id for device in devices_of(hardware) for id in device.required_images()}
+    return {id for device in devices_of(hardware) for id in device.required_image_ids()}
 
 
 def with_image(vm: Vm, replaced_id: str, image: Image) -> Vm:
@@ -63,7 +63,7 @@ def with_image(vm: Vm, replaced_id: str, image: Image) -> Vm:
         part: image.id for part in ("kernel", "initrd") if getattr(vm, part) == replaced_id
     }
     changes["disks"] = tuple(
-        with_iso(disk, image) if replaced_id in drive_of(disk).required_images() else disk
+        with_iso(disk, image) if replaced_id in drive_of(disk).required_image_ids() else disk
         for disk in vm.disks
     )
     return vm.model_copy(update=changes)
@@ -75,7 +75,7 @@ def state_files(vm: Vm) -> list[StateFile]:
 
 
 def migration_blockers(hardware: Hardware, known_images: Container[str]) -> list[str]:
-    reasons = (device.migration_blocker(known_images) for device in devices_of(hardware))
+    reasons = (device.why_not_migratable(known_images) for device in devices_of(hardware))
     return [reason for reason in reasons if reason]
 
 
@@ -85,8 +85,8 @@ def validate_devices(hardware: Hardware) -> None:
     check_pattern("CPU model", hardware.cpu_model, r"[A-Za-z0-9.,+=_-]*")
     devices = list(devices_of(hardware))
     for device in devices:
-        device.validate()
-    pci.check_distinct(slot for device in devices for slot in device.pci_slots())
+        device.validate_spec()
+    pci.check_distinct(slot for device in devices for slot in device.occupied_pci_slots())
     for name, count in Counter(disk.name for disk in hardware.disks).items():
         if count > 1:
             raise VmInvalidError(
@@ -97,7 +97,7 @@ def validate_devices(hardware: Hardware) -> None:
 def check_host(vm: Vm, allowed_bridges: tuple[str, ...]) -> None:
     """Raise VmError if this host lacks something that a device of *vm* needs."""
     for device in devices_of(vm):
-        device.check_host(vm, allowed_bridges)
+        device.check_host_support(vm, allowed_bridges)
 
 
 async def create_files(pools: Pools, vm: Vm, skip_pools: Collection[str] = ()) -> None:
@@ -111,14 +111,14 @@ def device_options(vm: Vm, context: LaunchContext) -> DeviceOptions:
     devices = list(devices_of(vm))
     descriptors = itertools.count(FIRST_DEVICE_DESCRIPTOR)
     return DeviceOptions(
-        [one for device in devices for one in device.machine_properties()],
-        [one for device in devices for one in device.options(vm, context, descriptors)],
+        [one for device in devices for one in device.qemu_machine_properties()],
+        [one for device in devices for one in device.qemu_options(vm, context, descriptors)],
     )
 
 
 def sandbox(vm: Vm, context: LaunchContext) -> Sandbox:
     """Return the directories that the VM's QEMU may access, which exclude other VMs' disks."""
-    parts = [device.sandbox(vm, context) for device in devices_of(vm)]
+    parts = [device.sandbox_directories(vm, context) for device in devices_of(vm)]
     # The VM's own directory holds its seed and state files, and disks that are added while it runs.
     home = context.pools.get(vm.pool).vms / vm.id
     return Sandbox(

@@ -12,7 +12,7 @@ from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.volumes import directory_of
 
 
-def seed_disk(vm_id: str, pool: str) -> Disk:
+def cloud_init_seed_disk(vm_id: str, pool: str) -> Disk:
     return Disk(
         name="seed",
         pool=pool,
@@ -25,16 +25,16 @@ def seed_disk(vm_id: str, pool: str) -> Disk:
 
 
 class CloudInitSeed(VirtioDrive):
-    def validate(self) -> None:
-        super().validate()
+    def validate_spec(self) -> None:
+        super().validate_spec()
         allowed = range(pci.SEED_SLOT, pci.SEED_SLOT + 1)
         pci.check_slot("the cloud-init seed", self.disk.slot, allowed)
 
-    def removal_blocker(self) -> str:
+    def why_not_removable(self) -> str:
         return "cloud-init reads the guest's host name and SSH keys from this disk"
 
-    def copied_to(self, vm_id: str, pool: str) -> Disk:
-        return seed_disk(vm_id, pool)
+    def spec_for_vm_copy(self, vm_id: str, pool: str) -> Disk:
+        return cloud_init_seed_disk(vm_id, pool)
 
     async def create_files(self, vm: Vm, pools: Pools, skip_pools: Collection[str]) -> None:
         """Write the VM's cloud-init seed ISO, unless its pool is skipped."""

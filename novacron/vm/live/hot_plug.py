@@ -7,7 +7,7 @@ import contextlib
 import trio
 
 from novacron.vm.devices.cdrom import without_iso
-from novacron.vm.devices.registry import cdroms, drive_of
+from novacron.vm.devices.registry import cdrom_drives, drive_of
 from novacron.vm.errors import VmConflictError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS, POLL_SECONDS
@@ -22,34 +22,34 @@ UNPLUG_TIMEOUT_SECONDS = 30.0
 
 async def plug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> None:
     """Hot-plug *disk*, idempotently. Raises VmConflictError if a CD-ROM drive has its name."""
-    if any(one.name == disk.name for one in cdroms(await hypervisor.hardware(vm))):
+    if any(one.name == disk.name for one in cdrom_drives(await hypervisor.hardware(vm))):
         raise VmConflictError(
             f"{vm.name} has a CD-ROM drive named {disk.name} until it is restarted",
             remedy="choose another name",
         )
-    if not await _is_attached(guest, disk):
+    if not await _is_disk_attached(guest, disk):
         await _delete_blockdev(guest, disk)
         await guest.execute(
             "blockdev-add", hypervisor.blockdev(vm, disk), within=IO_TIMEOUT_SECONDS
         )
-        await guest.execute("device_add", drive_of(disk).frontend())
+        await guest.execute("device_add", drive_of(disk).qemu_device_arguments())
         await guest.refresh_disks()
     await hypervisor.record_drive(vm, disk.id, disk)
 
 
 async def unplug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> None:
     """Hot-unplug or eject *disk*. Idempotent. Raises VmConflictError if the guest holds on."""
-    drives = cdroms(await hypervisor.hardware(vm))
+    drives = cdrom_drives(await hypervisor.hardware(vm))
     if any(one.name == disk.name for one in drives):
-        await _eject(hypervisor, guest, vm, [one for one in drives if one.id == disk.id])
+        await _eject_isos(hypervisor, guest, vm, [one for one in drives if one.id == disk.id])
         return
     with trio.move_on_after(UNPLUG_TIMEOUT_SECONDS) as waiting:
-        while await _is_attached(guest, disk):
+        while await _is_disk_attached(guest, disk):
             # Repeated because a booting guest misses the request; fails while one is pending.
             with contextlib.suppress(QmpError):
                 await guest.execute("device_del", {"id": drive_of(disk).device_id})
             for _ in range(round(1 / POLL_SECONDS)):
-                if not await _is_attached(guest, disk):
+                if not await _is_disk_attached(guest, disk):
                     break
                 await trio.sleep(POLL_SECONDS)
     if waiting.cancelled_caught:
@@ -65,10 +65,10 @@ async def unplug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> No
 
 async def eject(hypervisor: Hypervisor, guest: Guest, vm: Vm) -> None:
     """Eject every ISO that QEMU has open. The empty drives stay until the VM is restarted."""
-    await _eject(hypervisor, guest, vm, cdroms(await hypervisor.hardware(vm)))
+    await _eject_isos(hypervisor, guest, vm, cdrom_drives(await hypervisor.hardware(vm)))
 
 
-async def _eject(hypervisor: Hypervisor, guest: Guest, vm: Vm, drives: list[Disk]) -> None:
+async def _eject_isos(hypervisor: Hypervisor, guest: Guest, vm: Vm, drives: list[Disk]) -> None:
     for drive in drives:
         # Forced: an installer locks the tray.
         await guest.execute("eject", {"id": drive_of(drive).device_id, "force": True})
@@ -76,7 +76,7 @@ async def _eject(hypervisor: Hypervisor, guest: Guest, vm: Vm, drives: list[Disk
         await hypervisor.record_drive(vm, drive.id, without_iso(drive, vm.pool))
 
 
-async def _is_attached(guest: Guest, disk: Disk) -> bool:
+async def _is_disk_attached(guest: Guest, disk: Disk) -> bool:
     found = await guest.execute("qom-list", {"path": "/machine/peripheral"})
     return any(entry["name"] == drive_of(disk).device_id for entry in found)
 
@@ -86,7 +86,7 @@ async def _delete_blockdev(guest: Guest, disk: Disk) -> None:
     node = drive_of(disk).node_name
     deadline = trio.current_time() + UNPLUG_TIMEOUT_SECONDS
     while True:
-        if node not in await block_nodes.node_names(guest):
+        if node not in await block_nodes.query_block_node_names(guest):
             await block_nodes.close_unused_files(guest)
             return
         try:

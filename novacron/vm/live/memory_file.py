@@ -22,7 +22,7 @@ CHUNK_BYTES = MIB
 Copier = Callable[[socket.socket, BinaryIO], None]
 
 
-class Copy:
+class StreamCopy:
     """The state of a stream copy that runs in a worker thread."""
 
     def __init__(self) -> None:
@@ -50,16 +50,18 @@ def from_file(stream: socket.socket, file: BinaryIO) -> None:
 
 
 @contextlib.asynccontextmanager
-async def copying(guest: Guest, name: str, copier: Copier, file: BinaryIO) -> AsyncIterator[Copy]:
+async def copying(
+    guest: Guest, name: str, copier: Copier, file: BinaryIO
+) -> AsyncIterator[StreamCopy]:
     """Pass QEMU a socket as descriptor *name*; run *copier* on its other end until exit."""
-    copy = Copy()
+    copy = StreamCopy()
     ours, qemus = socket.socketpair()
 
-    def disconnect() -> None:
+    def shut_down_socket() -> None:
         with contextlib.suppress(OSError):
             ours.shutdown(socket.SHUT_RDWR)
 
-    async def run() -> None:
+    async def run_copier_in_thread() -> None:
         try:
             await trio.to_thread.run_sync(copier, ours, file)
         except OSError as exc:
@@ -75,12 +77,12 @@ async def copying(guest: Guest, name: str, copier: Copier, file: BinaryIO) -> As
                 end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, CHUNK_BYTES)
             await guest.execute("getfd", {"fdname": name}, descriptor=qemus.fileno())
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(run)
+            nursery.start_soon(run_copier_in_thread)
             try:
                 yield copy
             except Exception as exc:  # raised below, so that callers see no exception group
                 failure = exc
             finally:
-                disconnect()
+                shut_down_socket()
     if failure is not None:
         raise failure

@@ -80,7 +80,7 @@ class RoundCounter:
         return self._number
 
 
-class Convergence:
+class ConvergencePolicy:
     """The convergence policy for a guest that dirties RAM faster than it can be sent. Pure.
 
     Rounds without progress first raise the downtime limit, up to the operator's maximum, then
@@ -137,7 +137,7 @@ class Convergence:
         return "downtime"
 
 
-class Backlog:
+class SendBacklog:
     """Tracks whether the first pre-copy round has left this host's send queue. Pure.
 
     QEMU considers it sent while it is still queued here; pausing then would prolong the downtime.
@@ -156,9 +156,9 @@ class Backlog:
         return self.drained
 
 
-async def prepare(guest: Guest, terms: MigrationLimits) -> None:
+async def prepare(guest: Guest, limits: MigrationLimits) -> None:
     """Set QEMU's migration capabilities and parameters before a migration starts."""
-    await _set_capabilities(guest, on=True)
+    await _set_migration_capabilities(guest, on=True)
     await guest.execute(
         "migrate-set-parameters",
         {
@@ -176,10 +176,10 @@ async def prepare(guest: Guest, terms: MigrationLimits) -> None:
 
 async def reset_capabilities(guest: Guest) -> None:
     """Turn the migration capabilities off again: a later save to a file has no return path."""
-    await _set_capabilities(guest, on=False)
+    await _set_migration_capabilities(guest, on=False)
 
 
-async def _set_capabilities(guest: Guest, *, on: bool) -> None:
+async def _set_migration_capabilities(guest: Guest, *, on: bool) -> None:
     switched = [{"capability": name, "state": on} for name in CAPABILITIES]
     await guest.execute("migrate-set-capabilities", {"capabilities": switched})
 
@@ -192,26 +192,26 @@ async def receive(guest: Guest, descriptor: int) -> None:
 
 async def send(
     guest: Guest,
-    passage: MemoryTransfer,
-    terms: MigrationLimits,
+    transfer: MemoryTransfer,
+    limits: MigrationLimits,
     progress: Callable[[RamProgress], None],
 ) -> None:
     """Pre-copy the VM's RAM through *transfer* until QEMU pauses; :func:`finish` sends the rest.
 
     Raises VmError: the destination disconnected, or RAM does not converge; the VM keeps running.
     """
-    await guest.execute("getfd", {"fdname": FD_NAME}, descriptor=passage.fileno())
-    passage.close_qemu_socket()
+    await guest.execute("getfd", {"fdname": FD_NAME}, descriptor=transfer.fileno())
+    transfer.close_qemu_socket()
     await guest.execute("migrate", {"uri": f"fd:{FD_NAME}"})
-    policy = Convergence(terms.downtime)
-    backlog = Backlog()
+    policy = ConvergencePolicy(limits.downtime)
+    backlog = SendBacklog()
     counter = RoundCounter()
     while True:
-        news = guest.next_event
+        next_event = guest.next_event
         found = await guest.execute("query-migrate", within=STALL_SECONDS)
         if found["status"] == "pre-switchover":
             return
-        _raise_if_failed(guest, found)
+        _raise_if_migration_failed(guest, found)
         if memory := found.get("ram"):
             rounds = RamProgress(
                 counter.count(memory),
@@ -223,10 +223,10 @@ async def send(
             )
             progress(rounds)
             if not backlog.drained:
-                if backlog.update(rounds.number, passage.counts()):
+                if backlog.update(rounds.number, transfer.page_counts()):
                     await _set_downtime_limit(guest, policy.downtime)
             elif change := policy.decide(rounds):
-                await _apply_decision(guest, change, policy.downtime, memory, rounds)
+                await _apply_convergence_action(guest, change, policy.downtime, memory, rounds)
         # The VM may already be paused, so any delay adds to the downtime.
         pause = (
             FIRST_POLL_SECONDS
@@ -236,7 +236,7 @@ async def send(
             else FAST_POLL_SECONDS
         )
         with trio.move_on_after(pause):
-            await news.wait()
+            await next_event.wait()
 
 
 async def _set_downtime_limit(guest: Guest, downtime: float) -> None:
@@ -244,7 +244,7 @@ async def _set_downtime_limit(guest: Guest, downtime: float) -> None:
     await guest.execute("migrate-set-parameters", {"downtime-limit": limit}, within=STALL_SECONDS)
 
 
-async def _apply_decision(
+async def _apply_convergence_action(
     guest: Guest, change: str, downtime: float, memory: JsonObject, rounds: RamProgress
 ) -> None:
     """Raise the downtime limit, throttle the vCPUs or abort a migration that does not converge."""
@@ -277,13 +277,13 @@ async def finish(guest: Guest) -> None:
 async def wait_completed(guest: Guest) -> None:
     """Wait until QEMU, source or destination, reports the migration complete. Raises VmError."""
     while True:
-        news = guest.next_event
+        next_event = guest.next_event
         found = await guest.execute("query-migrate", within=STALL_SECONDS)
         if found.get("status") == "completed":
             return
-        _raise_if_failed(guest, found)
+        _raise_if_migration_failed(guest, found)
         with trio.move_on_after(POLL_SECONDS):
-            await news.wait()
+            await next_event.wait()
 
 
 async def announce_self(guest: Guest) -> None:
@@ -293,7 +293,7 @@ async def announce_self(guest: Guest) -> None:
         await guest.execute("announce-self", rounds, within=IO_TIMEOUT_SECONDS)
 
 
-def _raise_if_failed(guest: Guest, found: dict[str, object]) -> None:
+def _raise_if_migration_failed(guest: Guest, found: dict[str, object]) -> None:
     if found.get("status") in ("failed", "cancelled", "cancelling"):
         raise VmError(
             f"memory migration of {guest.name} failed",

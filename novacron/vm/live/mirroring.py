@@ -112,14 +112,16 @@ async def proxy_socket(
     os.chmod(directory / name, 0o666)
     listener.listen(64)
 
-    async def forward(connection: trio.SocketStream) -> None:
+    async def proxy_to_destination(connection: trio.SocketStream) -> None:
         # QEMU reports the closed connection, which fails the migration with a reason.
         with contextlib.suppress(NovaCronError, trio.BrokenResourceError, trio.ClosedResourceError):
             async with connection, await dial() as far:
                 await relay(connection, far)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(trio.serve_listeners, forward, [trio.SocketListener(listener)])
+        nursery.start_soon(
+            trio.serve_listeners, proxy_to_destination, [trio.SocketListener(listener)]
+        )
         try:
             yield name
         finally:
@@ -160,8 +162,8 @@ async def wait_ready(
 ) -> None:
     """Wait until all disk mirrors are in sync. Raises VmError if one fails."""
     while mirrors:
-        news = guest.next_event
-        jobs = await _mirror_jobs(guest)
+        next_event = guest.next_event
+        jobs = await _query_disk_mirror_jobs(guest)
         for job in jobs:
             if "error" in job or job["status"] in ("concluded", "aborting"):
                 raise VmError(
@@ -175,13 +177,13 @@ async def wait_ready(
         if all(job["status"] == "ready" for job in jobs):
             return
         with trio.move_on_after(POLL_SECONDS):
-            await news.wait()
+            await next_event.wait()
 
 
 async def complete_mirrors(guest: Guest) -> None:
     """End the mirror jobs. The copies are complete if they were in sync and the VM is paused."""
-    news = guest.next_event
-    while jobs := await _mirror_jobs(guest):
+    next_event = guest.next_event
+    while jobs := await _query_disk_mirror_jobs(guest):
         for job in jobs:
             id = str(job["id"])
             if job["status"] == "concluded":
@@ -192,14 +194,14 @@ async def complete_mirrors(guest: Guest) -> None:
                 with contextlib.suppress(QmpError):
                     await guest.execute("block-job-cancel", {"device": id})
         with trio.move_on_after(POLL_SECONDS / 10):
-            await news.wait()
-        news = guest.next_event
-    await _delete_targets(guest)
+            await next_event.wait()
+        next_event = guest.next_event
+    await _delete_mirror_target_nodes(guest)
 
 
 async def cancel_mirrors(guest: Guest) -> None:
     """Abort the mirror jobs, whatever their progress. Idempotent."""
-    while jobs := await _mirror_jobs(guest):
+    while jobs := await _query_disk_mirror_jobs(guest):
         for job in jobs:
             with contextlib.suppress(QmpError):
                 if job["status"] == "concluded":
@@ -208,15 +210,15 @@ async def cancel_mirrors(guest: Guest) -> None:
                     cancel = {"device": job["id"], "force": True}
                     await guest.execute("block-job-cancel", cancel)
         await trio.sleep(POLL_SECONDS)
-    await _delete_targets(guest)
+    await _delete_mirror_target_nodes(guest)
 
 
-async def _mirror_jobs(guest: Guest) -> list[dict[str, object]]:
+async def _query_disk_mirror_jobs(guest: Guest) -> list[dict[str, object]]:
     return [job for job in await guest.execute("query-jobs") if job["id"].startswith(JOB_PREFIX)]
 
 
-async def _delete_targets(guest: Guest) -> None:
-    for node in await block_nodes.node_names(guest):
+async def _delete_mirror_target_nodes(guest: Guest) -> None:
+    for node in await block_nodes.query_block_node_names(guest):
         if node.startswith(JOB_PREFIX):
             await guest.execute("blockdev-del", {"node-name": node}, within=IO_TIMEOUT_SECONDS)
 
@@ -224,7 +226,7 @@ async def _delete_targets(guest: Guest) -> None:
 async def relay(one: trio.abc.HalfCloseableStream, other: trio.abc.HalfCloseableStream) -> None:
     """Copy data in both directions until either stream ends."""
 
-    async def pump(
+    async def copy_one_direction(
         source: trio.abc.HalfCloseableStream, target: trio.abc.HalfCloseableStream
     ) -> None:
         with contextlib.suppress(trio.BrokenResourceError, trio.ClosedResourceError):
@@ -233,5 +235,5 @@ async def relay(one: trio.abc.HalfCloseableStream, other: trio.abc.HalfCloseable
         nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(pump, one, other)
-        nursery.start_soon(pump, other, one)
+        nursery.start_soon(copy_one_direction, one, other)
+        nursery.start_soon(copy_one_direction, other, one)

@@ -51,22 +51,22 @@ class DiskView(Record):
     """Whether the extents of *export* show changed blocks; otherwise they show allocation."""
 
 
-def data_disks(machine: Vm) -> list[Disk]:
+def data_disks(vm: Vm) -> list[Disk]:
     """Return the VM's disks except ISOs and the cloud-init seed."""
-    return writable_disks(machine)
+    return writable_disks(vm)
 
 
-async def fingerprint(pools: Pools, machine: Vm) -> str:
+async def fingerprint(pools: Pools, vm: Vm) -> str:
     """Return a hash of a stopped VM's disk file metadata, which changes on any write."""
     found = []
-    for disk in data_disks(machine):
+    for disk in data_disks(vm):
         status = await trio.Path(pools.get(disk.pool).path_of(disk.file)).stat()
         found.append((disk.id, disk.file, status.st_ino, status.st_size, status.st_ctime_ns))
     return hashlib.sha256(repr(found).encode()).hexdigest()[:32]
 
 
 @contextlib.asynccontextmanager
-async def open_stopped(pools: Pools, machine: Vm) -> AsyncIterator[Sequence[DiskView]]:
+async def open_stopped(pools: Pools, vm: Vm) -> AsyncIterator[Sequence[DiskView]]:
     """Open read-only views of a stopped VM's disks.
 
     Takes no lock, so the VM can start at any time: the data is valid only if :func:`fingerprint` is
@@ -74,7 +74,7 @@ async def open_stopped(pools: Pools, machine: Vm) -> AsyncIterator[Sequence[Disk
     """
     async with contextlib.AsyncExitStack() as stack:
         views = []
-        for disk in data_disks(machine):
+        for disk in data_disks(vm):
             driver = driver_for(pools, disk.pool)
             await driver.prepare(disk.file)
             file = driver.blockdev(disk.file)["file"]
@@ -90,7 +90,7 @@ async def open_stopped(pools: Pools, machine: Vm) -> AsyncIterator[Sequence[Disk
 async def open_running(
     pools: Pools,
     hypervisor: Hypervisor,
-    machine: Vm,
+    vm: Vm,
     guest: Guest,
     checkpoint: str,
     earlier: str,
@@ -107,22 +107,22 @@ async def open_running(
       earlier: A previous checkpoint, from which the reader has the disks with the ids *known*.
       freeze: Whether to freeze the file systems through the guest agent, if there is one.
     """
-    disks = data_disks(machine)
+    disks = data_disks(vm)
     # Before any scratch file is open: looking a node up is slow while QEMU has a new file.
     nodes = [await driver_for(pools, disk.pool).node_name(guest, disk.file) for disk in disks]
     if guest not in _bitmaps:
         expected = {(node, BITMAP_PREFIX + earlier) for node in nodes if node}
-        _bitmaps[guest] = expected | await _leftover_bitmaps(machine, guest)
+        _bitmaps[guest] = expected | await _leftover_bitmaps(vm, guest)
     tracking = await _prune_bitmaps(guest, but=earlier)
     actions, tracked = [], set()
     for disk, node in zip(disks, nodes, strict=True):
         if node is None:
             raise VmConflictError(
                 f"cannot {ACTION}",
-                why=f"the QEMU of {machine.name} does not have {disk.name} open",
-                remedy=f"novacron vm restart {machine.name}",
+                why=f"the QEMU of {vm.name} does not have {disk.name} open",
+                remedy=f"novacron vm restart {vm.name}",
             )
-        await _add_scratch(pools, hypervisor, guest, disk, node)
+        await _add_scratch_file(pools, hypervisor, guest, disk, node)
         if node in tracking and disk.id in known:
             tracked.add(disk.id)
         _bitmaps[guest].add((node, BITMAP_PREFIX + checkpoint))
@@ -135,7 +135,7 @@ async def open_running(
     async with contextlib.AsyncExitStack() as stack:
         views = []
         for disk in disks:
-            name, changes = _node_name(disk), disk.id in tracked
+            name, changes = _scratch_node_name(disk), disk.id in tracked
             one = {
                 "type": "nbd",
                 "id": name,
@@ -151,10 +151,10 @@ async def open_running(
         yield views
 
 
-async def release(pools: Pools, machine: Vm, guest: Guest | None) -> None:
+async def release(pools: Pools, vm: Vm, guest: Guest | None) -> None:
     """Remove the jobs, nodes and scratch files of :func:`open_running`, even after a crash."""
     if guest is not None:
-        nodes = await block_nodes.node_names(guest)
+        nodes = await block_nodes.query_block_node_names(guest)
         if names := [node for node in nodes if node.startswith(NODE_PREFIX)]:
             await mirroring.close_exports(guest)
             while jobs := {job["id"] for job in await guest.execute("query-jobs")} & set(names):
@@ -165,15 +165,17 @@ async def release(pools: Pools, machine: Vm, guest: Guest | None) -> None:
             for name in names:
                 await guest.execute("blockdev-del", {"node-name": name}, within=IO_TIMEOUT_SECONDS)
             await guest.refresh_disks()
-    for disk in data_disks(machine):
-        await trio.Path(pools.get(disk.pool).path_of(_scratch_file(disk))).unlink(missing_ok=True)
+    for disk in data_disks(vm):
+        await trio.Path(pools.get(disk.pool).path_of(_scratch_file_path(disk))).unlink(
+            missing_ok=True
+        )
 
 
-def _node_name(disk: Disk) -> str:
+def _scratch_node_name(disk: Disk) -> str:
     return f"{NODE_PREFIX}{disk.slot}"
 
 
-def _scratch_file(disk: Disk) -> str:
+def _scratch_file_path(disk: Disk) -> str:
     return f"{disk.file}.scratch"
 
 
@@ -209,7 +211,7 @@ async def _prune_bitmaps(guest: Guest, but: str) -> set[str]:
     return tracking
 
 
-async def _add_scratch(
+async def _add_scratch_file(
     pools: Pools, hypervisor: Hypervisor, guest: Guest, disk: Disk, node: str
 ) -> None:
     """Create the file that saves *disk*'s old blocks before the guest overwrites them; attach it."""
@@ -217,13 +219,13 @@ async def _add_scratch(
     await pools.require_space(
         pool, volumes.EMPTY_VOLUME_BYTES, f"the copy-before-write scratch file of {guest.name}"
     )
-    async with files.creating(pool, _scratch_file(disk), replace=True) as new:
+    async with files.creating(pool, _scratch_file_path(disk), replace=True) as new:
         await qemu_img.create(new, disk.size_bytes, what=ACTION)
-    path = str(pool.path_of(_scratch_file(disk)))
+    path = str(pool.path_of(_scratch_file_path(disk)))
     await hypervisor.grant_access(path)
     scratch = {
         "driver": "qcow2",
-        "node-name": _node_name(disk),
+        "node-name": _scratch_node_name(disk),
         "backing": node,
         "cache": {"no-flush": True},
         "file": {"driver": "file", "filename": path},
@@ -233,7 +235,7 @@ async def _add_scratch(
 
 def _backup_actions(disk: Disk, node: str, checkpoint: str, earlier: str) -> list[dict[str, Any]]:
     """Return the QMP transaction actions that start copy-before-write and change tracking."""
-    name = _node_name(disk)
+    name = _scratch_node_name(disk)
     backup = {"job-id": name, "device": node, "target": name, "sync": "none"}
     # The backup comes first: from there on the disk takes no writes until the transaction ends.
     actions: list[tuple[str, dict[str, Any]]] = [

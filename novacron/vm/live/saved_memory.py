@@ -47,31 +47,31 @@ async def save(
       VmError: QEMU failed to save.
     """
     await guest.freezer.check_thawed()
-    held = await mark_paused(guest)
+    was_running = await mark_paused(guest)
     with await driver.open_file(name, create=True) as file:
         async with memory_file.copying(guest, FD_NAME, memory_file.to_file, file) as copy:
             try:
-                await _configure_save(guest, stop_between=True)
+                await _configure_qemu_memory_save(guest, stop_between=True)
                 await guest.execute("migrate", {"uri": f"fd:{FD_NAME}"})
-                await _wait_for_status(guest, "pre-switchover", held, progress)
+                await _wait_for_memory_save_status(guest, "pre-switchover", was_running, progress)
                 await while_paused()
                 await guest.execute(
                     "migrate-continue", {"state": "pre-switchover"}, within=IO_TIMEOUT_SECONDS
                 )
-                await _wait_for_status(guest, "completed", False, None)
+                await _wait_for_memory_save_status(guest, "completed", False, None)
             except VmError:
                 # QEMU knows only that its socket was closed.
-                _check_written(guest, copy.error)
+                _raise_if_memory_write_failed(guest, copy.error)
                 raise
             await recover_guest(guest)
-            paused = trio.current_time() - guest.stopped_at if held else 0.0
-            await _configure_save(guest, stop_between=False)
+            paused = trio.current_time() - guest.stopped_at if was_running else 0.0
+            await _configure_qemu_memory_save(guest, stop_between=False)
             await copy.done.wait()
-            _check_written(guest, copy.error)
+            _raise_if_memory_write_failed(guest, copy.error)
         return SaveResult(os.fstat(file.fileno()).st_size, paused)
 
 
-def _check_written(guest: Guest, error: OSError | None) -> None:
+def _raise_if_memory_write_failed(guest: Guest, error: OSError | None) -> None:
     if error is not None:
         full = error.errno in (errno.ENOSPC, errno.EDQUOT)
         raise (VmCapacityError if full else VmError)(
@@ -81,7 +81,7 @@ def _check_written(guest: Guest, error: OSError | None) -> None:
         ) from error
 
 
-async def _configure_save(guest: Guest, *, stop_between: bool) -> None:
+async def _configure_qemu_memory_save(guest: Guest, *, stop_between: bool) -> None:
     capability = {"capability": "pause-before-switchover", "state": stop_between}
     await guest.execute("migrate-set-capabilities", {"capabilities": [capability]})
     # The default bandwidth, 128 MiB/s, is meant for a network that others use.
@@ -89,7 +89,7 @@ async def _configure_save(guest: Guest, *, stop_between: bool) -> None:
     await guest.execute("migrate-set-parameters", speed)
 
 
-async def _wait_for_status(
+async def _wait_for_memory_save_status(
     guest: Guest, status: str, running: bool, progress: Progress | None
 ) -> None:
     while True:
@@ -121,7 +121,7 @@ async def load(guest: Guest, driver: PoolDriver, name: str, failure: Callable[[]
         with await driver.open_file(name) as file:
             async with memory_file.copying(guest, FD_NAME, memory_file.from_file, file) as copy:
                 await guest.execute("migrate-incoming", {"uri": f"fd:{FD_NAME}"})
-                await _wait_until_loaded(guest)
+                await _wait_until_memory_loaded(guest)
         await guest.execute("cont", within=IO_TIMEOUT_SECONDS)
     except VmError as exc:
         with trio.move_on_after(1):
@@ -133,21 +133,21 @@ async def load(guest: Guest, driver: PoolDriver, name: str, failure: Callable[[]
                 remedy="check the pool's disk",
             ) from exc
         if guest.ended.is_set():
-            raise _restore_error(guest, await trio.to_thread.run_sync(failure)) from exc
+            raise _memory_restore_error(guest, await trio.to_thread.run_sync(failure)) from exc
         raise
 
 
-async def _wait_until_loaded(guest: Guest) -> None:
+async def _wait_until_memory_loaded(guest: Guest) -> None:
     while True:
         found = await guest.execute("query-migrate", within=STALL_SECONDS)
         if found.get("status") == "completed":
             return
         if found.get("status") == "failed":
-            raise _restore_error(guest, found.get("error-desc", ""))
+            raise _memory_restore_error(guest, found.get("error-desc", ""))
         await trio.sleep(POLL_SECONDS / 5)
 
 
-def _restore_error(guest: Guest, why: str) -> VmUnavailableError:
+def _memory_restore_error(guest: Guest, why: str) -> VmUnavailableError:
     return VmUnavailableError(
         f"QEMU cannot restore the saved memory of {guest.name}",
         why=why,

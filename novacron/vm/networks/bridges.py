@@ -9,7 +9,7 @@ import trio
 from novacron.config.schema import VmSettings
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.networks import tap
-from novacron.vm.networks.client import NetworkService
+from novacron.vm.networks.client import NetworkServiceClient
 
 
 def check_bridge(bridge: str, allowed: tuple[str, ...]) -> None:
@@ -30,7 +30,7 @@ class Bridges:
     def __init__(self, settings: VmSettings) -> None:
         self._allowed = settings.bridges
         path = settings.network_service
-        self._service = NetworkService(Path(path)) if path else None
+        self._service = NetworkServiceClient(Path(path)) if path else None
 
     async def open_tap(self, bridge: str) -> int:
         """Create a tap on *bridge*; the caller closes the returned descriptor. Raises VmError."""

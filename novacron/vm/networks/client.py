@@ -16,13 +16,13 @@ from novacron.vm.errors import VmUnavailableError
 from novacron.vm.networks import messages
 from novacron.vm.networks.messages import UNIT, OpenTap, Ping, Request, Status
 
-RESTART_SECONDS = 5.0
+RESTART_WAIT_SECONDS = 5.0
 """How long to wait for an absent service, which may be starting."""
-RESPONSE_SECONDS = 30.0
+RESPONSE_TIMEOUT_SECONDS = 30.0
 RETRY_SECONDS = 0.1
 
 
-class NetworkService:
+class NetworkServiceClient:
     """A network service client. Methods raise VmUnavailableError or VmInvalidError."""
 
     def __init__(self, path: Path) -> None:
@@ -30,12 +30,12 @@ class NetworkService:
 
     async def ping(self) -> Status:
         """Return the network service's version and allowed bridges."""
-        result, _ = await self._request(Ping())
+        result, _ = await self._request_with_retry(Ping())
         return Status._read(result)
 
     async def open_tap(self, bridge: str) -> int:
         """Create a tap on *bridge* and return its descriptor for the caller to close."""
-        _, descriptors = await self._request(OpenTap(bridge))
+        _, descriptors = await self._request_with_retry(OpenTap(bridge))
         if not descriptors:
             raise VmUnavailableError(
                 f"cannot connect a VM to {bridge}",
@@ -44,12 +44,12 @@ class NetworkService:
             )
         return descriptors[0]
 
-    async def _request(self, request: Request) -> tuple[dict[str, Any], list[int]]:
-        deadline = trio.current_time() + RESTART_SECONDS
-        with trio.move_on_after(RESPONSE_SECONDS):
+    async def _request_with_retry(self, request: Request) -> tuple[dict[str, Any], list[int]]:
+        deadline = trio.current_time() + RESTART_WAIT_SECONDS
+        with trio.move_on_after(RESPONSE_TIMEOUT_SECONDS):
             while True:
                 try:
-                    return await self._exchange(request)
+                    return await self._send_request_once(request)
                 except (FileNotFoundError, ConnectionError, BlockingIOError) as exc:
                     # Retrying is safe: the kernel deletes a tap that was never received.
                     if trio.current_time() >= deadline:
@@ -57,18 +57,18 @@ class NetworkService:
                 except (OSError, ValueError) as exc:
                     raise self._unreachable_error(str(exc)) from exc
                 await trio.sleep(RETRY_SECONDS)
-        raise self._unreachable_error(f"no response within {RESPONSE_SECONDS:g} s")
+        raise self._unreachable_error(f"no response within {RESPONSE_TIMEOUT_SECONDS:g} s")
 
-    async def _exchange(self, request: Request) -> tuple[dict[str, Any], list[int]]:
+    async def _send_request_once(self, request: Request) -> tuple[dict[str, Any], list[int]]:
         with await connect_socket(self._path, socket.SOCK_SEQPACKET) as connection:
             # A service that rejects this user closes without reading. The kernel reports the reset
             # once, and then delivers the error response.
             with contextlib.suppress(ConnectionError):
                 await connection.send(messages.encode_request(request))
             try:
-                packet, descriptors = await _receive(connection)
+                packet, descriptors = await _receive_packet_and_fds(connection)
             except ConnectionResetError:
-                packet, descriptors = await _receive(connection)
+                packet, descriptors = await _receive_packet_and_fds(connection)
         try:
             if not packet:
                 raise ConnectionResetError("the service closed the connection")
@@ -88,7 +88,7 @@ class NetworkService:
         )
 
 
-async def _receive(connection: trio.socket.SocketType) -> tuple[bytes, list[int]]:
+async def _receive_packet_and_fds(connection: trio.socket.SocketType) -> tuple[bytes, list[int]]:
     descriptors = array.array("i")
     packet, control, _, _ = await connection.recvmsg(
         messages.MAX_MESSAGE_BYTES,

@@ -53,10 +53,12 @@ def decode_request(packet: bytes) -> Request:
         fields = None
     if isinstance(fields, dict):
         kind = fields.pop("kind", None)
-        given = {name: type(value) for name, value in fields.items()}
+        field_types = {name: type(value) for name, value in fields.items()}
         for record in get_args(Request):
             types = get_type_hints(record)
-            if record.kind == kind and given == {name: types[name] for name in record._fields}:
+            if record.kind == kind and field_types == {
+                name: types[name] for name in record._fields
+            }:
                 request: Request = record(**fields)
                 return request
     raise VmUnavailableError(
@@ -66,11 +68,11 @@ def decode_request(packet: bytes) -> Request:
     )
 
 
-def encode_result(result: dict[str, Any]) -> bytes:
+def encode_success_response(result: dict[str, Any]) -> bytes:
     return json.dumps({"result": result}).encode()
 
 
-def encode_error(error: NovaCronError) -> bytes:
+def encode_error_response(error: NovaCronError) -> bytes:
     names = ("code", "what", "why", "remedy", "key")
     return json.dumps({"error": {name: getattr(error, name) for name in names}}).encode()
 

@@ -43,13 +43,13 @@ def respond(request: Request, node_arguments: Sequence[str]) -> tuple[dict[str, 
             return Status(__version__, allowed)._asdict(), []
         case OpenTap(bridge=bridge):
             if bridge not in allowed:
-                raise _not_allowed_error(bridge[:64], allowed)
+                raise _bridge_not_allowed_error(bridge[:64], allowed)
             descriptor = tap.open_tap(bridge)
             log.info("created a tap on %s", bridge)
             return {}, [descriptor]
 
 
-def _not_allowed_error(bridge: str, allowed: Sequence[str]) -> VmInvalidError:
+def _bridge_not_allowed_error(bridge: str, allowed: Sequence[str]) -> VmInvalidError:
     return VmInvalidError(
         f"cannot connect a VM to {bridge}",
         why="the network service allows " + (", ".join(allowed) or "no bridge"),
@@ -79,23 +79,25 @@ def _serve_one(connection: socket.socket, allowed_uid: int, node_arguments: Sequ
         result, descriptors = respond(request, node_arguments)
     except NovaCronError as exc:
         log.warning("%r", str(exc))
-        connection.send(messages.encode_error(exc))
+        connection.send(messages.encode_error_response(exc))
         return
     try:
-        socket.send_fds(connection, [messages.encode_result(result)], descriptors)
+        socket.send_fds(connection, [messages.encode_success_response(result)], descriptors)
     finally:
         for descriptor in descriptors:
             os.close(descriptor)
 
 
-def serve(listener: socket.socket, allowed_uid: int, node_arguments: Sequence[str]) -> NoReturn:
+def serve_requests_forever(
+    listener: socket.socket, allowed_uid: int, node_arguments: Sequence[str]
+) -> NoReturn:
     while True:
         connection, _ = listener.accept()
         with connection, contextlib.suppress(OSError):
             _serve_one(connection, allowed_uid, node_arguments)
 
 
-def _listen(path: Path) -> socket.socket:
+def _listen_on_unix_socket(path: Path) -> socket.socket:
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     if path.is_socket():
         path.unlink()
@@ -129,11 +131,11 @@ def main() -> int:
     except KeyError:
         parser.error(f"user {args.allow} does not exist")
     try:
-        listener = _listen(args.socket)
+        listener = _listen_on_unix_socket(args.socket)
     except OSError as exc:
         log.error("cannot listen on %s: %s", args.socket, exc.strerror or exc)
         return exits.FAILED
-    serve(listener, allowed_uid, args.node_arguments)
+    serve_requests_forever(listener, allowed_uid, args.node_arguments)
 
 
 if __name__ == "__main__":

@@ -49,10 +49,10 @@ def open_tap(bridge: str) -> int:
     check_exists(bridge)
     descriptor, name = _create_tap()
     try:
-        _attach_to_bridge(name, bridge.encode())
+        _attach_tap_to_bridge(name, bridge.encode())
     except OSError as exc:
         os.close(descriptor)
-        raise _attach_error(bridge, exc) from exc
+        raise _bridge_attach_error(bridge, exc) from exc
     return descriptor
 
 
@@ -81,11 +81,11 @@ def _create_tap() -> tuple[int, bytes]:
         ) from exc
 
 
-def _attach_to_bridge(tap: bytes, bridge: bytes) -> None:
+def _attach_tap_to_bridge(tap: bytes, bridge: bytes) -> None:
     # These ioctls work on any socket family, and the service's unit allows only AF_UNIX.
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as control:
 
-        def mac_of_bridge() -> bytes:
+        def read_bridge_mac() -> bytes:
             found = fcntl.ioctl(control, _SIOCGIFHWADDR, _MAC.pack(bridge, 0, b""))
             return bytes(_MAC.unpack(found)[2])
 
@@ -94,18 +94,18 @@ def _attach_to_bridge(tap: bytes, bridge: bytes) -> None:
         _, mtu = _NUMBER.unpack(fcntl.ioctl(control, _SIOCGIFMTU, _NUMBER.pack(bridge, 0)))
         fcntl.ioctl(control, _SIOCSIFMTU, _NUMBER.pack(tap, mtu))
         fcntl.ioctl(control, _SIOCSIFHWADDR, _MAC.pack(tap, _ARPHRD_ETHER, b"\xfe" + os.urandom(5)))
-        before = mac_of_bridge()
+        before = read_bridge_mac()
         fcntl.ioctl(
             control, _SIOCBRADDIF, _NUMBER.pack(bridge, socket.if_nametoindex(tap.decode()))
         )
         # A bridge without an uplink would still take the tap's address, and change it whenever that VM
         # stops: the other guests would lose the host until their ARP entries expire.
-        if any(before) and mac_of_bridge() != before:
+        if any(before) and read_bridge_mac() != before:
             fcntl.ioctl(control, _SIOCSIFHWADDR, _MAC.pack(bridge, _ARPHRD_ETHER, before))
         fcntl.ioctl(control, _SIOCSIFFLAGS, _FLAGS.pack(tap, _IFF_UP | _IFF_MULTICAST))
 
 
-def _attach_error(bridge: str, exc: OSError) -> VmError:
+def _bridge_attach_error(bridge: str, exc: OSError) -> VmError:
     if exc.errno == errno.EOPNOTSUPP:
         return VmInvalidError(
             f"cannot connect a VM to {bridge}",

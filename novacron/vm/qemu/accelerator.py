@@ -36,7 +36,7 @@ async def probe(configured: str, launcher: Launcher) -> Accelerator:
         return Accelerator(configured, f"vm.accelerator is {configured}")
     # Not access(2): the device policy of the node's unit denies it even for a device that exists.
     if not await trio.Path(KVM_DEVICE).exists():
-        return _use_tcg(
+        return _fall_back_to_emulation(
             f"{KVM_DEVICE} does not exist. Enable virtualization in this host's firmware, or nested "
             "virtualization if the host is itself a VM"
         )
@@ -44,9 +44,9 @@ async def probe(configured: str, launcher: Launcher) -> Accelerator:
         with trio.fail_after(PROBE_TIMEOUT_SECONDS):
             output = await launcher.run_and_capture(str(PROGRAM), "kvm")
     except trio.TooSlowError:
-        return _use_tcg(f"the KVM test timed out after {PROBE_TIMEOUT_SECONDS:g} s")
+        return _fall_back_to_emulation(f"the KVM test timed out after {PROBE_TIMEOUT_SECONDS:g} s")
     except VmError as exc:
-        return _use_tcg(f"KVM could not be tested: {exc}")
+        return _fall_back_to_emulation(f"KVM could not be tested: {exc}")
     return parse_probe_output(output)
 
 
@@ -54,22 +54,24 @@ def parse_probe_output(output: str) -> Accelerator:
     """Choose the accelerator from the KVM probe's output line."""
     step, _, result = output.strip().partition(": ")
     if step == "microseconds" and result.isdecimal():
-        taken = int(result)
-        if taken <= MAX_PROBE_MICROSECONDS:
-            return Accelerator("kvm", f"KVM ran a short test in {taken / 1000:.2f} ms")
-        return _use_tcg(
-            f"KVM is itself emulated and too slow: a 0.1 ms test took {taken / 1000:.0f} ms"
+        microseconds = int(result)
+        if microseconds <= MAX_PROBE_MICROSECONDS:
+            return Accelerator("kvm", f"KVM ran a short test in {microseconds / 1000:.2f} ms")
+        return _fall_back_to_emulation(
+            f"KVM is itself emulated and too slow: a 0.1 ms test took {microseconds / 1000:.0f} ms"
         )
     if step == "open" and result in ("Permission denied", "Operation not permitted"):
-        return _use_tcg(_permission_hint())
-    return _use_tcg(f"KVM does not work on this host ({output.strip() or 'no output'})")
+        return _fall_back_to_emulation(_kvm_permission_advice())
+    return _fall_back_to_emulation(
+        f"KVM does not work on this host ({output.strip() or 'no output'})"
+    )
 
 
-def _use_tcg(why: str) -> Accelerator:
+def _fall_back_to_emulation(why: str) -> Accelerator:
     return Accelerator("tcg", why)
 
 
-def _permission_hint() -> str:
+def _kvm_permission_advice() -> str:
     status = os.stat(KVM_DEVICE)
     try:
         group = grp.getgrgid(status.st_gid).gr_name

@@ -30,26 +30,26 @@ class QemuGroup(Record):
 
         Raises VmUnavailableError: a parent outside the data directory denies access.
         """
-        for above in reversed(Path(path).parents):
-            self._allow_traverse(above)
+        for parent in reversed(Path(path).parents):
+            self._grant_directory_traversal(parent)
         if not write:
             return
         # Setgid gives later files, such as overlays, to the group. The node's own group gets them
         # anyway, and systemd may forbid the bit.
         inherited = 0 if self.id == os.getegid() else stat.S_ISGID
         for directory, _, files in os.walk(path):
-            self._allow_write(directory, 0o070 | inherited)
+            self._grant_write_permission(directory, 0o070 | inherited)
             for file in files:
-                self._allow_write(os.path.join(directory, file), 0o060)
+                self._grant_write_permission(os.path.join(directory, file), 0o060)
         if not os.path.isdir(path):
-            self._allow_write(path, 0o060)
+            self._grant_write_permission(path, 0o060)
 
-    def can_traverse(self, directory: Path) -> bool:
+    def can_traverse_directory(self, directory: Path) -> bool:
         status = directory.stat()
         return bool(status.st_mode & (0o010 if status.st_gid == self.id else 0o001))
 
-    def _allow_traverse(self, directory: Path) -> None:
-        if self.can_traverse(directory):
+    def _grant_directory_traversal(self, directory: Path) -> None:
+        if self.can_traverse_directory(directory):
             return
         if not directory.is_relative_to(self.data):
             raise VmUnavailableError(
@@ -66,7 +66,7 @@ class QemuGroup(Record):
         else:  # Preserve the other group's permissions.
             directory.chmod(mode | 0o001)
 
-    def _allow_write(self, path: str, rights: int) -> None:
+    def _grant_write_permission(self, path: str, rights: int) -> None:
         status = os.lstat(path)
         # Leave devices and links alone; QEMU already owns the files that it created.
         if status.st_uid != os.geteuid() or not (
@@ -92,7 +92,7 @@ def choose_qemu_user(settings: VmSettings, data: Path) -> str | None:
         except KeyError:
             continue
         # Do not open up a home directory; QEMU is still sandboxed as the node's user.
-        if settings.user or all(group.can_traverse(above) for above in data.parents):
+        if settings.user or all(group.can_traverse_directory(parent) for parent in data.parents):
             return name
         return None
     if settings.user:

@@ -53,12 +53,12 @@ class Invocation(Record):
     """Whether the guest stays paused, as when only its disks are needed."""
 
 
-def memory_bytes(machine: Vm, accelerator: str, version: tuple[int, int]) -> int:
+def memory_bytes(vm: Vm, accelerator: str, version: tuple[int, int]) -> int:
     """Return the RAM size to give QEMU, padded where needed for a migration bug.
 
     Under TCG, QEMU before 9.0 loses writes in a migration if the size is a multiple of 256 KiB.
     """
-    whole = machine.memory_bytes // MIB * MIB
+    whole = vm.memory_bytes // MIB * MIB
     return whole + TCG_PADDING_BYTES if accelerator == "tcg" and version < (9, 0) else whole
 
 
@@ -84,7 +84,7 @@ def command_line(vm: Vm, qemu: Invocation, devices: DeviceOptions) -> list[str]:
         ("sandbox", SANDBOX),
         ("rtc", "base=utc,driftfix=slew"),
         ("display", "none"),
-        *_panic_action(qemu.version),
+        *_exit_on_guest_panic_options(qemu.version),
         *_monitor_options(MONITOR, "control"),
         *_monitor_options(OPERATORS_MONITOR, "readline"),
         *devices.options,
@@ -99,16 +99,16 @@ def command_line(vm: Vm, qemu: Invocation, devices: DeviceOptions) -> list[str]:
     return line
 
 
-def _physical_address_bits(machine: Vm) -> str:
+def _physical_address_bits(vm: Vm) -> str:
     """Return ``phys-bits`` for a very large guest, from its RAM size alone so all hosts agree."""
-    if machine.memory_bytes <= LARGEST_40_BIT_GUEST_BYTES:
+    if vm.memory_bytes <= LARGEST_40_BIT_GUEST_BYTES:
         return ""
     # On an AMD vCPU the memory begins at 1 TiB. PCI devices are mapped above it.
-    highest_address = 1024 * GIB + machine.memory_bytes + 64 * GIB
+    highest_address = 1024 * GIB + vm.memory_bytes + 64 * GIB
     return f",phys-bits={highest_address.bit_length()}"
 
 
-def _panic_action(version: tuple[int, int]) -> Sequence[tuple[str, str]]:
+def _exit_on_guest_panic_options(version: tuple[int, int]) -> Sequence[tuple[str, str]]:
     # A guest kernel panic then counts as a failure for the restart policy.
     return [("action", "panic=exit-failure")] if version >= (7, 1) else []
 
@@ -121,9 +121,9 @@ def _monitor_options(name: str, mode: str) -> Sequence[tuple[str, str]]:
     ]
 
 
-def as_key_values(value: Mapping[str, Any]) -> str:
+def encode_qemu_key_values(value: Mapping[str, Any]) -> str:
     return ",".join(f"{key}={str(item).replace(',', ',,')}" for key, item in value.items())
 
 
-def as_json(value: Mapping[str, Any]) -> str:
+def encode_compact_json(value: Mapping[str, Any]) -> str:
     return json.dumps(value, separators=(",", ":"))

@@ -23,7 +23,7 @@ def normalize_model(text: str, known: Collection[str]) -> str:
     spellings = {one.lower(): one for one in known}
     if name.lower() not in spellings:
         close = [spellings[one] for one in difflib.get_close_matches(name.lower(), spellings)]
-        raise invalid_model(
+        raise invalid_cpu_model_error(
             text,
             f"QEMU has no CPU model {name!r}" + (f"; similar: {', '.join(close)}" if close else ""),
         )
@@ -31,14 +31,14 @@ def normalize_model(text: str, known: Collection[str]) -> str:
     # QEMU takes a comma at the end.
     for option in filter(None, options):
         if not _OPTION.fullmatch(option):
-            raise invalid_model(text, f"{option!r} is not +FLAG, -FLAG or PROPERTY=VALUE")
+            raise invalid_cpu_model_error(text, f"{option!r} is not +FLAG, -FLAG or PROPERTY=VALUE")
         key, equals, value = option.partition("=")
         value = value.lower() if value.lower() in ("on", "off") else value
         parts.append(key.lower() + equals + value)
     return ",".join(parts)
 
 
-def invalid_model(text: str, why: str) -> VmInvalidError:
+def invalid_cpu_model_error(text: str, why: str) -> VmInvalidError:
     return VmInvalidError(
         f"cannot use the CPU model {text}",
         why=why,

@@ -17,8 +17,8 @@ import trio
 from novacron.component import JsonObject
 from novacron.vm.errors import VmError, VmUnavailableError
 from novacron.vm.qemu.command_line import CPU_MODEL, SANDBOX
-from novacron.vm.qemu.cpu_models import invalid_model
-from novacron.vm.qemu.features import GuestCpu, cpu_queries, read_cpu
+from novacron.vm.qemu.cpu_models import invalid_cpu_model_error
+from novacron.vm.qemu.features import GuestCpu, cpu_queries, parse_cpu_query_results
 from novacron.vm.qemu.installation import Qemu
 from novacron.vm.qemu.launcher import Launcher
 
@@ -61,7 +61,7 @@ class CpuProbe:
             if self._probed_qemu == qemu:
                 return
             try:
-                cpu = await self._run(qemu, accelerator, qemu.machine_type, "host")
+                cpu = await self._probe_model_in_qemu(qemu, accelerator, qemu.machine_type, "host")
             except CpuProbeError as exc:
                 if not self.problem:
                     log.warning("%s; new VMs get a CPU model without mitigation flags", exc)
@@ -75,15 +75,17 @@ class CpuProbe:
         Raises VmInvalidError if QEMU rejects the model, and CpuProbeError if the probe fails.
         """
         try:
-            return await self._run(qemu, accelerator, machine_type, model)
+            return await self._probe_model_in_qemu(qemu, accelerator, machine_type, model)
         except _QemuRefusedError as exc:
             if model == CPU_MODEL:
                 raise
             # QEMU's messages vary by version. The model is at fault if the default one starts.
-            await self._run(qemu, accelerator, machine_type, CPU_MODEL)
-            raise invalid_model(model, exc.why) from None
+            await self._probe_model_in_qemu(qemu, accelerator, machine_type, CPU_MODEL)
+            raise invalid_cpu_model_error(model, exc.why) from None
 
-    async def _run(self, qemu: Qemu, accelerator: str, machine_type: str, model: str) -> GuestCpu:
+    async def _probe_model_in_qemu(
+        self, qemu: Qemu, accelerator: str, machine_type: str, model: str
+    ) -> GuestCpu:
         argv = [qemu.path, "-S", "-nodefaults", "-no-user-config", "-display", "none", "-m", "16"]
         argv += ["-sandbox", SANDBOX, "-machine", machine_type, "-accel", accelerator]
         argv += ["-cpu", model, "-chardev", f"socket,id=qmp,fd={MONITOR_DESCRIPTOR}"]
@@ -99,8 +101,8 @@ class CpuProbe:
         try:
             results = _parse_replies(replies)
             if not results:
-                raise _QemuRefusedError(_error_text(output))
-            return read_cpu(results)
+                raise _QemuRefusedError(_summarize_qemu_errors(output))
+            return parse_cpu_query_results(results)
         except (AttributeError, KeyError, TypeError, ValueError) as exc:
             raise CpuProbeError(f"unexpected response: {exc}") from exc
 
@@ -110,7 +112,7 @@ class CpuProbe:
         """Run QEMU with *queries*; return its output and QMP replies, which fit the socket buffer."""
         commands = [
             {"execute": "qmp_capabilities"},
-            *({"execute": name, "arguments": given, "id": name} for name, given in queries),
+            *({"execute": name, "arguments": arguments, "id": name} for name, arguments in queries),
             {"execute": "quit"},
         ]
         ours, theirs = socket.socketpair(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
@@ -139,6 +141,6 @@ def _parse_replies(replies: bytes) -> list[Any]:
     return results
 
 
-def _error_text(output: str) -> str:
+def _summarize_qemu_errors(output: str) -> str:
     lines = [line.strip() for line in output.splitlines() if line and "warning:" not in line]
     return "; ".join(lines)[:300] or "QEMU exited without a message"

@@ -9,8 +9,8 @@ from pathlib import Path
 FILE_NAME = "qemu.log"
 RUN_MARK = "--- QEMU starts"
 TAIL_BYTES = 64 * 1024
-REASON_LINES = 4
-REASON_CHARACTERS = 800
+MAX_REASON_LINES = 4
+MAX_REASON_CHARACTERS = 800
 
 
 def mark_run(directory: Path) -> None:
@@ -33,4 +33,4 @@ def last_error(directory: Path) -> str:
     lines = lines[marks[-1] + 1 :] if marks else lines
     # The cause comes first; consequences and hints follow on lines of their own.
     errors = [line for line in lines if "warning: " not in line] or lines
-    return "; ".join(errors[-REASON_LINES:])[:REASON_CHARACTERS]
+    return "; ".join(errors[-MAX_REASON_LINES:])[:MAX_REASON_CHARACTERS]

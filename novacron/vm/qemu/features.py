@@ -34,7 +34,7 @@ class GuestCpu(Record):
 
 
 def cpu_queries(model: str, path: str) -> list[tuple[str, JsonObject]]:
-    """Return the QMP queries for :func:`read_cpu`, given the CPU *model* and a vCPU's *path*."""
+    """Return the QMP queries for :func:`parse_cpu_query_results`, given the CPU *model* and a vCPU's *path*."""
     # QEMU applies the flags of its -cpu to every CPU of that model, so the name alone is expanded. A static
     # expansion names the features of MSRs too, and unlike CPUID does not depend on the number of vCPUs.
     expansion = {"type": "static", "model": {"name": model.partition(",")[0] or CPU_MODEL}}
@@ -45,22 +45,29 @@ def cpu_queries(model: str, path: str) -> list[tuple[str, JsonObject]]:
     ]
 
 
-def read_cpu(results: Sequence[Any]) -> GuestCpu:
+def parse_cpu_query_results(results: Sequence[Any]) -> GuestCpu:
     expansion, vendor, unavailable, filtered = results
     # An expansion lists what the model asks for, whether or not the host has it.
-    asked = frozenset(name for name, value in expansion["model"]["props"].items() if value is True)
+    requested = frozenset(
+        name for name, value in expansion["model"]["props"].items() if value is True
+    )
     return GuestCpu(
-        vendor, asked.difference(unavailable), frozenset(unavailable), _cpuid_bits(filtered)
+        vendor,
+        requested.difference(unavailable),
+        frozenset(unavailable),
+        _parse_cpuid_feature_bits(filtered),
     )
 
 
 async def query_guest_cpu(guest: Guest, model: str) -> GuestCpu:
     """Query the CPU of a running VM that was started with *model*. Raises VmError."""
     path = (await guest.execute("query-cpus-fast"))[0]["qom-path"]
-    return read_cpu([await guest.execute(*query) for query in cpu_queries(model, path)])
+    return parse_cpu_query_results(
+        [await guest.execute(*query) for query in cpu_queries(model, path)]
+    )
 
 
-def _cpuid_bits(leaves: Iterable[Mapping[str, Any]]) -> frozenset[Feature]:
+def _parse_cpuid_feature_bits(leaves: Iterable[Mapping[str, Any]]) -> frozenset[Feature]:
     return frozenset(
         (leaf["cpuid-register"], leaf["cpuid-input-eax"], bit)
         for leaf in leaves
@@ -77,17 +84,17 @@ def check_cpu_compatible(name: str, source: GuestCpu, destination: GuestCpu) -> 
             why=f"the guest runs on {source.vendor}, and the destination has {destination.vendor}",
             remedy="migrate it with --offline",
         )
-    _check_missing(name, sorted(source.features - destination.features))
+    _raise_if_cpu_features_missing(name, sorted(source.features - destination.features))
 
 
 def check_features(name: str, lacking: Iterable[Feature]) -> None:
     """Raise VmUnavailableError if the destination is *lacking* any CPUID bits."""
-    _check_missing(
+    _raise_if_cpu_features_missing(
         name, [f"CPUID {leaf:#x} {register} bit {bit}" for register, leaf, bit in sorted(lacking)]
     )
 
 
-def _check_missing(name: str, missing: Sequence[str]) -> None:
+def _raise_if_cpu_features_missing(name: str, missing: Sequence[str]) -> None:
     if missing:
         more = len(missing) - MAX_FEATURES_PER_MESSAGE
         raise VmUnavailableError(

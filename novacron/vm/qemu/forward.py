@@ -78,46 +78,46 @@ async def open_port(guest: Guest, port: int, addresses: list[str]) -> GuestConne
         except (OSError, trio.TooSlowError):
             continue
     if addresses:
-        raise _no_response_error(guest, port)
+        raise _guest_port_unreachable_error(guest, port)
     return GuestConnection(guest, await _connect_via_hostfwd(guest, port))
 
 
 async def _connect_via_hostfwd(guest: Guest, port: int) -> trio.SocketStream:
     """Connect to a guest port through a temporary host forward on loopback."""
-    entry = await _add_hostfwd(guest, port)
+    entry = await _add_loopback_port_forward(guest, port)
     try:
         stream = await trio.open_tcp_stream("127.0.0.1", entry)
     except OSError as exc:
-        raise _no_response_error(guest, port) from exc
+        raise _guest_port_unreachable_error(guest, port) from exc
     finally:
         with trio.CancelScope(shield=True):
-            await _run_hmp(guest, f"hostfwd_remove net0 tcp:127.0.0.1:{entry}")
+            await _run_human_monitor_command(guest, f"hostfwd_remove net0 tcp:127.0.0.1:{entry}")
     try:
         # QEMU accepts the connection before the guest does, so poll its connection table.
         with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
-            while (state := await _connection_state(guest, entry, port)) != "ESTABLISHED":
+            while (state := await _forwarded_tcp_state(guest, entry, port)) != "ESTABLISHED":
                 if state is None:
-                    raise _no_response_error(guest, port)
+                    raise _guest_port_unreachable_error(guest, port)
                 await trio.sleep(POLL_SECONDS)
     except trio.TooSlowError:
         await stream.aclose()
-        raise _no_response_error(guest, port) from None
+        raise _guest_port_unreachable_error(guest, port) from None
     except BaseException:
         stream.socket.close()
         raise
     return stream
 
 
-async def _add_hostfwd(guest: Guest, port: int) -> int:
+async def _add_loopback_port_forward(guest: Guest, port: int) -> int:
     before = {line[2] for line in await _usernet_table(guest) if line[0] == "HOST_FORWARD"}
-    await _run_hmp(guest, f"hostfwd_add net0 tcp:127.0.0.1:0-:{port}")
+    await _run_human_monitor_command(guest, f"hostfwd_add net0 tcp:127.0.0.1:0-:{port}")
     for state, _, entry, _, target in await _usernet_table(guest):
         if state == "HOST_FORWARD" and int(target) == port and entry not in before:
             return int(entry)
-    raise _no_response_error(guest, port)
+    raise _guest_port_unreachable_error(guest, port)
 
 
-async def _connection_state(guest: Guest, entry: int, port: int) -> str | None:
+async def _forwarded_tcp_state(guest: Guest, entry: int, port: int) -> str | None:
     for state, _, source, _, target in await _usernet_table(guest):
         if (int(source), int(target)) == (entry, port) and state != "HOST_FORWARD":
             return state
@@ -126,17 +126,17 @@ async def _connection_state(guest: Guest, entry: int, port: int) -> str | None:
 
 async def _usernet_table(guest: Guest) -> list[tuple[str, ...]]:
     """Return the TCP connections and port forwards of QEMU's user-mode network."""
-    return _LINE.findall(await _run_hmp(guest, "info usernet"))
+    return _LINE.findall(await _run_human_monitor_command(guest, "info usernet"))
 
 
-async def _run_hmp(guest: Guest, line: str) -> str:
-    answer: str = await guest.execute(
+async def _run_human_monitor_command(guest: Guest, line: str) -> str:
+    response: str = await guest.execute(
         "human-monitor-command", {"command-line": line}, wait_while_busy=False
     )
-    return answer
+    return response
 
 
-def _no_response_error(guest: Guest, port: int) -> VmUnresponsiveError:
+def _guest_port_unreachable_error(guest: Guest, port: int) -> VmUnresponsiveError:
     return VmUnresponsiveError(
         f"cannot connect to port {port} of {guest.name}",
         why="the guest is still booting, or nothing listens on that port",

@@ -26,7 +26,7 @@ THAW_TIMEOUT_SECONDS = 10.0
 RETRY_INTERVAL_SECONDS = 1.0
 
 
-class Freezer:
+class FilesystemFreezer:
     """Freezes and thaws one guest. :meth:`run` must be running for as long as its QEMU is."""
 
     def __init__(self, agent: GuestAgent, directory: Path, name: str) -> None:
@@ -42,7 +42,7 @@ class Freezer:
         # A frozen agent rejects most commands, so other callers, such as `vm exec`, wait.
         async with self._lock, self._agent.reserved() as agent:
             try:
-                yield await self._freeze(agent)
+                yield await self._freeze_via_agent(agent)
             finally:
                 with trio.CancelScope(shield=True):
                     if not await self._thaw(agent):
@@ -72,7 +72,7 @@ class Freezer:
                 remedy="resume the VM if it is paused, and try again; otherwise restart it",
             )
 
-    async def _freeze(self, agent: GuestAgent) -> bool:
+    async def _freeze_via_agent(self, agent: GuestAgent) -> bool:
         try:
             if await agent.call("guest-fsfreeze-status", STATUS_TIMEOUT_SECONDS) == "frozen":
                 # Without a marker, another client froze the guest and decides when to thaw it.
@@ -92,14 +92,14 @@ class Freezer:
         """Thaw the guest; return whether confirmed. The agent is serial, so late freezes count."""
         try:
             if await self._marker.exists():
-                await _send_thaw(agent)
+                await _send_thaw_to_agent(agent)
                 await self._marker.unlink(missing_ok=True)
         except (VmError, OSError):
             return False
         return True
 
 
-async def _send_thaw(agent: GuestAgent) -> None:
+async def _send_thaw_to_agent(agent: GuestAgent) -> None:
     try:
         await agent.call("guest-fsfreeze-thaw", THAW_TIMEOUT_SECONDS)
     except VmUnresponsiveError:

@@ -21,10 +21,10 @@ from novacron.vm.qemu.activity import wait_while_active
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.command_line import AGENT, MONITOR
 from novacron.vm.qemu.forward import open_port
-from novacron.vm.qemu.freeze import Freezer
+from novacron.vm.qemu.freeze import FilesystemFreezer
 from novacron.vm.qemu.guest_agent import GuestAgent
 from novacron.vm.qemu.processes import Process, is_running, wait_for_exit
-from novacron.vm.qemu.qmp import Monitor, QmpError
+from novacron.vm.qemu.qmp import QmpError, QmpMonitor
 
 log = logging.getLogger("novacron.vm")
 
@@ -86,7 +86,7 @@ class Guest:
         self.process = process
         self.directory = directory
         self.agent = GuestAgent(directory / AGENT, name)
-        self.freezer = Freezer(self.agent, directory, name)
+        self.freezer = FilesystemFreezer(self.agent, directory, name)
         self.state = "starting"
         self.why = ""
         self.freeze_reason = ""
@@ -122,14 +122,14 @@ class Guest:
         self._on_change = on_change
         self._kill = kill
         self._memory_bytes = memory_bytes
-        self._monitor: Monitor | None = None
+        self._monitor: QmpMonitor | None = None
         self._connected = trio.Event()
         self.next_event = trio.Event()  # set by the next QMP event, and then replaced
 
     async def supervise(self) -> None:
         """Maintain the QMP connection until the QEMU process exits."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._reconnect_loop)
+            nursery.start_soon(self._reconnect_qmp_loop)
             nursery.start_soon(self._sync_clock_loop)
             nursery.start_soon(self.freezer.run)
             await wait_for_exit(self.process.pid, self.process.started)
@@ -138,31 +138,31 @@ class Guest:
             self._monitor.close()
         self.ended.set()
 
-    async def _reconnect_loop(self) -> None:
-        pause = RECONNECT_SECONDS
+    async def _reconnect_qmp_loop(self) -> None:
+        backoff_seconds = RECONNECT_SECONDS
         while True:
             try:
-                monitor = await Monitor.open(
-                    self.directory / MONITOR, self._handle_event, HEARTBEAT_TIMEOUT_SECONDS
+                monitor = await QmpMonitor.open(
+                    self.directory / MONITOR, self._handle_qmp_event, HEARTBEAT_TIMEOUT_SECONDS
                 )
             except OSError:
                 # The socket is missing, but the process is still alive.
-                if pause > 1.0:
-                    self._set_state("unresponsive", "the QMP socket is unreachable")
+                if backoff_seconds > 1.0:
+                    self._set_state_and_notify("unresponsive", "the QMP socket is unreachable")
             except VmUnresponsiveError as exc:
-                self._set_state("unresponsive", exc.why)
+                self._set_state_and_notify("unresponsive", exc.why)
             else:
                 try:
                     await self._run_monitor(monitor)
-                    pause = RECONNECT_SECONDS
+                    backoff_seconds = RECONNECT_SECONDS
                 except Exception:
                     # A guest that has taken over its QEMU can send anything.
                     why = "QEMU sent an invalid QMP response"
                     if self.why != why:
                         log.exception("cannot use the VM's QMP monitor", extra={"vm": self.name})
-                    self._set_state("unresponsive", why)
-            await trio.sleep(pause)
-            pause = min(2.0, pause * 2)
+                    self._set_state_and_notify("unresponsive", why)
+            await trio.sleep(backoff_seconds)
+            backoff_seconds = min(2.0, backoff_seconds * 2)
 
     async def _sync_clock_loop(self) -> None:
         """Set the guest's clock through its agent after each pause, since it stops with the vCPUs."""
@@ -177,12 +177,12 @@ class Guest:
                     await self._clock_behind.wait()
                     break
 
-    async def _run_monitor(self, monitor: Monitor) -> None:
+    async def _run_monitor(self, monitor: QmpMonitor) -> None:
         """Use one QMP connection until it closes: receive events and poll the VM's status."""
         async with trio.open_nursery() as nursery:
 
             @nursery.start_soon
-            async def listen() -> None:
+            async def listen_until_qmp_closes() -> None:
                 await monitor.listen()
                 nursery.cancel_scope.cancel()
 
@@ -192,40 +192,40 @@ class Guest:
                     self._monitor = monitor
                     await self.refresh_disks()
                 except VmError as exc:
-                    self._set_state("unresponsive", exc.why or exc.what)
+                    self._set_state_and_notify("unresponsive", exc.why or exc.what)
                     return
-                await self._poll_status(monitor)
+                await self._poll_qemu_run_state(monitor)
                 self._connected.set()
                 while True:
                     await trio.sleep(HEARTBEAT_SECONDS)
-                    await self._poll_status(monitor)
+                    await self._poll_qemu_run_state(monitor)
             finally:
                 self._monitor = None
                 monitor.close()
 
-    async def _verify_uuid(self, monitor: Monitor) -> None:
+    async def _verify_uuid(self, monitor: QmpMonitor) -> None:
         """Check that the monitor belongs to this VM; the socket may have been reused."""
         found = await monitor.execute("query-uuid")
         if found["UUID"] != self.id:
             raise VmError(f"the QMP socket of {self.name} belongs to another VM, {found['UUID']}")
 
-    async def _poll_status(self, monitor: Monitor) -> None:
+    async def _poll_qemu_run_state(self, monitor: QmpMonitor) -> None:
         try:
             status = await monitor.execute("query-status", within=HEARTBEAT_TIMEOUT_SECONDS)
             if status["status"] == "io-error" and self.full_disk is None:
-                self.full_disk = await self._find_full_disk(monitor)
+                self.full_disk = await self._find_disk_out_of_space(monitor)
                 self.full_since = trio.current_time()
         except VmUnresponsiveError as exc:
             if not monitor.closed:
-                self._set_state("unresponsive", exc.why)
+                self._set_state_and_notify("unresponsive", exc.why)
             return
-        self._apply_status(status["status"])
+        self._set_state_from_qemu_status(status["status"])
         if self._status == "internal-error":
             self.internal_error = True
             with contextlib.suppress(VmError):
                 await self.terminate()
 
-    def _apply_status(self, status: str) -> None:
+    def _set_state_from_qemu_status(self, status: str) -> None:
         self._status = status
         if status == "running":
             self.full_disk = None
@@ -240,9 +240,9 @@ class Guest:
             why = "the guest suspended itself"
         elif status == "internal-error":
             why = "KVM reported an internal error"
-        self._set_state(_STATES.get(status, "paused"), why)
+        self._set_state_and_notify(_STATES.get(status, "paused"), why)
 
-    async def _find_full_disk(self, monitor: Monitor) -> str | None:
+    async def _find_disk_out_of_space(self, monitor: QmpMonitor) -> str | None:
         for block in await monitor.execute("query-block"):
             if block.get("io-status") == "nospace":
                 return _disk_name(block)
@@ -257,32 +257,32 @@ class Guest:
             if "node-name" in block
         }
 
-    def _handle_event(self, name: str, data: JsonObject) -> None:
+    def _handle_qmp_event(self, name: str, data: JsonObject) -> None:
         match name:
             case "STOP" | "RESUME" if self._reactivating:
                 pass
             case "STOP":
                 self.stopped_at = trio.current_time()
                 if self.full_disk is None:
-                    self._set_state("paused", "")
+                    self._set_state_and_notify("paused", "")
             case "RESUME":
                 self.resumed_at = trio.current_time()
                 # Without a STOP before it, the guest was restored or has migrated here.
                 if not self.stopped_at or self.resumed_at - self.stopped_at >= LONG_PAUSE_SECONDS:
                     self._clock_behind.set()
-                self._apply_status("running")
+                self._set_state_from_qemu_status("running")
             case "SUSPEND":
-                self._apply_status("suspended")
+                self._set_state_from_qemu_status("suspended")
             case "WAKEUP":
                 self._clock_behind.set()
-                self._apply_status("running")
+                self._set_state_from_qemu_status("running")
             case "BLOCK_IO_ERROR" if data.get("action") == "stop" and data.get("nospace"):
                 self.full_disk = self._disks.get(str(data.get("node-name")), "a disk")
                 self.full_since = trio.current_time()
-                self._apply_status("io-error")
+                self._set_state_from_qemu_status("io-error")
             case "SHUTDOWN":
                 self.shut_down = bool(data.get("guest")) and data.get("reason") != "guest-panic"
-                self._set_state("stopping", "")
+                self._set_state_and_notify("stopping", "")
             case "GUEST_PANICKED":
                 self.panicked = True
         self.next_event.set()
@@ -291,9 +291,9 @@ class Guest:
     def set_frozen(self, why: str) -> None:
         """Record why the watchdog has frozen the VM's process; empty means it was resumed."""
         self.freeze_reason = why
-        self._apply_status(self._status)
+        self._set_state_from_qemu_status(self._status)
 
-    def _set_state(self, state: str, why: str) -> None:
+    def _set_state_and_notify(self, state: str, why: str) -> None:
         if self.freeze_reason:
             state, why = "paused", self.freeze_reason
         if (state, why) != (self.state, self.why):
@@ -311,24 +311,24 @@ class Guest:
         ticks = os.sysconf("SC_CLK_TCK")
         return time.clock_gettime(time.CLOCK_BOOTTIME) - self.process.started / ticks
 
-    async def wait_connected(self, within: float) -> None:
+    async def wait_connected(self, timeout_seconds: float) -> None:
         """Wait until the monitor responds or QEMU exits. Raises VmUnresponsiveError on timeout."""
-        with trio.move_on_after(within):
+        with trio.move_on_after(timeout_seconds):
             async with trio.open_nursery() as nursery:
                 for event in (self._connected, self.ended):
-                    nursery.start_soon(_cancel_after, event, nursery.cancel_scope)
+                    nursery.start_soon(_cancel_scope_on_event, event, nursery.cancel_scope)
             return
         raise VmUnresponsiveError(
-            f"QEMU of {self.name} is not responding", why=f"timed out after {within:g} s"
+            f"QEMU of {self.name} is not responding", why=f"timed out after {timeout_seconds:g} s"
         )
 
     async def wait_started(self, stall_seconds: float) -> None:
         """Wait for a new QEMU's monitor, extending the timeout while it makes progress."""
-        longest = scaled_seconds(MAX_START_SECONDS, self._memory_bytes)
+        max_seconds = scaled_seconds(MAX_START_SECONDS, self._memory_bytes)
         began = trio.current_time()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_cancel_after, self.ended, nursery.cancel_scope)
-            await wait_while_active(self._connected, self.process.pid, stall_seconds, longest)
+            nursery.start_soon(_cancel_scope_on_event, self.ended, nursery.cancel_scope)
+            await wait_while_active(self._connected, self.process.pid, stall_seconds, max_seconds)
             nursery.cancel_scope.cancel()
         if not (self._connected.is_set() or self.ended.is_set()):
             raise VmUnresponsiveError(
@@ -345,7 +345,7 @@ class Guest:
         wait_while_busy: bool = True,
         **options: Any,
     ) -> Any:
-        """Run a QMP command (:meth:`Monitor.execute`), by default waiting while QEMU is busy."""
+        """Run a QMP command (:meth:`QmpMonitor.execute`), by default waiting while QEMU is busy."""
         if self._monitor is None:
             raise VmUnresponsiveError(
                 f"cannot reach QEMU of {self.name}",
@@ -375,23 +375,23 @@ class Guest:
         """Pause the VM's vCPUs."""
         await self.execute("stop")
         if self._status != "suspended":
-            self._set_state("paused", "")
+            self._set_state_and_notify("paused", "")
 
     async def resume(self) -> None:
         """Resume a paused VM, or wake a suspended one. Raises VmConflictError if QEMU refuses."""
         try:
-            before = await self._query_status()
+            before = await self._query_qemu_run_state()
             await self.execute("cont")
             # From QEMU 9.0 on, a guest can be paused while it is suspended.
-            if await self._query_status() == "suspended":
+            if await self._query_qemu_run_state() == "suspended":
                 await self.execute("system_wakeup")
-                self._apply_status("running")
+                self._set_state_from_qemu_status("running")
         except QmpError as exc:
             raise VmConflictError(f"cannot resume {self.name}", why=exc.text) from exc
         if before != "running":
             self._clock_behind.set()
 
-    async def reactivate_disks(self, within: float) -> None:
+    async def reactivate_disks(self, timeout_seconds: float) -> None:
         """Make QEMU reacquire the disks that it released on saving memory; the VM stays paused.
 
         Only ``cont`` does that, and permits another migration. ``stop`` is already in QEMU's socket
@@ -399,12 +399,14 @@ class Guest:
         """
         self._reactivating = True
         try:
-            await self.execute("cont", followed_by="stop", within=within)
-            self._apply_status((await self.execute("query-status", within=within))["status"])
+            await self.execute("cont", followed_by="stop", within=timeout_seconds)
+            self._set_state_from_qemu_status(
+                (await self.execute("query-status", within=timeout_seconds))["status"]
+            )
         finally:
             self._reactivating = False
 
-    async def _query_status(self) -> str:
+    async def _query_qemu_run_state(self) -> str:
         return str((await self.execute("query-status"))["status"])
 
     async def request_shutdown(self) -> None:
@@ -422,14 +424,16 @@ class Guest:
         """
         if not self.freeze_reason:
             # A process stopped by a signal can neither flush nor exit.
-            await self._send_signal(signal.SIGCONT)
+            await self._signal_qemu_process(signal.SIGCONT)
         if self._monitor is not None and not self.freeze_reason:
             with contextlib.suppress(VmError):
                 await self.execute("quit", within=QUIT_GRACE_SECONDS, wait_while_busy=False)
-            longest = scaled_seconds(MAX_QUIT_SECONDS, self._memory_bytes)
-            if await wait_while_active(self.ended, self.process.pid, QUIT_GRACE_SECONDS, longest):
+            max_seconds = scaled_seconds(MAX_QUIT_SECONDS, self._memory_bytes)
+            if await wait_while_active(
+                self.ended, self.process.pid, QUIT_GRACE_SECONDS, max_seconds
+            ):
                 return
-        await self._send_signal(signal.SIGKILL)
+        await self._signal_qemu_process(signal.SIGKILL)
         with trio.move_on_after(scaled_seconds(KILL_GRACE_SECONDS, self._memory_bytes)):
             await self.ended.wait()
             return
@@ -441,9 +445,9 @@ class Guest:
 
     async def kill(self) -> None:
         """Send SIGKILL to QEMU, so that it cannot write anything more."""
-        await self._send_signal(signal.SIGKILL)
+        await self._signal_qemu_process(signal.SIGKILL)
 
-    async def _send_signal(self, number: signal.Signals) -> None:
+    async def _signal_qemu_process(self, number: signal.Signals) -> None:
         with contextlib.suppress(ProcessLookupError):
             descriptor = pidfd_open(self.process.pid)
             try:
@@ -464,6 +468,6 @@ def _disk_name(block: JsonObject) -> str:
     return found[1] if found else "a disk"
 
 
-async def _cancel_after(event: trio.Event, scope: trio.CancelScope) -> None:
+async def _cancel_scope_on_event(event: trio.Event, scope: trio.CancelScope) -> None:
     await event.wait()
     scope.cancel()

@@ -115,10 +115,10 @@ class GuestAgent:
         self._name = name
         self._lock = trio.Lock()
 
-    async def ping(self, within: float = TIMEOUT_SECONDS) -> bool:
+    async def ping(self, timeout_seconds: float = TIMEOUT_SECONDS) -> bool:
         """Return whether the guest agent responds."""
         try:
-            async with self._session(within):
+            async with self._session(timeout_seconds):
                 return True
         except VmUnresponsiveError:
             return False
@@ -128,8 +128,8 @@ class GuestAgent:
 
         Raises VmUnresponsiveError if the agent is absent or times out, and VmError if it refuses.
         """
-        async with self._session(within) as conversation:
-            return await conversation.request(command, arguments)
+        async with self._session(within) as session:
+            return await session.request(command, arguments)
 
     @asynccontextmanager
     async def reserved(self) -> AsyncIterator[GuestAgent]:
@@ -139,16 +139,18 @@ class GuestAgent:
 
     async def shut_down(self) -> None:
         """Ask the guest to power off. On success the agent sends no response."""
-        async with self._session(TIMEOUT_SECONDS) as conversation:
-            await conversation.send("guest-shutdown", {"mode": "powerdown"})
+        async with self._session(TIMEOUT_SECONDS) as session:
+            await session.send_command("guest-shutdown", {"mode": "powerdown"})
 
     async def set_clock(self) -> None:
         """Set the guest's clock to the host's. Raises as :meth:`call`."""
-        async with self._session(TIMEOUT_SECONDS) as conversation:
+        async with self._session(TIMEOUT_SECONDS) as session:
             # Read only now: the wait for the agent may have been long.
-            await conversation.request("guest-set-time", {"time": time.time_ns()})
+            await session.request("guest-set-time", {"time": time.time_ns()})
 
-    async def run(self, command: Sequence[str], data: bytes | None, within: float) -> ExecResult:
+    async def run(
+        self, command: Sequence[str], data: bytes | None, timeout_seconds: float
+    ) -> ExecResult:
         """Run a program in the guest and return its exit code and output.
 
         Raises:
@@ -156,9 +158,11 @@ class GuestAgent:
           VmConflictError: the program was not found.
           VmOutputError: the output is too large or was lost.
         """
-        pid = await self._spawn(command, data, within)
-        with trio.move_on_after(within):
-            ended = self._validated(_exec_result, await self._wait_for_exit(command[0], pid))
+        pid = await self._start_guest_program(command, data, timeout_seconds)
+        with trio.move_on_after(timeout_seconds):
+            ended = self._validate_response(
+                _exec_result, await self._wait_for_program_exit(command[0], pid)
+            )
             if ended.truncated:
                 raise VmOutputError(
                     f"the output of {command[0]} in {self._name} is too large",
@@ -169,11 +173,13 @@ class GuestAgent:
             return ended
         raise VmUnresponsiveError(
             f"{command[0]} did not finish in {self._name}",
-            why=f"timed out after {within:g} s waiting for the command or its output",
+            why=f"timed out after {timeout_seconds:g} s waiting for the command or its output",
             remedy="raise --timeout, or run the command in the background",
         )
 
-    async def _spawn(self, command: Sequence[str], data: bytes | None, within: float) -> int:
+    async def _start_guest_program(
+        self, command: Sequence[str], data: bytes | None, timeout_seconds: float
+    ) -> int:
         arguments: JsonObject = {
             "path": command[0],
             "arg": list(command[1:]),
@@ -181,11 +187,11 @@ class GuestAgent:
         }
         if data is not None:
             arguments["input-data"] = base64.b64encode(data).decode()
-        with trio.move_on_after(max(within, STALL_SECONDS)):
+        with trio.move_on_after(max(timeout_seconds, STALL_SECONDS)):
             while True:
                 try:
-                    answer = await self._transfer("guest-exec", arguments, MAX_RESPONSE_BYTES)
-                    return self._validated(_ExecStarted.model_validate, answer).pid
+                    response = await self._transfer("guest-exec", arguments, MAX_RESPONSE_BYTES)
+                    return self._validate_response(_ExecStarted.model_validate, response).pid
                 except VmUnresponsiveError:
                     raise
                 except VmError as exc:
@@ -202,12 +208,12 @@ class GuestAgent:
             remedy="raise --timeout",
         )
 
-    async def _wait_for_exit(self, program: str, pid: int) -> _ExecStatus:
+    async def _wait_for_program_exit(self, program: str, pid: int) -> _ExecStatus:
         pause_seconds = 0.01
         while True:
             try:
                 # One session per poll, so that other callers can run in between.
-                answer = await self._transfer("guest-exec-status", {"pid": pid}, MAX_RESULT_BYTES)
+                response = await self._transfer("guest-exec-status", {"pid": pid}, MAX_RESULT_BYTES)
             except VmUnresponsiveError as exc:
                 # The guest may just be busy with the program.
                 if not isinstance(exc.__cause__, trio.TooSlowError):
@@ -221,7 +227,7 @@ class GuestAgent:
                         "command took effect before you repeat it",
                     ) from exc
             else:
-                status = self._validated(_ExecStatus.model_validate, answer)
+                status = self._validate_response(_ExecStatus.model_validate, response)
                 if status.exited:
                     return status
             await trio.sleep(pause_seconds)
@@ -229,15 +235,15 @@ class GuestAgent:
 
     async def _transfer(self, command: str, arguments: JsonObject, max_bytes: int) -> Any:
         """Run an agent command that times out only when stalled: results are delivered only once."""
-        async with self._session(TIMEOUT_SECONDS, stall_only=True) as conversation:
-            return await conversation.request(command, arguments, max_bytes)
+        async with self._session(TIMEOUT_SECONDS, stall_only=True) as session:
+            return await session.request(command, arguments, max_bytes)
 
     async def interfaces(self) -> list[Interface]:
         """Return the guest's network interfaces, except loopback."""
-        answer = await self.call("guest-network-get-interfaces")
+        response = await self.call("guest-network-get-interfaces")
         found = []
         room = MAX_ADDRESSES
-        for nic in self._validated(_NICS.validate_python, answer):
+        for nic in self._validate_response(_NICS.validate_python, response):
             addresses = [address.text for address in nic.addresses]
             if "127.0.0.1" in addresses or nic.name == "lo":
                 continue
@@ -247,13 +253,13 @@ class GuestAgent:
             found.append(Interface(nic.name, tuple(routed), counted.rx_bytes, counted.tx_bytes))
         return found
 
-    def _validated(self, read: Callable[[Any], T], answer: object) -> T:
+    def _validate_response(self, read: Callable[[Any], T], response: object) -> T:
         try:
-            return read(answer)
+            return read(response)
         except ValueError as exc:
-            raise self._invalid_response() from exc
+            raise self._invalid_response_error() from exc
 
-    def _invalid_response(self) -> VmUnresponsiveError:
+    def _invalid_response_error(self) -> VmUnresponsiveError:
         return VmUnresponsiveError(
             f"the guest agent of {self._name} sent an invalid response",
             why="the program on the agent's port does not follow the protocol of qemu-guest-agent",
@@ -261,21 +267,23 @@ class GuestAgent:
         )
 
     @asynccontextmanager
-    async def _session(self, within: float, *, stall_only: bool = False) -> AsyncIterator[_Session]:
+    async def _session(
+        self, timeout_seconds: float, *, stall_only: bool = False
+    ) -> AsyncIterator[_AgentSession]:
         """Open an agent session. With *stall_only*, the timeout limits only the handshake."""
         stream: trio.SocketStream | None = None
         try:
-            with trio.fail_after(math.inf if stall_only else within) as scope:
+            with trio.fail_after(math.inf if stall_only else timeout_seconds) as scope:
                 async with self._lock:
-                    scope.deadline = min(scope.deadline, trio.current_time() + within)
+                    scope.deadline = min(scope.deadline, trio.current_time() + timeout_seconds)
                     stream = await connect(self._path)
-                    conversation = _Session(stream)
-                    await conversation.synchronise()
+                    session = _AgentSession(stream)
+                    await session.synchronise()
                     if stall_only:
-                        conversation.extend_while_active(scope)
-                    yield conversation
+                        session.time_out_only_on_stall(scope)
+                    yield session
         except ValueError as exc:
-            raise self._invalid_response() from exc
+            raise self._invalid_response_error() from exc
         except (trio.TooSlowError, trio.BrokenResourceError, OSError) as exc:
             raise VmUnresponsiveError(
                 f"the guest agent of {self._name} is not responding",
@@ -287,17 +295,17 @@ class GuestAgent:
                 stream.socket.close()
 
 
-class _Session:
+class _AgentSession:
     def __init__(self, stream: trio.SocketStream) -> None:
         self._stream = stream
         self._rest = b""
         self._scope: trio.CancelScope | None = None
 
-    def extend_while_active(self, scope: trio.CancelScope) -> None:
+    def time_out_only_on_stall(self, scope: trio.CancelScope) -> None:
         self._scope = scope
-        self._extend_deadline()
+        self._reset_stall_timeout()
 
-    def _extend_deadline(self) -> None:
+    def _reset_stall_timeout(self) -> None:
         if self._scope is not None:
             self._scope.deadline = trio.current_time() + STALL_SECONDS
 
@@ -306,7 +314,7 @@ class _Session:
         number = secrets.randbelow(2**31)
         # 0xFF makes the agent drop a partial command, and precedes its response to this one.
         await self._stream.send_all(
-            b"\xff" + _encode_command("guest-sync-delimited", {"id": number})
+            b"\xff" + _encode_agent_command("guest-sync-delimited", {"id": number})
         )
         room_bytes = MAX_RESULT_BYTES
         for _ in range(MAX_STALE_LINES):
@@ -321,7 +329,7 @@ class _Session:
         self, command: str, arguments: JsonObject, max_bytes: int = MAX_RESPONSE_BYTES
     ) -> Any:
         """Send a command to the guest agent and return its result. Raises VmError if rejected."""
-        await self.send(command, arguments)
+        await self.send_command(command, arguments)
         line, _ = await self._read_line(max_bytes)
         match _parse_response(line):
             case {"error": {"desc": str(reason)}}:
@@ -332,11 +340,11 @@ class _Session:
                 return result
         raise ValueError("the response has neither a result nor an error")
 
-    async def send(self, command: str, arguments: JsonObject) -> None:
-        message = memoryview(_encode_command(command, arguments))
+    async def send_command(self, command: str, arguments: JsonObject) -> None:
+        message = memoryview(_encode_agent_command(command, arguments))
         for offset in range(0, len(message), CHUNK_BYTES):
             await self._stream.send_all(message[offset : offset + CHUNK_BYTES])
-            self._extend_deadline()
+            self._reset_stall_timeout()
 
     async def _read_line(self, max_bytes: int, keep_bytes: int = 0) -> tuple[bytes, int]:
         """Return the next line, or only its last *keep_bytes*, and its full length."""
@@ -354,7 +362,7 @@ class _Session:
             self._rest = bytes(await self._stream.receive_some(CHUNK_BYTES))
             if not self._rest:
                 raise trio.BrokenResourceError("the guest agent port was closed")
-            self._extend_deadline()
+            self._reset_stall_timeout()
 
 
 def _is_frozen(refusal: VmError) -> bool:
@@ -378,7 +386,7 @@ def _is_routable(text: str) -> bool:
     )
 
 
-def _encode_command(command: str, arguments: JsonObject) -> bytes:
+def _encode_agent_command(command: str, arguments: JsonObject) -> bytes:
     return json.dumps({"execute": command, "arguments": arguments}).encode() + b"\n"
 
 
@@ -387,12 +395,12 @@ def _parse_response(line: bytes) -> JsonObject:
     if sum(map(line.count, (b",", b"[", b"{"))) > MAX_JSON_VALUES:
         raise ValueError("the response has too many values")
     try:
-        answer = json.loads(line)
+        response = json.loads(line)
     except RecursionError:
         raise ValueError("the response is nested too deeply") from None
-    if not isinstance(answer, dict):
+    if not isinstance(response, dict):
         raise ValueError("the response is not a JSON object")
-    return answer
+    return response
 
 
 def _exec_result(status: _ExecStatus) -> ExecResult:

@@ -48,7 +48,9 @@ class QemuLocator:
         """Return the names of QEMU's CPU models. Raises as :meth:`get`."""
         qemu = await self.get()
         if qemu not in self._cpu_models:
-            self._cpu_models = {qemu: read_model_names(await _run_qemu(qemu.path, "-cpu", "help"))}
+            self._cpu_models = {
+                qemu: read_model_names(await _capture_qemu_output(qemu.path, "-cpu", "help"))
+            }
         return self._cpu_models[qemu]
 
     async def get(self) -> Qemu:
@@ -72,44 +74,44 @@ class QemuLocator:
                 ) from exc
             stamp = (status.st_mtime_ns, status.st_ino)
             if self._known is None or stamp != self._stamp:
-                self._known, self._stamp = await _inspect_qemu(path), stamp
+                self._known, self._stamp = await _read_qemu_version_and_types(path), stamp
             return self._known
 
 
-async def _inspect_qemu(path: str) -> Qemu:
-    text = await _run_qemu(path, "-version")
+async def _read_qemu_version_and_types(path: str) -> Qemu:
+    text = await _capture_qemu_output(path, "-version")
     found = re.search(r"version (\d+)\.(\d+)[.\d]*", text)
     if found is None:
-        raise _unusable_error(path, "cannot determine the QEMU version")
+        raise _qemu_unusable_error(path, "cannot determine the QEMU version")
     version = int(found[1]), int(found[2])
     if version < MIN_QEMU_VERSION:
-        raise _unusable_error(
+        raise _qemu_unusable_error(
             path, f"{found[0]} is too old; {MIN_QEMU_VERSION[0]}.{MIN_QEMU_VERSION[1]} is required"
         )
-    listed = await _run_qemu(path, "-machine", "help")
+    listed = await _capture_qemu_output(path, "-machine", "help")
     newest = re.search(r"^pc\s.*alias of (pc-i440fx-\S+?)\)", listed, re.M)
     if newest is None:
-        raise _unusable_error(path, "the machine type pc is not supported")
+        raise _qemu_unusable_error(path, "the machine type pc is not supported")
     types = tuple(re.findall(r"^pc-i440fx-\S+", listed, re.M))
     return Qemu(path, version, found[0].removeprefix("version "), newest[1], types)
 
 
-async def _run_qemu(path: str, *arguments: str) -> str:
+async def _capture_qemu_output(path: str, *arguments: str) -> str:
     try:
         with trio.fail_after(TIMEOUT_SECONDS):
             done = await trio.run_process(
                 [path, *arguments], capture_stdout=True, capture_stderr=True, check=False
             )
     except trio.TooSlowError:
-        raise _unusable_error(path, f"timed out after {TIMEOUT_SECONDS:g} s") from None
+        raise _qemu_unusable_error(path, f"timed out after {TIMEOUT_SECONDS:g} s") from None
     except OSError as exc:
-        raise _unusable_error(path, exc.strerror or str(exc)) from exc
+        raise _qemu_unusable_error(path, exc.strerror or str(exc)) from exc
     if done.returncode:
-        raise _unusable_error(path, done.stderr.decode(errors="replace").strip()[:300])
+        raise _qemu_unusable_error(path, done.stderr.decode(errors="replace").strip()[:300])
     return done.stdout.decode(errors="replace")
 
 
-def _unusable_error(path: str, why: str) -> VmUnavailableError:
+def _qemu_unusable_error(path: str, why: str) -> VmUnavailableError:
     return VmUnavailableError(
         f"cannot use QEMU at {path}",
         why=why,

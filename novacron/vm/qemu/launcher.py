@@ -40,7 +40,7 @@ PROGRAM = Path(__file__).parents[1] / "novacron-launcher"
 UNIT = "novacron-launcher.service"
 
 REQUEST_TIMEOUT_SECONDS = 30.0
-KILL_SECONDS = 1.0
+KILL_TIMEOUT_SECONDS = 1.0
 """How long a cancelled caller waits for the launcher to kill its program."""
 LINGER_SECONDS = 10
 """How long a launcher started by the node stays up without clients or processes."""
@@ -103,7 +103,7 @@ class Launcher:
         self._data = data
         self._self_managed = settings.launcher is None
         self.socket = Path(settings.launcher or data.root / "vm" / "launcher.sock")
-        self._turn = trio.Lock()
+        self._start_lock = trio.Lock()
 
     async def ensure(self) -> None:
         """Make sure that an up-to-date launcher is running. Raises VmUnavailableError."""
@@ -114,8 +114,8 @@ class Launcher:
 
     async def hello(self) -> tuple[int, int]:
         """Return the running launcher's version and the uid that it runs QEMU as."""
-        answer, _ = await self._request("hello")
-        return int(answer[0]), int(answer[2])
+        response, _ = await self._request("hello")
+        return int(response[0]), int(response[2])
 
     async def installed_version(self) -> int:
         """Return the version of the launcher binary on disk."""
@@ -123,11 +123,11 @@ class Launcher:
 
     async def check_visible(self) -> None:
         """Raise VmUnavailableError if /proc hides the launcher's processes: VMs would seem stopped."""
-        answer, _ = await self._request("hello")
-        if not is_visible(int(answer[1])):
+        response, _ = await self._request("hello")
+        if not is_visible(int(response[1])):
             raise VmUnavailableError(
                 "the node cannot see the processes of its VMs",
-                why=f"/proc hides the launcher, process {answer[1]}, from the node's user",
+                why=f"/proc hides the launcher, process {response[1]}, from the node's user",
                 remedy="remove ProtectProc= from novacron.service; if /proc is mounted with hidepid=, "
                 "add the node's user to the group in its gid= option",
             )
@@ -148,8 +148,8 @@ class Launcher:
 
     async def grant_access(self, *paths: str, write: bool = True) -> None:
         """Give QEMU's user access to *paths*. Raises VmUnavailableError if a parent denies it."""
-        answer, _ = await self._request("hello")
-        user, group = int(answer[2]), QemuGroup(int(answer[3]), self._data.root)
+        response, _ = await self._request("hello")
+        user, group = int(response[2]), QemuGroup(int(response[3]), self._data.root)
         if user != os.geteuid():
             for path in paths:
                 await trio.to_thread.run_sync(partial(group.grant_access, path, write=write))
@@ -169,7 +169,10 @@ class Launcher:
             try:
                 await wait_for_exit(child.pid, child.started)
             except trio.Cancelled:
-                with trio.move_on_after(KILL_SECONDS, shield=True), contextlib.suppress(VmError):
+                with (
+                    trio.move_on_after(KILL_TIMEOUT_SECONDS, shield=True),
+                    contextlib.suppress(VmError),
+                ):
                     await self.kill(id, signal.SIGKILL)
                 raise
             return os.pread(capture, MAX_RESPONSE_BYTES, 0).decode(errors="replace")
@@ -191,21 +194,21 @@ class Launcher:
             fields.append(f"deadline={_deadline_ms(launch.deadline)}")
         fields += [f"rw={path}" for path in launch.read_write]
         fields += [f"ro={path}" for path in launch.read_only]
-        answer, _ = await self._request(
+        response, _ = await self._request(
             "start", *fields, "--", *launch.argv, descriptors=(log, *launch.descriptors)
         )
-        return _parse_children(answer)[0]
+        return _parse_child_processes(response)[0]
 
     async def children(self) -> list[Child]:
         """Return the launcher's processes, including exited ones not yet forgotten, oldest first."""
         found: list[Child] = []
         last = "0"
         while True:
-            answer, _ = await self._request("list", last)
-            if not answer:
+            response, _ = await self._request("list", last)
+            if not response:
                 return found
-            found += _parse_children(answer)
-            last = answer[-7]
+            found += _parse_child_processes(response)
+            last = response[-7]
 
     async def forget(self, id: str) -> None:
         """Drop an exited process's record. Raises VmNotFoundError; VmConflictError if alive."""
@@ -228,8 +231,8 @@ class Launcher:
         found: set[str] = set()
         for first in range(0, len(ids), MAX_IDS_PER_REQUEST):
             some = ids[first : first + MAX_IDS_PER_REQUEST]
-            answer, _ = await self._request("watch", str(_deadline_ms(deadline)), *some)
-            found.update(answer)
+            response, _ = await self._request("watch", str(_deadline_ms(deadline)), *some)
+            found.update(response)
         return found
 
     async def open_memory(self, id: str) -> int:
@@ -256,7 +259,7 @@ class Launcher:
             with trio.fail_after(REQUEST_TIMEOUT_SECONDS):
                 while True:
                     try:
-                        answer, received = await self._exchange(packet, descriptors)
+                        response, received = await self._send_request_once(packet, descriptors)
                         break
                     except (FileNotFoundError, ConnectionRefusedError, ConnectionResetError) as exc:
                         # A reset means that the request was never read, so retrying is safe.
@@ -275,11 +278,11 @@ class Launcher:
                 else "",
                 key="" if self._self_managed else "vm.launcher",
             ) from exc
-        if answer[0] != "ok":
-            _raise_error(request, fields, answer)
-        return answer[1:], received
+        if response[0] != "ok":
+            _raise_launcher_error(request, fields, response)
+        return response[1:], received
 
-    async def _exchange(
+    async def _send_request_once(
         self, packet: bytes, descriptors: Sequence[int]
     ) -> tuple[list[str], list[int]]:
         connection = await connect_socket(self.socket, socket.SOCK_SEQPACKET)
@@ -288,20 +291,20 @@ class Launcher:
             read = True
             try:
                 await connection.sendmsg([packet], rights if descriptors else [])
-                answer, control = await _receive(connection)
+                response, control = await _receive(connection)
             except (BrokenPipeError, ConnectionResetError):
                 # Closed before the request was read. An earlier response, such as a denial, is
                 # still queued.
                 read = False
-                answer, control = await _receive(connection)
-        if not answer:
+                response, control = await _receive(connection)
+        if not response:
             if read:
                 raise BrokenPipeError(errno.EPIPE, "the launcher exited during the request")
             raise ConnectionResetError(errno.ECONNRESET, "the launcher exited before the request")
         received = array.array("i")
         for _, _, data in control:
             received.frombytes(data)
-        return answer.decode("utf-8", "surrogateescape").split("\0"), list(received)
+        return response.decode("utf-8", "surrogateescape").split("\0"), list(received)
 
     async def _start_or_wait(self, cause: OSError) -> None:
         """Start a launcher, or wait for the one that a service manager restarts."""
@@ -315,7 +318,7 @@ class Launcher:
                 )
             await trio.sleep(0.1)
             return
-        async with self._turn:
+        async with self._start_lock:
             directory = self.socket.parent
             make_directory(directory, 0o711)
             user = await trio.to_thread.run_sync(choose_qemu_user, self._settings, self._data.root)
@@ -362,13 +365,13 @@ class Launcher:
 
 async def _receive(connection: trio.socket.SocketType) -> tuple[bytes, list[Any]]:
     """Receive a response and its ancillary data; empty at EOF."""
-    answer, control, _, _ = await connection.recvmsg(
+    response, control, _, _ = await connection.recvmsg(
         MAX_RESPONSE_BYTES, socket.CMSG_SPACE(4), socket.MSG_CMSG_CLOEXEC
     )
-    return answer, control
+    return response, control
 
 
-def _parse_children(fields: Sequence[str]) -> list[Child]:
+def _parse_child_processes(fields: Sequence[str]) -> list[Child]:
     return [
         Child(id, int(pid), int(started), ended == "1", status, limited == "1")
         for _, id, pid, started, ended, status, limited in zip(*[iter(fields)] * 7, strict=True)
@@ -397,8 +400,8 @@ ERROR_TYPES: dict[str, type[VmError]] = {
 }
 
 
-def _raise_error(request: str, fields: Sequence[str], answer: Sequence[str]) -> NoReturn:
-    kind, why = answer[1], answer[2]
+def _raise_launcher_error(request: str, fields: Sequence[str], response: Sequence[str]) -> NoReturn:
+    kind, why = response[1], response[2]
     subject = f" {fields[0]}" if fields and request != "list" else ""
     raise ERROR_TYPES.get(kind, VmUnavailableError)(
         f"the VM launcher refused to {request}{subject}",

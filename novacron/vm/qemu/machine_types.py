@@ -24,11 +24,11 @@ def common_machine_type(qemu: Qemu, others: Iterable[Collection[str]]) -> str:
     return max(sorted(common), key=_version, default=qemu.machine_type)
 
 
-def bootable_machine_type(qemu: Qemu, wanted: str) -> str:
+def bootable_machine_type(qemu: Qemu, requested: str) -> str:
     """Return *requested* if supported, else the nearest machine type: most similar and portable."""
-    if wanted in qemu.machine_types:
-        return wanted
-    version = _version(wanted)
+    if requested in qemu.machine_types:
+        return requested
+    version = _version(requested)
     if not version:
         return qemu.machine_type
     later = [one for one in qemu.machine_types if _version(one) >= max(version, MIN_QEMU_VERSION)]

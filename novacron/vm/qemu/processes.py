@@ -88,8 +88,8 @@ def _scan_proc() -> list[Process]:
         # RHEL and old Debian name it qemu-kvm or kvm.
         if not (program.startswith(b"qemu") or program == b"kvm") or b"-uuid" not in arguments:
             continue
-        machine = arguments[arguments.index(b"-uuid") + 1].decode(errors="replace")
+        vm = arguments[arguments.index(b"-uuid") + 1].decode(errors="replace")
         started = start_time(int(entry))
         if started is not None:
-            found.append(Process(machine, int(entry), started))
+            found.append(Process(vm, int(entry), started))
     return found

@@ -37,7 +37,7 @@ class QmpError(VmError):
         self.text = text
 
 
-class Monitor:
+class QmpMonitor:
     """A QMP connection to one QEMU. Its owner must run :meth:`listen` in a task."""
 
     def __init__(
@@ -47,7 +47,7 @@ class Monitor:
         self._on_event = on_event
         self._waiting: dict[int, _Reply] = {}
         self._number = 0
-        self._turn = trio.Lock()
+        self._send_lock = trio.Lock()
         self.closed = False
 
     @classmethod
@@ -55,8 +55,8 @@ class Monitor:
         cls,
         path: Path,
         on_event: Callable[[str, JsonObject], None],
-        within: float = TIMEOUT_SECONDS,
-    ) -> Monitor:
+        timeout_seconds: float = TIMEOUT_SECONDS,
+    ) -> QmpMonitor:
         """Connect to the QMP socket *path* and negotiate capabilities.
 
         Raises:
@@ -66,7 +66,7 @@ class Monitor:
         stream = await connect(path)
         monitor = cls(stream, on_event)
         try:
-            with trio.fail_after(within):
+            with trio.fail_after(timeout_seconds):
                 greeting, rest = await _read_line(stream)
                 if "QMP" not in _parse_message(greeting):
                     raise ValueError("no QMP greeting")
@@ -75,7 +75,7 @@ class Monitor:
         except trio.TooSlowError:
             monitor.close()
             raise VmUnresponsiveError(
-                "QEMU's monitor is not responding", why=f"timed out after {within:g} s"
+                "QEMU's monitor is not responding", why=f"timed out after {timeout_seconds:g} s"
             ) from None
         except (trio.BrokenResourceError, ValueError) as exc:
             monitor.close()
@@ -118,8 +118,8 @@ class Monitor:
         began = trio.current_time()
         try:
             with trio.fail_after(within):
-                async with self._turn:
-                    await self._send(lines, descriptor)
+                async with self._send_lock:
+                    await self._send_with_descriptor(lines, descriptor)
                 if pid is None:
                     await reply.came.wait()
             if pid is not None and not await wait_while_active(reply.came, pid, within):
@@ -130,11 +130,11 @@ class Monitor:
                 f"QEMU did not respond to {command}", why=f"timed out after {waited_seconds:g} s"
             ) from None
         except (trio.BrokenResourceError, trio.ClosedResourceError, OSError) as exc:
-            raise _closed_error(command) from exc
+            raise _qmp_closed_error(command) from exc
         finally:
             del self._waiting[number]
         if reply.message is None:
-            raise _closed_error(command)
+            raise _qmp_closed_error(command)
         match reply.message:
             case {"error": {"class": str(kind), "desc": str(text)}}:
                 raise QmpError(command, kind[:MAX_ERROR_CHARACTERS], text[:MAX_ERROR_CHARACTERS])
@@ -175,15 +175,15 @@ class Monitor:
         self.closed = True
         self._stream.socket.close()
 
-    async def _send(self, data: bytes, descriptor: int | None) -> None:
+    async def _send_with_descriptor(self, data: bytes, descriptor: int | None) -> None:
         # A descriptor goes with the first part; the command finds it by QEMU's order of arrival.
         packed = [] if descriptor is None else [array.array("i", [descriptor])]
-        besides = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, one) for one in packed]
+        ancillary = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, one) for one in packed]
         sent = 0
         try:
             while sent < len(data):
-                sent += await self._stream.socket.sendmsg([data[sent:]], besides)
-                besides = []
+                sent += await self._stream.socket.sendmsg([data[sent:]], ancillary)
+                ancillary = []
         except BaseException:
             if sent:
                 # QEMU would read the next command as the rest of this one, so reconnect.
@@ -226,5 +226,5 @@ def _parse_message(line: bytes) -> JsonObject:
     return message
 
 
-def _closed_error(command: str) -> VmUnresponsiveError:
+def _qmp_closed_error(command: str) -> VmUnresponsiveError:
     return VmUnresponsiveError(f"cannot send {command} to QEMU", why="the QMP connection closed")

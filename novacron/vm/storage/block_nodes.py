@@ -39,7 +39,7 @@ _files: WeakKeyDictionary[RunningVm, dict[str, str]] = WeakKeyDictionary()
 _announced: WeakKeyDictionary[RunningVm, dict[str, str]] = WeakKeyDictionary()
 
 
-async def node_names(guest: RunningVm) -> set[str]:
+async def query_block_node_names(guest: RunningVm) -> set[str]:
     return set(await children(guest))
 
 

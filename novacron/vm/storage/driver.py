@@ -77,7 +77,7 @@ class PoolDriver(ABC):
         """
 
     @abstractmethod
-    async def create_from_image(
+    async def create_disk_from_image(
         self,
         name: str,
         image: Image,
@@ -91,7 +91,7 @@ class PoolDriver(ABC):
         """Create overlay *name*; *backing* is then read-only. VmConflictError: chain too long."""
 
     @abstractmethod
-    async def copy_from(
+    async def copy_disk_from(
         self,
         name: str,
         source: Volume,
@@ -105,7 +105,7 @@ class PoolDriver(ABC):
         """Grow a volume and return its size. Raises VmInvalidError if it would shrink."""
 
     @abstractmethod
-    async def merge_unneeded(
+    async def merge_unneeded_overlays(
         self,
         vm_id: str,
         owner: VolumeOwner,
@@ -132,7 +132,7 @@ class PoolDriver(ABC):
         """
 
     @abstractmethod
-    async def has_unmerged(self, vm_id: str, needed: Collection[str]) -> bool:
+    async def has_unmerged_overlays(self, vm_id: str, needed: Collection[str]) -> bool:
         """Return whether any overlays of the VM are waiting to be merged."""
 
     @abstractmethod
@@ -152,11 +152,11 @@ class PoolDriver(ABC):
         """Delete a volume, if it exists."""
 
     @abstractmethod
-    async def list_volumes(self, vm_id: str) -> dict[str, str]:
+    async def list_vm_volumes(self, vm_id: str) -> dict[str, str]:
         """Map each of the VM's disk volumes to its backing volume, or to an empty name."""
 
     @abstractmethod
-    async def image_users(self, name: str) -> list[str]:
+    async def vms_using_image(self, name: str) -> list[str]:
         """Return the ids of all VMs, on any node, with a clone of image *name* in this pool."""
 
     @abstractmethod
@@ -164,14 +164,14 @@ class PoolDriver(ABC):
         """Create the directory or namespace for a VM's volumes, unless it exists."""
 
     @abstractmethod
-    async def has_vm(self, vm_id: str) -> bool: ...
+    async def has_vm_directory(self, vm_id: str) -> bool: ...
 
     @abstractmethod
     async def delete_vm(self, vm_id: str) -> None:
         """Delete all volumes of a VM, if it has any."""
 
     @abstractmethod
-    async def delete_vm_if_empty(self, vm_id: str) -> None:
+    async def delete_empty_vm_directory(self, vm_id: str) -> None:
         """Delete a VM's directory or namespace if it is empty."""
 
     @abstractmethod
@@ -191,11 +191,11 @@ class PoolDriver(ABC):
         """Make sure that another process can open a disk volume, which *guest* may have open."""
 
     @abstractmethod
-    async def is_locked(self, name: str) -> bool:
+    async def is_volume_locked(self, name: str) -> bool:
         """Return whether a QEMU process on any host holds a lock on the volume."""
 
     @abstractmethod
-    async def acquire_locks(self, guest: RunningVm, nodes: Collection[str]) -> bool:
+    async def acquire_qemu_image_locks(self, guest: RunningVm, nodes: Collection[str]) -> bool:
         """Make QEMU lock the volumes of *nodes*; return False if another process holds one."""
 
     @abstractmethod
@@ -203,7 +203,7 @@ class PoolDriver(ABC):
         """Return the volume's ``-blockdev`` options, without node name or per-disk options."""
 
     @abstractmethod
-    def host_files(self, name: str) -> list[str]:
+    def volume_file_paths(self, name: str) -> list[str]:
         """Return the files that QEMU's sandbox must allow for the volume."""
 
     @abstractmethod
@@ -215,7 +215,7 @@ class PoolDriver(ABC):
         """Return the QMP ``transaction`` action that switches the guest's writes to *overlay*."""
 
     @abstractmethod
-    def read_stored(self, name: str) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
+    def stream_volume_bytes(self, name: str) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
         """Stream the stored bytes of an idle volume or image, without its backing volumes."""
 
     @abstractmethod
@@ -232,7 +232,7 @@ class PoolDriver(ABC):
         backing: str = "",
         image: Image | None = None,
     ) -> StagedVolume:
-        """Receive a volume that another node sent with :meth:`read_stored`.
+        """Receive a volume that another node sent with :meth:`stream_volume_bytes`.
 
         Whatever its header claims, a disk is rebased onto *backing*, *image* or nothing. Raises
         VmInvalidError if the length is wrong or it uses an external data file.

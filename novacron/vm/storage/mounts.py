@@ -26,14 +26,17 @@ class _Mount(Record):
 def mount_points() -> set[Path]:
     """Return the host's mount points, except the self-binds of systemd's ``ReadWritePaths=``."""
     mounts: dict[str, _Mount] = {}
-    for line in _read_lines(MOUNTINFO):
+    for line in _read_file_lines(MOUNTINFO):
         id, parent_id, device, root, point, *rest = line.split(" ")
         type = rest[rest.index("-") + 1]
-        mounts[id] = _Mount(parent_id, device, _unescape(root), _unescape(point), type)
+        mounts[id] = _Mount(
+            parent_id, device, _unescape_mount_path(root), _unescape_mount_path(point), type
+        )
     return {
         mount.point
         for mount in mounts.values()
-        if mount.type != "autofs" and not _is_self_bind(mount, mounts.get(mount.parent_id))
+        if mount.type != "autofs"
+        and not _is_bind_mount_onto_itself(mount, mounts.get(mount.parent_id))
     }
 
 
@@ -47,25 +50,25 @@ def missing_mount(directory: Path) -> tuple[Path, Path] | None:
     """Return a declared but unmounted mount point of *directory*, and the file declaring it."""
     real, mounted = Path(os.path.realpath(directory)), mount_points()
     above = {directory, *directory.parents, real, *real.parents} - {Path("/")}
-    for point, declared_in in _declared_mounts():
+    for point, declared_in in _mounts_in_fstab_and_systemd():
         if point in above and Path(os.path.realpath(point)) not in mounted:
             return point, declared_in
     return None
 
 
-def _declared_mounts() -> Iterator[tuple[Path, Path]]:
-    for line in _read_lines(FSTAB):
+def _mounts_in_fstab_and_systemd() -> Iterator[tuple[Path, Path]]:
+    for line in _read_file_lines(FSTAB):
         fields = line.split()
         if len(fields) >= 2 and not fields[0].startswith("#"):
-            yield _unescape(fields[1]), FSTAB
+            yield _unescape_mount_path(fields[1]), FSTAB
     for directory in UNIT_DIRECTORIES:
         for unit in directory.glob("*.mount"):
-            for line in _read_lines(unit):
+            for line in _read_file_lines(unit):
                 if where := re.fullmatch(r"\s*Where\s*=\s*(.+?)\s*", line):
                     yield Path(where[1].replace("%%", "%")), unit
 
 
-def _is_self_bind(mount: _Mount, parent: _Mount | None) -> bool:
+def _is_bind_mount_onto_itself(mount: _Mount, parent: _Mount | None) -> bool:
     return (
         parent is not None
         and parent.device == mount.device
@@ -74,11 +77,11 @@ def _is_self_bind(mount: _Mount, parent: _Mount | None) -> bool:
     )
 
 
-def _read_lines(path: Path) -> list[str]:
+def _read_file_lines(path: Path) -> list[str]:
     with contextlib.suppress(OSError):
         return [line for line in path.read_text(errors="surrogateescape").split("\n") if line]
     return []
 
 
-def _unescape(field: str) -> Path:
+def _unescape_mount_path(field: str) -> Path:
     return Path(re.sub(r"\\([0-7]{3})", lambda escape: chr(int(escape[1], 8)), field))

@@ -26,7 +26,7 @@ BITMAP: Final = "qemu:dirty-bitmap:"
 DIRTY: Final = 1  # an extent flag in the context of a bitmap
 MAX_RANGE_BYTES: Final = GIB  # for a request without a payload
 REQUEST_TIMEOUT_SECONDS: Final = 120.0
-FLUSH_SECONDS: Final = 3600.0
+FLUSH_TIMEOUT_SECONDS: Final = 3600.0
 """A flush waits for all that the page cache holds of the disk, which may be tens of GiB."""
 START_TIMEOUT_SECONDS: Final = 30.0
 RETRY_SECONDS: Final = 0.02
@@ -65,42 +65,45 @@ class Export:
         with trio.fail_after(REQUEST_TIMEOUT_SECONDS):
             await receive_exactly(stream, _GREETING.size)
             await stream.send_all(_FIXED_NEWSTYLE.to_bytes(4))
-            await export._send_option(_STRUCTURED, b"")
-            await export._send_option(
-                _SET_CONTEXT, _length_prefixed(name) + (1).to_bytes(4) + _length_prefixed(context)
+            await export._negotiate_nbd_option(_STRUCTURED, b"")
+            await export._negotiate_nbd_option(
+                _SET_CONTEXT,
+                _encode_length_prefixed(name) + (1).to_bytes(4) + _encode_length_prefixed(context),
             )
-            await export._send_option(_GO, _length_prefixed(name) + bytes(2))
+            await export._negotiate_nbd_option(_GO, _encode_length_prefixed(name) + bytes(2))
         return export
 
     async def read(self, offset: int, length: int) -> memoryview:
         """Read a byte range of the disk over NBD."""
         # Before the data the server repeats the offset.
-        return memoryview(await self._request(_READ, offset, length, flags=_UNFRAGMENTED))[8:]
+        return memoryview(await self._send_nbd_request(_READ, offset, length, flags=_UNFRAGMENTED))[
+            8:
+        ]
 
     async def write(self, offset: int, data: bytes) -> None:
         """Write *data* to the disk over NBD."""
-        await self._request(_WRITE, offset, len(data), data)
+        await self._send_nbd_request(_WRITE, offset, len(data), data)
 
     async def zero(self, offset: int, length: int) -> None:
         """Fill a byte range of the disk with zeros over NBD."""
-        await self._request(_WRITE_ZEROES, offset, length)
+        await self._send_nbd_request(_WRITE_ZEROES, offset, length)
 
     async def flush(self) -> None:
         """Ask the NBD server to make earlier writes durable."""
-        await self._request(_FLUSH, 0, 0)
+        await self._send_nbd_request(_FLUSH, 0, 0)
 
     async def extents(self, offset: int, length: int) -> list[Extent]:
         """Return the block status extents of a range of at most :data:`MAX_RANGE_BYTES`."""
         found = []
         end = offset + length
         while offset < end:
-            payload = await self._request(_BLOCK_STATUS, offset, end - offset)
+            payload = await self._send_nbd_request(_BLOCK_STATUS, offset, end - offset)
             for size, flags in struct.iter_unpack(">II", payload[4:]):
                 found.append(Extent(offset, min(size, end - offset), flags))
                 offset += size
         return found
 
-    async def _send_option(self, option: int, data: bytes) -> None:
+    async def _negotiate_nbd_option(self, option: int, data: bytes) -> None:
         await self._stream.send_all(_OPTION.pack(b"IHAVEOPT", option, len(data)) + data)
         kind = 0
         while kind != _ACKNOWLEDGED:
@@ -108,13 +111,15 @@ class Export:
             _, _, kind, length = _OPTION_REPLY.unpack(head)
             payload = await receive_exactly(self._stream, length)
             if kind & _REFUSED:
-                raise _server_error(payload.decode(errors="replace"))
+                raise _nbd_server_error(payload.decode(errors="replace"))
 
-    async def _request(
+    async def _send_nbd_request(
         self, command: int, offset: int, length: int, data: bytes = b"", flags: int = 0
     ) -> bytes:
         stream, found = self._stream, b""
-        with trio.fail_after(FLUSH_SECONDS if command == _FLUSH else REQUEST_TIMEOUT_SECONDS):
+        with trio.fail_after(
+            FLUSH_TIMEOUT_SECONDS if command == _FLUSH else REQUEST_TIMEOUT_SECONDS
+        ):
             head = _REQUEST.pack(_REQUEST_MAGIC, flags, command, 0, offset, length)
             await stream.send_all(head + data)
             while True:
@@ -122,22 +127,22 @@ class Export:
                 if magic == _SIMPLE_MAGIC:
                     # A simple reply has its errno where a structured chunk has its type.
                     if kind:
-                        raise _server_error(os.strerror(kind))
+                        raise _nbd_server_error(os.strerror(kind))
                     return found
                 size = int.from_bytes(await receive_exactly(stream, 4))
                 payload = await receive_exactly(stream, size)
                 if kind & _ERROR_CHUNK:
-                    raise _server_error(os.strerror(int.from_bytes(payload[:4])))
+                    raise _nbd_server_error(os.strerror(int.from_bytes(payload[:4])))
                 found = payload or found
                 if marks & _LAST_CHUNK:
                     return found
 
 
-def _length_prefixed(text: str) -> bytes:
+def _encode_length_prefixed(text: str) -> bytes:
     return len(text.encode()).to_bytes(4) + text.encode()
 
 
-def _server_error(why: str) -> VmError:
+def _nbd_server_error(why: str) -> VmError:
     return VmError("QEMU cannot read or write a disk", why=why, remedy="check the disk's pool")
 
 
@@ -170,9 +175,9 @@ async def serve_file(
         raise VmUnavailableError(f"cannot {what}", why=f"{qemu_img.NBD_SERVER} is not installed")
     # A temporary directory, because Unix socket paths must be short.
     with tempfile.TemporaryDirectory(prefix="novacron-") as folder:
-        place = Path(folder) / "nbd"
+        socket_path = Path(folder) / "nbd"
         process = await trio.lowlevel.open_process(
-            [program, *options, f"--socket={place}", file],
+            [program, *options, f"--socket={socket_path}", file],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
@@ -183,7 +188,7 @@ async def serve_file(
                 with contextlib.suppress(PermissionError):  # A system call filter may forbid it.
                     os.setpriority(os.PRIO_PROCESS, process.pid, nice)
             with socket.socket(socket.AF_UNIX) as server:
-                if not await _connect(server, place, process):
+                if not await _connect_to_qemu_nbd(server, socket_path, process):
                     why = f"{qemu_img.NBD_SERVER} did not start"
                     raise VmUnavailableError(f"cannot {what}", why=why)
                 try:
@@ -200,11 +205,13 @@ async def serve_file(
                 await process.wait()
 
 
-async def _connect(server: socket.socket, place: Path, process: trio.Process) -> bool:
+async def _connect_to_qemu_nbd(
+    server: socket.socket, socket_path: Path, process: trio.Process
+) -> bool:
     with trio.move_on_after(START_TIMEOUT_SECONDS):
         while process.poll() is None:
             with contextlib.suppress(FileNotFoundError, ConnectionRefusedError):
-                server.connect(str(place))
+                server.connect(str(socket_path))
                 return True
             await trio.sleep(RETRY_SECONDS)
     return False

@@ -34,10 +34,10 @@ def compare(vms: Sequence[Vm], images: Sequence[Image], pool: Pool) -> list[Find
 
     Only ``machines/`` and ``images/`` are read; replicas, trash and uploads are managed elsewhere.
     """
-    found = [finding for vm in vms for finding in _compare_vm(vm, pool)]
+    found = [finding for vm in vms for finding in _check_vm_files_against_record(vm, pool)]
     for image in images:
         if image.pool == pool.name:
-            found += _compare_image(image, pool)
+            found += _check_image_file_against_record(image, pool)
     vm_ids, image_ids = {vm.id for vm in vms}, {image.id for image in images}
     for name in _list_directory(pool, "machines"):
         if name not in vm_ids and _ID.fullmatch(name):
@@ -51,7 +51,7 @@ def compare(vms: Sequence[Vm], images: Sequence[Image], pool: Pool) -> list[Find
     return found
 
 
-def _compare_image(image: Image, pool: Pool) -> Iterator[Finding]:
+def _check_image_file_against_record(image: Image, pool: Pool) -> Iterator[Finding]:
     file = image_file(image)
     remedy = "restore the file from a backup, or delete the image and import it again"
     try:
@@ -65,7 +65,7 @@ def _compare_image(image: Image, pool: Pool) -> Iterator[Finding]:
         yield Finding(pool.name, "broken", file, image.id, summary, remedy)
 
 
-def _compare_vm(vm: Vm, pool: Pool) -> Iterator[Finding]:
+def _check_vm_files_against_record(vm: Vm, pool: Pool) -> Iterator[Finding]:
     volumes = {volume for volume in volumes_of(vm) if volume.pool == pool.name}
     others = _other_files(vm, pool)
     if not volumes and not others:
@@ -114,10 +114,10 @@ def _follow_chain(
     """Add *volume* and its backing files to *chains*, and report where the chain breaks."""
     directory, visited = directory_of(vm.id), set()
 
-    def broken(summary: str) -> Finding:
+    def broken_chain_finding(summary: str) -> Finding:
         return Finding(pool.name, "broken", volume.name, vm.id, summary, _RESTORE)
 
-    def missing(file: str) -> Finding:
+    def missing_file_finding(file: str) -> Finding:
         summary = f"a disk or backing file of {vm.name} is missing"
         return Finding(pool.name, "missing", file, vm.id, summary, _RESTORE)
 
@@ -127,25 +127,25 @@ def _follow_chain(
         try:
             backing = qcow2.read_header(pool.path_of(volume.name)).backing
         except FileNotFoundError:
-            yield missing(volume.name)
+            yield missing_file_finding(volume.name)
             return
         except (VmInvalidError, OSError):
-            yield broken(f"a disk file of {vm.name} has no readable qcow2 header")
+            yield broken_chain_finding(f"a disk file of {vm.name} has no readable qcow2 header")
             return
         if not backing:
             return
         lower = os.path.normpath(os.path.join(os.path.dirname(volume.name), backing))
         if os.path.dirname(lower) == "images":
             if not pool.path_of(lower).exists():
-                yield missing(lower)
+                yield missing_file_finding(lower)
             return
         if os.path.dirname(lower) != directory:
-            yield broken(
+            yield broken_chain_finding(
                 f"the backing file {backing!r} belongs neither to {vm.name} nor to an image"
             )
             return
         if Volume(pool.name, lower) in visited:
-            yield broken(f"a backing chain of {vm.name} is a loop")
+            yield broken_chain_finding(f"a backing chain of {vm.name} is a loop")
             return
         chains[volume] = Volume(pool.name, lower)
         volume = Volume(pool.name, lower)

@@ -67,7 +67,7 @@ def create_identity(directory: Path) -> str:
     """
     path = directory / IDENTITY_FILE
     draft = directory / f".{IDENTITY_FILE}.{secrets.token_hex(8)}"
-    content = _new_content()
+    content = _new_pool_identity_json()
     write_durably(draft, content, mode=0o644)
     try:
         with contextlib.suppress(FileExistsError):
@@ -80,11 +80,11 @@ def create_identity(directory: Path) -> str:
 
 def replace_identity(directory: Path) -> str:
     """Replace a corrupt pool id with a new one, and return it."""
-    write_durably(directory / IDENTITY_FILE, _new_content(), mode=0o644)
+    write_durably(directory / IDENTITY_FILE, _new_pool_identity_json(), mode=0o644)
     return read_identity(directory)
 
 
-def _new_content() -> bytes:
+def _new_pool_identity_json() -> bytes:
     return json.dumps({"format": 1, "id": str(uuid.uuid4())}).encode() + b"\n"
 
 
@@ -121,7 +121,7 @@ class KnownPools:
     def get(self, name: str) -> KnownPool | None:
         """Return the remembered path and identity of pool *name*, if any."""
         with self._lock:
-            return self._load().get(name)
+            return self._load_from_disk_once().get(name)
 
     def identity(self, name: str) -> str:
         """Return a pool's remembered id, if the file was already loaded. Does not block."""
@@ -131,7 +131,7 @@ class KnownPools:
     def remember(self, name: str, known: KnownPool) -> None:
         """Save a pool's identity if it changed. After a failure, the next call retries."""
         with self._lock:
-            pools = self._load()
+            pools = self._load_from_disk_once()
             if pools.get(name) == known and not self._unsaved:
                 return
             pools[name] = known
@@ -146,7 +146,7 @@ class KnownPools:
             else:
                 self._unsaved = False
 
-    def _load(self) -> dict[str, KnownPool]:
+    def _load_from_disk_once(self) -> dict[str, KnownPool]:
         if self._pools is None:
             try:
                 self._pools = {

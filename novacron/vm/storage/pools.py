@@ -138,13 +138,13 @@ class Pools:
         for name, path in settings.pools.items():
             if name == LOCAL:
                 why = "the name is reserved for the pool in the data directory"
-                self._misconfigured.append(_unavailable_error(name, why))
+                self._misconfigured.append(_pool_unavailable_error(name, why))
             else:
                 self._pools[name] = Pool(name, Path(path), name in settings.shared_pools)
         for name in settings.shared_pools:
             if name not in settings.pools:
                 why = "the pool is in vm.shared_pools, but not in vm.pools"
-                self._misconfigured.append(_unavailable_error(name, why))
+                self._misconfigured.append(_pool_unavailable_error(name, why))
         self._status = {name: PoolStatus("new") for name in self._pools}
         self.unusable_at_start: dict[str, VmError] = {}
         self._stamps: dict[str, str] = {}
@@ -180,7 +180,7 @@ class Pools:
         for name, pool in self._pools.items():
             self._pools[name] = pool._replace(node=node) if pool.shared else pool
 
-        async def prepare_one(pool: Pool) -> None:
+        async def check_pool_at_startup(pool: Pool) -> None:
             try:
                 await self._check_unless_new(pool)
             except VmUnavailableError as exc:
@@ -189,7 +189,7 @@ class Pools:
 
         async with trio.open_nursery() as nursery:
             for pool in self._pools.values():
-                nursery.start_soon(prepare_one, pool)
+                nursery.start_soon(check_pool_at_startup, pool)
         return problems
 
     async def wait_usable(self, name: str) -> None:
@@ -217,7 +217,7 @@ class Pools:
         """Return the error of a pool that is unconfigured or was absent at the last poll, if any."""
         for name in sorted(names):
             if name not in self._pools:
-                return _unavailable_error(
+                return _pool_unavailable_error(
                     name, "the pool is not in vm.pools", "add it to the configuration"
                 )
             if error := self._status[name].error:
@@ -237,7 +237,7 @@ class Pools:
     async def monitor(self, on_change: Callable[[Pool], None]) -> None:
         """Poll every pool, and report each that became absent or returned."""
 
-        async def poll(pool: Pool) -> None:
+        async def poll_pool_availability(pool: Pool) -> None:
             was_absent = self.status(pool).state == "absent"
             peers_asked_at = float("-inf")
             while True:
@@ -247,7 +247,9 @@ class Pools:
                 ask_peers = trio.current_time() - peers_asked_at >= PEER_POLL_INTERVAL_SECONDS
                 if ask_peers:
                     peers_asked_at = trio.current_time()
-                status = await self._refresh(pool, ask_peers=ask_peers, initialize=False)
+                status = await self._refresh_pool_status(
+                    pool, ask_peers=ask_peers, initialize=False
+                )
                 if was_absent != (status.state == "absent"):
                     was_absent = not was_absent
                     if was_absent:
@@ -258,11 +260,11 @@ class Pools:
 
         async with trio.open_nursery() as nursery:
             for pool in self._pools.values():
-                nursery.start_soon(poll, pool)
+                nursery.start_soon(poll_pool_availability, pool)
 
     async def refresh(self, pool: Pool) -> PoolStatus:
         """Re-read the identity of *pool* and return its status, without initialising a new pool."""
-        return await self._refresh(pool, ask_peers=False, initialize=False)
+        return await self._refresh_pool_status(pool, ask_peers=False, initialize=False)
 
     async def require_present(self, names: Iterable[str]) -> None:
         """Raise PoolUnavailableError if a pool is absent now. Full or read-only pools pass."""
@@ -274,10 +276,10 @@ class Pools:
 
     async def check(self, pool: Pool) -> None:
         """Raise PoolUnavailableError unless *pool* is present and writable, even if full."""
-        status = await self._refresh(pool, ask_peers=True, initialize=True)
+        status = await self._refresh_pool_status(pool, ask_peers=True, initialize=True)
         if status.error:
             raise _copy_error(status.error)
-        await self.in_thread(pool, _create_directories)
+        await self.in_thread(pool, _ensure_writable_pool_directories)
 
     @contextlib.asynccontextmanager
     async def changing(self, pool: Pool) -> AsyncIterator[None]:
@@ -297,14 +299,14 @@ class Pools:
     async def accept(self, pool: Pool) -> PoolStatus:
         """Adopt the directory's current identity as the pool's. Raises PoolUnavailableError."""
         async with self._locks[pool.name]:
-            await self.in_thread(pool, self._accept)
+            await self.in_thread(pool, self._trust_current_pool_identity)
         await self.check(pool)
         return self.status(pool)
 
     async def space(self, pool: Pool) -> Space:
         """Return the size and free space of *pool*. Raises PoolUnavailableError."""
         await self.require_present([pool.name])
-        return await self.in_thread(pool, _read_space)
+        return await self.in_thread(pool, _read_pool_disk_space)
 
     async def require_space(self, pool: Pool, size: int, what: str) -> None:
         """Raise VmCapacityError unless *size* more bytes fit into *pool* outside its reserve.
@@ -313,7 +315,7 @@ class Pools:
         does.
         """
         await self.check(pool)
-        free = (await self.in_thread(pool, _read_space)).free_bytes
+        free = (await self.in_thread(pool, _read_pool_disk_space)).free_bytes
         if size + self._reserved_bytes > free:
             raise VmCapacityError(
                 f"not enough space for {what} in pool {pool.name}",
@@ -337,31 +339,33 @@ class Pools:
         A hung call cannot starve other pools. Raises PoolUnavailableError on timeout or OSError.
         """
         if not pool.path.is_absolute():
-            raise _unavailable_error(pool.name, f"{pool.path} is not an absolute path")
+            raise _pool_unavailable_error(pool.name, f"{pool.path} is not an absolute path")
         try:
             with trio.fail_after(TIMEOUT_SECONDS):
                 return await trio.to_thread.run_sync(
                     function, pool, abandon_on_cancel=True, limiter=self._limiters[pool.name]
                 )
         except trio.TooSlowError:
-            raise _timeout_error(pool) from None
+            raise _pool_timeout_error(pool) from None
         except PoolMismatchError as exc:
-            raise _unavailable_error(
+            raise _pool_unavailable_error(
                 pool.name,
                 str(exc),
                 f"mount the pool; if the directory is new or was replaced on purpose, run `novacron pool accept {pool.name}`",
             ) from exc
         except FileNotFoundError as exc:
             why = f"directory {pool.path} does not exist; it may not be mounted"
-            raise _unavailable_error(
+            raise _pool_unavailable_error(
                 pool.name, why, "mount the pool, or create the directory"
             ) from exc
         except OSError as exc:
-            raise _unavailable_error(
+            raise _pool_unavailable_error(
                 pool.name, f"{exc.filename or pool.path}: {exc.strerror}"
             ) from exc
 
-    async def _refresh(self, pool: Pool, *, ask_peers: bool, initialize: bool) -> PoolStatus:
+    async def _refresh_pool_status(
+        self, pool: Pool, *, ask_peers: bool, initialize: bool
+    ) -> PoolStatus:
         status = await self._identify_once(pool, "", initialize=False)
         if status.state == "new":
             on_peers = ""
@@ -374,7 +378,7 @@ class Pools:
     async def _identify_once(self, pool: Pool, on_peers: str, *, initialize: bool) -> PoolStatus:
         """Read the pool's identity with a timeout, store its status and signal any change."""
         before = self._status[pool.name]
-        status = PoolStatus("absent", before.id, _timeout_error(pool))
+        status = PoolStatus("absent", before.id, _pool_timeout_error(pool))
         # The lock blocks changes until leftovers are removed, and orders the results.
         with trio.move_on_after(TIMEOUT_SECONDS):
             async with self._locks[pool.name]:
@@ -461,7 +465,7 @@ class Pools:
         self._known.remember(pool.name, KnownPool(path, found))
         return PoolStatus("available", found)
 
-    def _accept(self, pool: Pool) -> None:
+    def _trust_current_pool_identity(self, pool: Pool) -> None:
         if pool.name == LOCAL:
             make_directory(pool.path, DIRECTORY_MODE)
         try:
@@ -482,7 +486,7 @@ def pools_of(vm: Vm, images: Mapping[str, Image]) -> set[str]:
     )
 
 
-def _unavailable_error(
+def _pool_unavailable_error(
     name: str,
     why: str,
     remedy: str = "correct the pool's configuration, or remove the pool from it",
@@ -490,9 +494,9 @@ def _unavailable_error(
     return PoolUnavailableError(f"cannot use pool {name}", why=why, remedy=remedy, key="vm.pools")
 
 
-def _timeout_error(pool: Pool) -> PoolUnavailableError:
+def _pool_timeout_error(pool: Pool) -> PoolUnavailableError:
     why = f"{pool.path} is not responding; the file server may be down"
-    return _unavailable_error(pool.name, why, "check the pool's file server or disk")
+    return _pool_unavailable_error(pool.name, why, "check the pool's file server or disk")
 
 
 def _copy_error(error: PoolUnavailableError) -> PoolUnavailableError:
@@ -562,7 +566,7 @@ def _remove_leftovers(pool: Pool) -> None:
                     os.unlink(entry.path)
 
 
-def _create_directories(pool: Pool) -> None:
+def _ensure_writable_pool_directories(pool: Pool) -> None:
     for place in (pool.images, pool.vms, pool.incoming):
         _create_directory(place)
         if not os.access(place, os.R_OK | os.W_OK | os.X_OK):
@@ -571,6 +575,6 @@ def _create_directories(pool: Pool) -> None:
             raise OSError(number, "not writable", str(place))
 
 
-def _read_space(pool: Pool) -> Space:
+def _read_pool_disk_space(pool: Pool) -> Space:
     found = os.statvfs(pool.path)
     return Space(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize)

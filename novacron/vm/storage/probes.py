@@ -22,12 +22,12 @@ async def temporary_probe(pools: Pools, pool: Pool) -> AsyncIterator[str]:
     await pools.check(pool)
     path = pool.new_temp_path()
 
-    def create(pool: Pool) -> None:
+    def create_probe_file(pool: Pool) -> None:
         path.touch(0o600, exist_ok=False)
         fsync_directory(pool.incoming)
 
     try:
-        await pools.in_thread(pool, create)
+        await pools.in_thread(pool, create_probe_file)
         yield path.name
     finally:
         # A leftover probe is removed at the node's next start.

@@ -61,7 +61,7 @@ async def run(
     *arguments: str | Path,
     what: str,
     stall_seconds: float = METADATA_STALL_SECONDS,
-    bounds: ResourceLimits | None = None,
+    limits: ResourceLimits | None = None,
     progress: Progress | None = None,
     accept: tuple[int, ...] = (0,),
 ) -> str:
@@ -89,8 +89,8 @@ async def run(
     command += [str(argument) for argument in arguments[1:]]
     try:
         with trio.fail_after(stall_seconds) as scope:
-            code, output, stderr = await _run_process(
-                command, bounds, progress, scope, stall_seconds
+            code, output, stderr = await _run_qemu_img_process(
+                command, limits, progress, scope, stall_seconds
             )
     except trio.TooSlowError:
         raise VmUnresponsiveError(
@@ -138,9 +138,9 @@ def _signal_name(number: int) -> str:
     return next((one.name for one in signal.Signals if one == number), f"signal {number}")
 
 
-async def _run_process(
+async def _run_qemu_img_process(
     command: list[str],
-    bounds: ResourceLimits | None,
+    limits: ResourceLimits | None,
     progress: Progress | None,
     scope: trio.CancelScope,
     stall_seconds: float,
@@ -156,14 +156,14 @@ async def _run_process(
     assert process.stdout is not None
     assert process.stderr is not None
     try:
-        if bounds is not None:
-            _apply_limits(process.pid, bounds)
+        if limits is not None:
+            _limit_process_memory_and_cpu(process.pid, limits)
         output, stderr = bytearray(), bytearray()
         async with trio.open_nursery() as watching:
             watching.start_soon(_extend_during_io, process.pid, scope, stall_seconds)
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_read_output, process.stderr, stderr, None)
-                nursery.start_soon(_read_output, process.stdout, output, progress)
+                nursery.start_soon(_collect_output_or_progress, process.stderr, stderr, None)
+                nursery.start_soon(_collect_output_or_progress, process.stdout, output, progress)
             code = await process.wait()
             watching.cancel_scope.cancel()
     finally:
@@ -252,26 +252,26 @@ def _read_proc_file(pid: str, name: str) -> bytes:
         return file.read()
 
 
-def _apply_limits(pid: int, bounds: ResourceLimits) -> None:
+def _limit_process_memory_and_cpu(pid: int, limits: ResourceLimits) -> None:
     try:
-        resource.prlimit(pid, resource.RLIMIT_AS, (bounds.memory_bytes, bounds.memory_bytes))
+        resource.prlimit(pid, resource.RLIMIT_AS, (limits.memory_bytes, limits.memory_bytes))
         # The soft limit sends SIGXCPU. The hard limit's SIGKILL would be ambiguous.
-        seconds = bounds.cpu_seconds
+        seconds = limits.cpu_seconds
         resource.prlimit(pid, resource.RLIMIT_CPU, (seconds, seconds + 5))
         resource.prlimit(pid, resource.RLIMIT_CORE, (0, 0))
     except ProcessLookupError:
         pass  # already exited
 
 
-async def _read_output(
-    stream: trio.abc.ReceiveStream, kept: bytearray, progress: Progress | None
+async def _collect_output_or_progress(
+    stream: trio.abc.ReceiveStream, output: bytearray, progress: Progress | None
 ) -> None:
     async for chunk in stream:
         if progress is not None:
             for part in re.findall(rb"\(([\d.]+)/100%\)", chunk):
                 progress(min(1.0, float(part) / 100))
-        elif len(kept) < MAX_OUTPUT_BYTES:
-            kept += chunk
+        elif len(output) < MAX_OUTPUT_BYTES:
+            output += chunk
 
 
 async def find_corruption(path: Path, *, what: str, stall_seconds: float = 3600.0) -> str:
@@ -285,7 +285,7 @@ async def find_corruption(path: Path, *, what: str, stall_seconds: float = 3600.
             path,
             what=what,
             stall_seconds=stall_seconds,
-            bounds=UNTRUSTED_LIMITS,
+            limits=UNTRUSTED_LIMITS,
             accept=(0, 2, 3),
         )
     except VmError as exc:
@@ -299,7 +299,7 @@ async def find_corruption(path: Path, *, what: str, stall_seconds: float = 3600.
 
 async def data_extents(path: Path, format: str, *, what: str) -> list[tuple[int, int]]:
     """Return the offset and size of each range of the image that is not a hole."""
-    text = await run("map", "--output=json", "-f", format, path, what=what, bounds=UNTRUSTED_LIMITS)
+    text = await run("map", "--output=json", "-f", format, path, what=what, limits=UNTRUSTED_LIMITS)
     if len(text) >= MAX_OUTPUT_BYTES:
         return [(0, 1 << 62)]  # too fragmented to list
     return [(one["start"], one["length"]) for one in json.loads(text) if not one["zero"]]
@@ -314,7 +314,7 @@ async def create(path: Path, size: int, *, backing: str = "", format: str = "", 
     await run("create", *options, path, str(size), what=what)
 
 
-async def resize(path: Path, size: int, *, format: str, what: str) -> None:
+async def resize_disk_file(path: Path, size: int, *, format: str, what: str) -> None:
     await run("resize", "-q", "-f", format, path, str(size), what=what)
 
 

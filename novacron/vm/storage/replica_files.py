@@ -30,22 +30,22 @@ def replica_file(id: str, disk: Disk) -> str:
     return f"{REPLICAS}/{id}/{disk.name}.{disk.id}.qcow2"
 
 
-def _overlay_file(id: str, disk: Disk) -> str:
+def _replica_overlay_path(id: str, disk: Disk) -> str:
     return f"{replica_file(id, disk)}.{disk.size_bytes}.new"
 
 
 async def _create_overlay(pools: Pools, id: str, disk: Disk, *, from_scratch: bool) -> Path:
     """Return the file for a replication round; *from_scratch* if there is no replica yet."""
-    pool, file = pools.get(disk.pool), _overlay_file(id, disk)
+    pool, file = pools.get(disk.pool), _replica_overlay_path(id, disk)
     path = pool.path_of(file)
     await trio.to_thread.run_sync(make_directory, path.parent)
     with contextlib.suppress(FileNotFoundError):
-        if from_scratch and not await _has_backing(path):
+        if from_scratch and not await _has_backing_file(path):
             # Resume an interrupted initial copy.
             return path
-    below = "" if from_scratch else os.path.basename(replica_file(id, disk))
+    backing = "" if from_scratch else os.path.basename(replica_file(id, disk))
     async with files.creating(pool, file, replace=True) as new:
-        await qemu_img.create(new, disk.size_bytes, backing=below, format="qcow2", what=ACTION)
+        await qemu_img.create(new, disk.size_bytes, backing=backing, format="qcow2", what=ACTION)
     return path
 
 
@@ -53,16 +53,16 @@ async def commit_round(pools: Pools, id: str, disks: Sequence[Disk]) -> None:
     """Commit a replication round into the replica. Can be repeated after an interruption."""
     await pools.require_present(disk.pool for disk in disks)
     for disk in disks:
-        pool, file = pools.get(disk.pool), _overlay_file(id, disk)
+        pool, file = pools.get(disk.pool), _replica_overlay_path(id, disk)
         path = pool.path_of(file)
         if not await trio.Path(path).exists():
             continue
-        if await _has_backing(path):
+        if await _has_backing_file(path):
             await commit(pool, file)
         else:
             await trio.Path(path).rename(pool.path_of(replica_file(id, disk)))
-        await files.remove(pool, file)
-    await remove(pools, id, but=disks)
+        await files.remove_pool_file(pool, file)
+    await remove_replica_files(pools, id, but=disks)
 
 
 async def commit(pool: Pool, file: str) -> None:
@@ -72,22 +72,22 @@ async def commit(pool: Pool, file: str) -> None:
     await trio.to_thread.run_sync(sync, pool.path_of(links[1].name))
 
 
-async def _has_backing(path: Path) -> bool:
+async def _has_backing_file(path: Path) -> bool:
     return bool((await trio.to_thread.run_sync(qcow2.read_header, path)).backing)
 
 
-async def remove(pools: Pools, id: str, but: Collection[Disk] = ()) -> None:
-    kept = {pools.get(disk.pool).path_of(replica_file(id, disk)) for disk in but}
+async def remove_replica_files(pools: Pools, id: str, but: Collection[Disk] = ()) -> None:
+    retained = {pools.get(disk.pool).path_of(replica_file(id, disk)) for disk in but}
 
-    def run() -> None:
-        for pool in _local_pools(pools):
+    def delete_replica_files() -> None:
+        for pool in _non_shared_pools(pools):
             directory = pool.path / REPLICAS / id
-            for path in set(directory.glob("*")) - kept:
+            for path in set(directory.glob("*")) - retained:
                 path.unlink()
             with contextlib.suppress(OSError):
                 directory.rmdir()
 
-    await trio.to_thread.run_sync(run)
+    await trio.to_thread.run_sync(delete_replica_files)
 
 
 @contextlib.asynccontextmanager
@@ -116,5 +116,5 @@ async def promote(pools: Pools, id: str, disk: Disk) -> None:
         await trio.to_thread.run_sync(partial(publish, pool, path, disk.file, written=True))
 
 
-def _local_pools(pools: Pools) -> list[Pool]:
+def _non_shared_pools(pools: Pools) -> list[Pool]:
     return [pool for pool in pools.all() if not pool.shared]

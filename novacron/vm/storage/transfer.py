@@ -51,11 +51,11 @@ async def snapshot_files(
     active = {Volume(disk.pool, disk.file): disk.id for disk in vm.disks if disk.kind == "disk"}
     backing: dict[Volume, Volume] = {}
     for pool in owned_pools(vm):
-        tree = await driver_for(pools, pool).list_volumes(vm.id)
+        tree = await driver_for(pools, pool).list_vm_volumes(vm.id)
         backing |= {Volume(pool, name): Volume(pool, low) for name, low in tree.items() if low}
     image_ids = {image_file(image): image.id for image in images}
 
-    async def describe(volume: Volume) -> SnapshotFile:
+    async def describe_snapshot_file(volume: Volume) -> SnapshotFile:
         info = await driver_for(pools, volume.pool).info(volume.name)
         return SnapshotFile(
             pool=volume.pool,
@@ -77,7 +77,7 @@ async def snapshot_files(
         found |= dict.fromkeys(reversed(chain))
     plain = sorted({Volume(vm.pool, file) for one in vm.snapshots for file in one.saved_files()})
     above = {id: backing[volume].name for volume, id in active.items() if volume in backing}
-    return [await describe(one) for one in (*found, *plain)], above
+    return [await describe_snapshot_file(one) for one in (*found, *plain)], above
 
 
 async def is_backed_by(pools: Pools, disk: Disk, image: Image) -> bool:
@@ -92,8 +92,10 @@ async def page_index(pools: Pools, image: Image) -> Path | None:
     return pool.path_of(index_file(image.id)) if exists else None
 
 
-async def read(driver: PoolDriver, name: str, consume: Callable[[bytes], Awaitable[None]]) -> None:
-    async with driver.read_stored(name) as chunks:
+async def stream_volume_to(
+    driver: PoolDriver, name: str, consume: Callable[[bytes], Awaitable[None]]
+) -> None:
+    async with driver.stream_volume_bytes(name) as chunks:
         async for data in chunks:
             await consume(data)
 
@@ -113,17 +115,17 @@ async def has_files(pools: Pools, pool: Pool, vm_id: str) -> bool:
 async def missing_volume(pools: Pools, vm: Vm, names: Iterable[str]) -> Volume | None:
     """Return a disk or snapshot volume of *vm* that is missing from these pools, if any."""
 
-    def first_missing(pool: Pool) -> Volume | None:
+    def first_missing_volume(pool: Pool) -> Volume | None:
         here = sorted(volume for volume in volumes_of(vm) if volume.pool == pool.name)
         return next((volume for volume in here if not pool.path_of(volume.name).exists()), None)
 
     for name in sorted(names):
-        if missing := await pools.in_thread(pools.get(name), first_missing):
+        if missing := await pools.in_thread(pools.get(name), first_missing_volume):
             return missing
     return None
 
 
-def _claim_file(vm_id: str, migration: str) -> str:
+def _migration_marker_path(vm_id: str, migration: str) -> str:
     return f"{volumes.directory_of(vm_id)}/.arrival-{migration}"
 
 
@@ -132,9 +134,9 @@ async def claim(pools: Pools, pool: Pool, vm: Vm, migration: str) -> None:
 
     Raises VmConflictError: the directory already holds files, as the source's own does.
     """
-    mark = pool.path_of(_claim_file(vm.id, migration))
+    mark = pool.path_of(_migration_marker_path(vm.id, migration))
 
-    def create() -> None:
+    def create_marked_vm_directory() -> None:
         place = pool.new_temp_path()
         place.mkdir(0o770 if pool.name == vm.pool else DIRECTORY_MODE)
         try:
@@ -144,15 +146,15 @@ async def claim(pools: Pools, pool: Pool, vm: Vm, migration: str) -> None:
         except OSError as exc:
             shutil.rmtree(place, ignore_errors=True)
             if exc.errno in (errno.ENOTEMPTY, errno.EEXIST):
-                raise occupied_error(pool, vm) from exc
+                raise vm_files_already_exist_error(pool, vm) from exc
             raise
         fsync_directory(pool.vms)
 
     async with pools.changing(pool):
-        await trio.to_thread.run_sync(create)
+        await trio.to_thread.run_sync(create_marked_vm_directory)
 
 
-def occupied_error(pool: Pool, vm: Vm) -> VmConflictError:
+def vm_files_already_exist_error(pool: Pool, vm: Vm) -> VmConflictError:
     return VmConflictError(
         f"pool {pool.name} on the destination already holds files of {vm.name}",
         why=f"{pool.path_of(volumes.directory_of(vm.id))} exists, and is not known to be shared",
@@ -164,9 +166,9 @@ def occupied_error(pool: Pool, vm: Vm) -> VmConflictError:
 
 async def remove_claimed(pools: Pools, pool: Pool, vm_id: str, migration: str) -> None:
     """Remove the VM's directory if this migration created it. Idempotent: the mark goes last."""
-    mark = pool.path_of(_claim_file(vm_id, migration))
+    mark = pool.path_of(_migration_marker_path(vm_id, migration))
 
-    def remove() -> None:
+    def remove_marked_vm_directory() -> None:
         if mark.exists():
             for path in set(mark.parent.iterdir()) - {mark}:
                 path.unlink()
@@ -176,28 +178,28 @@ async def remove_claimed(pools: Pools, pool: Pool, vm_id: str, migration: str) -
         fsync_directory(pool.vms)
 
     async with pools.changing(pool):
-        await trio.to_thread.run_sync(remove)
+        await trio.to_thread.run_sync(remove_marked_vm_directory)
 
 
 async def release_claim(pools: Pools, pool: Pool, vm_id: str, migration: str) -> None:
     """Remove the migration's mark from the directory of a VM that has arrived."""
-    await driver_for(pools, pool.name).delete(_claim_file(vm_id, migration))
+    await driver_for(pools, pool.name).delete(_migration_marker_path(vm_id, migration))
 
 
 async def make_durable(pools: Pools, pool: Pool, vm_id: str) -> None:
     """Flush the VM's directory and every file in it."""
     directory = pool.path_of(volumes.directory_of(vm_id))
 
-    def flush() -> None:
+    def fsync_vm_files() -> None:
         for path in directory.iterdir():
             sync(path)
         fsync_directory(directory)
 
     async with pools.changing(pool):
-        await trio.to_thread.run_sync(flush)
+        await trio.to_thread.run_sync(fsync_vm_files)
 
 
-class Staging:
+class StagedSnapshotFiles:
     """Received snapshot files, until :meth:`publish` or :meth:`discard`."""
 
     def __init__(self) -> None:

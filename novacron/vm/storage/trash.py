@@ -42,10 +42,10 @@ class Overlay(Record):
     @property
     def backing_overlay(self) -> str:
         """The name of the backing file if that belongs to the same VM."""
-        return "" if self.backing_image else base_name(self.backing)
+        return "" if self.backing_image_name else base_name(self.backing)
 
     @property
-    def backing_image(self) -> str:
+    def backing_image_name(self) -> str:
         path = PurePosixPath(self.backing)
         return path.name if path.parent.name == "images" else ""
 
@@ -61,11 +61,11 @@ def base_name(file: str) -> str:
     return PurePosixPath(file).name
 
 
-def vm_directory(vm_id: str, folder_id: str) -> str:
+def trashed_vm_directory(vm_id: str, folder_id: str) -> str:
     return f"{TRASH}/{vm_id}.{folder_id}"
 
 
-def files_directory(folder_id: str) -> str:
+def trashed_files_directory(folder_id: str) -> str:
     return f"{TRASH}/{folder_id}"
 
 
@@ -87,13 +87,15 @@ def path_in_directory(directory: str, file: str) -> str:
 
 async def prepare(pool: Pool) -> None:
     """Create the trash while there is space for a directory."""
-    await _in_thread(pool, lambda: pool.path_of(TRASH).mkdir(mode=0o700, exist_ok=True))
+    await _run_trash_io_in_thread(
+        pool, lambda: pool.path_of(TRASH).mkdir(mode=0o700, exist_ok=True)
+    )
 
 
 async def move(pool: Pool, source: str, target: str) -> bool:
     """Rename durably; return False if *source* is missing. Raises VmConflictError if both exist."""
 
-    def run() -> bool:
+    def rename_durably() -> bool:
         old, new = pool.path_of(source), pool.path_of(target)
         if not os.path.lexists(old):
             return False
@@ -109,7 +111,7 @@ async def move(pool: Pool, source: str, target: str) -> bool:
             fsync_directory(directory)
         return True
 
-    return await _in_thread(pool, run)
+    return await _run_trash_io_in_thread(pool, rename_durably)
 
 
 async def remove(pool: Pool, directory: str) -> None:
@@ -118,12 +120,12 @@ async def remove(pool: Pool, directory: str) -> None:
     if area not in (TRASH, SUPERSEDED) or name == "..":
         raise ValueError(f"{directory} is not in the trash")
 
-    def run() -> None:
+    def delete_trash_directory() -> None:
         with contextlib.suppress(FileNotFoundError):
             shutil.rmtree(pool.path / area / name)
             fsync_directory(pool.path / area)
 
-    await _in_thread(pool, run)
+    await _run_trash_io_in_thread(pool, delete_trash_directory)
 
 
 async def prune(
@@ -131,19 +133,19 @@ async def prune(
 ) -> None:
     """Delete the overlays that *volumes_kept* do not need, and dropped snapshots' files."""
     overlays = await read_overlays(pool, directory)
-    needed = _with_backing_files(overlays, volumes_kept)
+    needed = _include_backing_chains(overlays, volumes_kept)
 
-    def run() -> None:
+    def delete_unneeded_trash_files() -> None:
         for path in _list_directory(pool.path_of(directory)):
             unneeded = path.name in overlays and path.name not in needed
             if unneeded or path.name.partition(".")[0] in snapshots_dropped:
                 path.unlink(missing_ok=True)
 
-    await _in_thread(pool, run)
+    await _run_trash_io_in_thread(pool, delete_unneeded_trash_files)
 
 
-async def find_vms(pool: Pool) -> list[TrashedVm]:
-    def run() -> list[TrashedVm]:
+async def list_trashed_vms(pool: Pool) -> list[TrashedVm]:
+    def scan_trash_for_vms() -> list[TrashedVm]:
         found = []
         for path in _list_directory(pool.path_of(TRASH)):
             vm_id, dot, _ = path.name.partition(".")
@@ -157,11 +159,11 @@ async def find_vms(pool: Pool) -> list[TrashedVm]:
             ]
         return found
 
-    return await _in_thread(pool, run)
+    return await _run_trash_io_in_thread(pool, scan_trash_for_vms)
 
 
-async def file_names(pool: Pool, directory: str) -> list[str]:
-    return await _in_thread(
+async def list_file_names(pool: Pool, directory: str) -> list[str]:
+    return await _run_trash_io_in_thread(
         pool, lambda: [path.name for path in _list_directory(pool.path_of(directory))]
     )
 
@@ -169,31 +171,33 @@ async def file_names(pool: Pool, directory: str) -> list[str]:
 async def used_bytes(pool: Pool, directory: str) -> int:
     """Return the disk space that a directory in the trash takes."""
 
-    def run() -> int:
+    def sum_allocated_bytes() -> int:
         return sum(path.lstat().st_blocks * 512 for path in pool.path_of(directory).rglob("*"))
 
-    return await _in_thread(pool, run)
+    return await _run_trash_io_in_thread(pool, sum_allocated_bytes)
 
 
 async def read_overlays(pool: Pool, directory: str) -> dict[str, Overlay]:
     """Return the readable qcow2 files in *directory*, by name."""
 
-    def run() -> dict[str, Overlay]:
+    def read_qcow2_headers() -> dict[str, Overlay]:
         paths = [
             path for path in _list_directory(pool.path_of(directory)) if path.suffix == ".qcow2"
         ]
-        return {one.name: one for one in map(_read_overlay, paths) if one is not None}
+        return {one.name: one for one in map(_read_qcow2_overlay_header, paths) if one is not None}
 
-    return await _in_thread(pool, run)
+    return await _run_trash_io_in_thread(pool, read_qcow2_headers)
 
 
 async def read_overlay(pool: Pool, file: str) -> Overlay | None:
     """Describe a qcow2 file, ignoring QEMU's cached writes; None if missing or not qcow2."""
-    return await _in_thread(pool, lambda: _read_overlay(pool.path_of(file)))
+    return await _run_trash_io_in_thread(
+        pool, lambda: _read_qcow2_overlay_header(pool.path_of(file))
+    )
 
 
-async def exists(pool: Pool, file: str) -> bool:
-    return await _in_thread(pool, lambda: os.path.lexists(pool.path_of(file)))
+async def exists_in_pool(pool: Pool, file: str) -> bool:
+    return await _run_trash_io_in_thread(pool, lambda: os.path.lexists(pool.path_of(file)))
 
 
 async def relink(pool: Pool, directory: str) -> None:
@@ -209,7 +213,7 @@ async def relink(pool: Pool, directory: str) -> None:
             )
 
 
-def _with_backing_files(overlays: dict[str, Overlay], files: Iterable[str]) -> set[str]:
+def _include_backing_chains(overlays: dict[str, Overlay], files: Iterable[str]) -> set[str]:
     needed: set[str] = set()
     for name in map(base_name, files):
         while name in overlays and name not in needed:
@@ -218,7 +222,7 @@ def _with_backing_files(overlays: dict[str, Overlay], files: Iterable[str]) -> s
     return needed
 
 
-def _read_overlay(path: Path) -> Overlay | None:
+def _read_qcow2_overlay_header(path: Path) -> Overlay | None:
     try:
         file = path.open("rb")
     except FileNotFoundError:
@@ -244,7 +248,7 @@ def _list_directory(directory: Path) -> list[Path]:
         return []
 
 
-async def _in_thread(pool: Pool, work: Callable[[], Result]) -> Result:
+async def _run_trash_io_in_thread(pool: Pool, work: Callable[[], Result]) -> Result:
     try:
         return await trio.to_thread.run_sync(work)
     except OSError as exc:

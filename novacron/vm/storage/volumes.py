@@ -50,12 +50,12 @@ def variables_file(vm_id: str) -> str:
     return f"{directory_of(vm_id)}/uefi-variables.fd"
 
 
-def check_growth(now: int, size: int) -> None:
+def check_growth(current: int, size: int) -> None:
     """Raise VmInvalidError if resizing a disk from *current* to *size* bytes would shrink it."""
-    if size < now:
+    if size < current:
         raise VmInvalidError(
             "cannot shrink a disk",
-            why=f"the disk has {format_size(now)}; data beyond {format_size(size)} would be lost",
+            why=f"the disk has {format_size(current)}; data beyond {format_size(size)} would be lost",
             remedy="add a smaller disk and copy the files in the guest",
         )
 

@@ -16,10 +16,10 @@ import trio
 from hyperframe.frame import DataFrame, HeadersFrame
 
 from novacron.api import component
-from novacron.api.grpc.exchange import Code, Exchange
-from novacron.api.grpc.methods import SERVICE, camel_case
+from novacron.api.grpc.exchange import Code, GrpcExchange
+from novacron.api.grpc.methods import SERVICE, to_camel_case
 from novacron.api.websocket import streams
-from novacron.http import Limits
+from novacron.http import HttpLimits
 from novacron.orchestration.requests import CreateVm, EditVm
 from novacron.security import Role
 from tests.api.calling import records
@@ -83,7 +83,7 @@ async def test_operations_answer_what_they_do_by_rest(node: Any) -> None:
                 said = await rest.request(
                     row.method, "/api/v1" + row.path.format(**named), json=body
                 )
-                call = client.call(camel_case(row.name), **named, **(body or {}))
+                call = client.call(to_camel_case(row.name), **named, **(body or {}))
                 if said.is_success:
                     assert_same(await call, said.json())
                     compared += 1
@@ -208,9 +208,11 @@ async def test_a_slow_reader_is_cut_off_and_resumes_until_its_token_is_revoked(
     node: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(streams, "TOKEN_RECHECK_SECONDS", 0.05)
-    monkeypatch.setattr(component, "Limits", partial(Limits, write_timeout=2))
-    failed, fail = trio.Event(), Exchange.fail
-    monkeypatch.setattr(Exchange, "fail", lambda *given: (fail(*given), failed.set()))
+    monkeypatch.setattr(component, "HttpLimits", partial(HttpLimits, write_timeout=2))
+    failed, fail = trio.Event(), GrpcExchange.set_status_from_error
+    monkeypatch.setattr(
+        GrpcExchange, "set_status_from_error", lambda *given: (fail(*given), failed.set())
+    )
     async with connected(node) as client:
         watch = await client.call("EventWatch", kind="vm")
         heard = [await waited(next, watch)]

@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from novacron.api.errors import DeadlineError, UnsupportedEncodingError
-from novacron.api.grpc.exchange import Exchange
+from novacron.api.grpc.exchange import GrpcExchange
 
 
 async def test_an_unknown_compression_is_unimplemented_and_the_known_ones_are_named():
@@ -17,10 +17,10 @@ async def test_an_unknown_compression_is_unimplemented_and_the_known_ones_are_na
         sent.append(message)
 
     scope = {"headers": [(b"grpc-encoding", b"snappy")], "state": {"wanted": trio.CancelScope()}}
-    exchange = Exchange(None, scope, receive, send)
+    exchange = GrpcExchange(None, scope, receive, send)
     with pytest.raises(UnsupportedEncodingError) as raised:
         await exchange.receive(100)
-    exchange.fail(raised.value)
+    exchange.set_status_from_error(raised.value)
     await exchange.finish(changes=False)
     headers = dict(sent[0]["headers"])
     assert (headers[b"grpc-status"], b"gzip" in headers[b"grpc-accept-encoding"]) == (b"12", True)
@@ -33,7 +33,9 @@ async def test_a_change_of_unknown_outcome_forbids_retries(changes, pushback):
     async def send(message):
         sent.append(message)
 
-    exchange = Exchange(None, {"headers": [], "state": {"wanted": trio.CancelScope()}}, None, send)
-    exchange.fail(DeadlineError("the call took too long"))
+    exchange = GrpcExchange(
+        None, {"headers": [], "state": {"wanted": trio.CancelScope()}}, None, send
+    )
+    exchange.set_status_from_error(DeadlineError("the call took too long"))
     await exchange.finish(changes=changes)
     assert dict(sent[0]["headers"]).get(b"grpc-retry-pushback-ms") == pushback

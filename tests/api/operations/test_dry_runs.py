@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from novacron.api.grpc.methods import camel_case
+from novacron.api.grpc.methods import to_camel_case
 from novacron.security import Role
 from tests.api.calling import calling, records
 from tests.api.conftest import Node
@@ -61,7 +61,7 @@ async def test_by_grpc(node: Any) -> None:
     async with connected(node, Role.ADMIN) as client:
         for row in PLANS:
             named = dict.fromkeys(row.path_fields, "web")
-            await client.call(camel_case(row.name), **named, **BODIES.get(row.name, {}))
+            await client.call(to_camel_case(row.name), **named, **BODIES.get(row.name, {}))
         for dry_run in (True, False):
             with suppress(grpc.RpcError):  # Nothing was uploaded.
                 await client.call("ClusterRestore", **RESTORE, dry_run=dry_run)

@@ -10,7 +10,7 @@ import pytest
 
 from novacron.api import Api
 from novacron.api.operations.responses.trust import CreatedJoinToken, Joined
-from novacron.cluster.trust.component import Trust
+from novacron.cluster.trust.component import ClusterTrust
 from novacron.security import Role
 from novacron.security.pki.join_tokens import parse
 from tests.api.calling import calling, records
@@ -118,8 +118,8 @@ async def test_an_administrator_admits_and_revokes_a_host_through_the_api(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     network: Any = SimpleNamespace(nodes=list)
-    trust, make_api = Trust(node.security, network), node.api
-    monkeypatch.setattr(Trust, "available", True)
+    trust, make_api = ClusterTrust(node.security, network), node.api
+    monkeypatch.setattr(ClusterTrust, "available", True)
 
     def api() -> Api:
         made = make_api()

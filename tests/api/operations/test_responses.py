@@ -5,16 +5,16 @@ from __future__ import annotations
 from pathlib import Path
 
 from novacron.api.operations import responses
-from novacron.dwcp.hde.report import Coded, CodingReport, Decision, StageSeconds
+from novacron.dwcp.hde.report import CodecTotals, CompressionReport, Decision, StageSeconds
 from novacron.security import Role
 from tests.api.calling import calling
 from tests.api.conftest import Node
 from tests.api.dwcp_stand_in import transfer_view
 from tests.api.routes import OPERATIONS
 
-REPORT = CodingReport(
-    zero=Coded(1, 1024, 0),
-    zstd=Coded(2, 2048, 512),
+REPORT = CompressionReport(
+    zero=CodecTotals(1, 1024, 0),
+    zstd=CodecTotals(2, 2048, 512),
     cpu_seconds=StageSeconds(0.5, 0.25),
     decisions=(Decision(1.0, "raw", "zstd 1", "the link is what bounds", 10, 20, 4.0),),
 )

@@ -4,7 +4,7 @@ from typing import Any, cast
 
 import pytest
 
-from novacron.api.operations.status import component_view, node_status
+from novacron.api.operations.status import component_view, node_status_to_json
 from novacron.component import ComponentState, Health, HealthState, NodeView
 from tests.api.stand_ins import NodeStandIn, component_status
 
@@ -14,9 +14,9 @@ UNCHECKED = Health(HealthState.UNKNOWN, "not checked yet")
 
 def test_what_is_degraded_is_what_the_engine_says() -> None:
     node = NodeStandIn()
-    assert node_status(cast(NodeView, node), "id")["degraded"] == []
+    assert node_status_to_json(cast(NodeView, node), "id")["degraded"] == []
     node.short_of = [{"name": "database", "why": "it was replaced"}]
-    assert node_status(cast(NodeView, node), "id")["degraded"] == node.short_of
+    assert node_status_to_json(cast(NodeView, node), "id")["degraded"] == node.short_of
 
 
 @pytest.mark.parametrize(

@@ -26,7 +26,9 @@ from tests.api.routes import OPERATIONS
 from tests.api.test_component import base_url, serving
 
 FILES = [
-    row for row in Streams(cast(Services, None)).list_operations() if row.uploads or row.downloads
+    row
+    for row in Streams(cast(Services, None)).list_stream_operations()
+    if row.uploads or row.downloads
 ]
 ROWS = [*OPERATIONS, *FILES]
 

@@ -12,8 +12,8 @@ from novacron.api.rest.problems import (
     MethodError,
     RateLimitedError,
     UnauthenticatedError,
+    http_status_of,
     problem_of,
-    status_of,
 )
 from novacron.cluster.state.errors import StateUnknownError
 from novacron.database.store import DatabaseOutcomeUnknownError
@@ -39,7 +39,7 @@ def test_what_a_caller_can_do_decides_the_status_wherever_it_happened(
 ) -> None:
     for where in (DatabaseError, ApiError):
         error = type("Mixed", (where, what), {})("it failed")
-        assert status_of(error) == status
+        assert http_status_of(error) == status
 
 
 def test_every_class_of_the_axis_is_in_the_table() -> None:
@@ -55,7 +55,7 @@ def test_every_class_of_the_axis_is_in_the_table() -> None:
 
 
 def test_an_error_that_is_on_no_axis_is_ours() -> None:
-    assert status_of(DatabaseError("odd")) == 500
+    assert http_status_of(DatabaseError("odd")) == 500
 
 
 def test_a_problem_says_what_why_and_what_to_do() -> None:

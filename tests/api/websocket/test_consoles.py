@@ -4,7 +4,11 @@ import pytest
 import trio
 import trio.testing
 
-from novacron.api.websocket.consoles import MAX_BUFFER_BYTES, Console, Consoles
+from novacron.api.websocket.consoles import (
+    MAX_BUFFER_BYTES,
+    SerialConsolesByVm,
+    SerialConsoleStream,
+)
 
 
 class Guest:
@@ -22,8 +26,8 @@ class Guest:
 
 
 async def test_several_clients_see_the_same_over_one_connection() -> None:
-    guest, consoles = Guest(), Consoles()
-    views: list[Console] = []
+    guest, consoles = Guest(), SerialConsolesByVm()
+    views: list[SerialConsoleStream] = []
 
     async def join() -> None:
         views.append(await consoles.attach("web", guest.connect))
@@ -34,7 +38,7 @@ async def test_several_clients_see_the_same_over_one_connection() -> None:
     assert guest.connections == 1
     shown: list[bytes] = []
 
-    async def look(view: Console) -> None:
+    async def look(view: SerialConsoleStream) -> None:
         shown.append(await view.receive_some())
 
     async with trio.open_nursery() as nursery:
@@ -50,7 +54,7 @@ async def test_several_clients_see_the_same_over_one_connection() -> None:
 
 
 async def test_the_others_go_on_when_the_one_that_reads_leaves() -> None:
-    guest, consoles = Guest(), Consoles()
+    guest, consoles = Guest(), SerialConsolesByVm()
     first = await consoles.attach("web", guest.connect)
     second = await consoles.attach("web", guest.connect)
     async with trio.open_nursery() as nursery:
@@ -67,7 +71,7 @@ async def test_the_others_go_on_when_the_one_that_reads_leaves() -> None:
 
 
 async def test_a_client_that_does_not_read_misses_the_oldest_and_holds_nobody_up() -> None:
-    guest, consoles = Guest(), Consoles()
+    guest, consoles = Guest(), SerialConsolesByVm()
     deaf = await consoles.attach("web", guest.connect)
     quick = await consoles.attach("web", guest.connect)
     seen = b""
@@ -81,7 +85,7 @@ async def test_a_client_that_does_not_read_misses_the_oldest_and_holds_nobody_up
 
 
 async def test_the_end_of_a_console_is_the_end_for_all_and_the_next_is_new() -> None:
-    guest, consoles = Guest(), Consoles()
+    guest, consoles = Guest(), SerialConsolesByVm()
     views = [await consoles.attach("web", guest.connect) for _ in range(2)]
     await guest.end.aclose()
     assert [await view.receive_some() for view in views] == [b"", b""]
@@ -93,7 +97,7 @@ async def test_the_end_of_a_console_is_the_end_for_all_and_the_next_is_new() -> 
 
 
 async def test_a_console_that_cannot_be_opened_is_tried_again_by_the_next() -> None:
-    guest, consoles = Guest(), Consoles()
+    guest, consoles = Guest(), SerialConsolesByVm()
 
     async def refuse() -> trio.abc.Stream:
         raise OSError("nothing listens")

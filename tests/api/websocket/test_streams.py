@@ -335,7 +335,7 @@ async def test_a_call_that_waits_is_answered_when_the_node_stops(
 
 
 def test_every_stream_but_the_events_is_a_change_that_somebody_may_make() -> None:
-    for row in Streams(cast(Services, None)).list_operations():
+    for row in Streams(cast(Services, None)).list_stream_operations():
         if row.name != "event.follow":
             assert RULES[row.action].changes
             assert RULES[row.action].role is Role.OPERATOR

@@ -5,14 +5,14 @@ import json
 import pytest
 
 from novacron.boot.analysis import blame
-from novacron.boot.report import Report, finish_time
+from novacron.boot.report import BootReport, finish_time
 from tests.boot.reports import failed_report, random_report, retried_report, small_report
 
 REPORTS = [small_report(), retried_report(), failed_report(), random_report(50, 4)]
 
 
 @pytest.mark.parametrize("report", REPORTS)
-def test_wait_work_and_sleep_add_up_to_end_minus_phase_start(report: Report) -> None:
+def test_wait_work_and_sleep_add_up_to_end_minus_phase_start(report: BootReport) -> None:
     records = {record["name"]: record for record in report.components}
     entries = blame.blame(report)
     assert len(entries) == sum(1 for record in report.components if record["attempts"])

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from novacron.boot.analysis import critical_path
 from novacron.boot.node_view import EngineView
-from novacron.boot.report import Report
+from novacron.boot.report import BootReport
 from tests.boot.reports import component, failed_report, phase, random_report, small_report
 from tests.boot.reports import retried_report as retried
 
@@ -17,7 +17,7 @@ from tests.boot.reports import retried_report as retried
 @pytest.mark.parametrize(
     "report", [small_report(), retried(), failed_report(), random_report(60, 9)]
 )
-def test_the_steps_tile_the_boot(report: Report) -> None:
+def test_the_steps_tile_the_boot(report: BootReport) -> None:
     path = critical_path.steps(report)
     assert path[0].start == 0.0
     for earlier, later in pairwise(path):
@@ -101,7 +101,7 @@ def test_without_components_there_is_no_efficiency_and_still_a_path() -> None:
     report = small_report(components=[], phases=[])
     assert critical_path.efficiency(report) is None
     assert [step.kind for step in critical_path.steps(report)] == ["prelude"] * 3 + ["barrier"]
-    empty = Report(EngineView("x", 1, 0.0).report())
+    empty = BootReport(EngineView("x", 1, 0.0).report())
     assert "nothing was recorded" in critical_path.as_text(empty)
 
 

@@ -6,15 +6,15 @@ from typing import Any
 import pytest
 
 from novacron.boot.analysis import diff
-from novacron.boot.report import Report
+from novacron.boot.report import BootReport
 from tests.boot.reports import component, failed_report, retried_report, small_report
 
 
-def with_one(took: float, **fields: Any) -> Report:
+def with_one(took: float, **fields: Any) -> BootReport:
     return small_report(components=[component("one", "core", 0.202, 0.202, 0.202 + took, **fields)])
 
 
-def flags(before: Report, after: Report) -> dict[str, list[str]]:
+def flags(before: BootReport, after: BootReport) -> dict[str, list[str]]:
     return {change.name: change.flags for change in diff.changes(before, after) if change.flags}
 
 

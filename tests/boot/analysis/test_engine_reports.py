@@ -8,30 +8,30 @@ import pytest
 
 from novacron.boot import events
 from novacron.boot.analysis import blame, critical_path, diff, plot
-from novacron.boot.engine import Engine
-from novacron.boot.registry import Definition
-from novacron.boot.report import Report, finish_time
+from novacron.boot.engine import BootEngine
+from novacron.boot.registry import ComponentDefinition
+from novacron.boot.report import BootReport, finish_time
 from novacron.component import Criticality, Phase
 from tests.boot.fakes import QUICK, Broken, Fake, FakeWithFallback, Flaky, Stage, define
 
 
-async def booted(definitions: list[Definition], schedule: str = "dataflow") -> Report:
+async def booted(definitions: list[ComponentDefinition], schedule: str = "dataflow") -> BootReport:
     """The report as it is kept: of the READY node, or of the boot that failed."""
-    kept: list[Report] = []
+    kept: list[BootReport] = []
 
-    def on_event(engine: Engine, event: events.Event) -> None:
+    def on_event(engine: BootEngine, event: events.Event) -> None:
         if isinstance(event, events.NodeReady):
-            kept.append(Report.loads(Report.from_json(engine.view.report()).dumps()))
+            kept.append(BootReport.loads(BootReport.from_json(engine.view.report()).dumps()))
             engine.request_stop("the test has seen enough")
 
     stage = Stage(definitions, QUICK._replace(schedule=schedule), on_event)
     await stage.engine.run()
-    return kept[0] if kept else Report.loads(Report.from_json(stage.view.report()).dumps())
+    return kept[0] if kept else BootReport.loads(BootReport.from_json(stage.view.report()).dumps())
 
 
-def random_definitions(seed: int, count: int = 50) -> list[Definition]:
+def random_definitions(seed: int, count: int = 50) -> list[ComponentDefinition]:
     source = random.Random(seed)
-    found: list[Definition] = []
+    found: list[ComponentDefinition] = []
     for index in range(count):
         phase = list(Phase)[index * 4 // count]
         earlier = [one.name for one in found if one.phase is phase]

@@ -9,13 +9,13 @@ from hypothesis import strategies as st
 
 from novacron.boot.analysis.plot import as_svg, tick_step
 from novacron.boot.node_view import EngineView
-from novacron.boot.report import Report
+from novacron.boot.report import BootReport
 from tests.boot.reports import failed_report, random_report, retried_report, small_report
 
 SVG = "{http://www.w3.org/2000/svg}"
 
 
-def drawn(report: Report) -> ElementTree.Element:
+def drawn(report: BootReport) -> ElementTree.Element:
     return ElementTree.fromstring(as_svg(report))
 
 
@@ -44,7 +44,7 @@ def test_every_component_has_a_row_of_its_own_within_the_page(components: int) -
 @pytest.mark.parametrize(
     "report", [small_report(), retried_report(), failed_report(), random_report(60, 3)]
 )
-def test_nothing_is_drawn_outside_the_page(report: Report) -> None:
+def test_nothing_is_drawn_outside_the_page(report: BootReport) -> None:
     root = drawn(report)
     width, height = float(root.get("width", "0")), float(root.get("height", "0"))
     for shape in root.iter(f"{SVG}rect"):
@@ -135,5 +135,5 @@ def test_an_axis_has_between_four_and_eleven_ticks_at_round_numbers(span: float)
 
 
 def test_a_boot_that_has_only_begun_can_be_drawn() -> None:
-    report = Report(EngineView("x", 1, 0.0).report())
+    report = BootReport(EngineView("x", 1, 0.0).report())
     assert "Boot x: starting, still in progress" in texts(drawn(report))

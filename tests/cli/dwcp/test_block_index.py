@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from novacron.dwcp.hde.blocks.core import Stamp
+from novacron.dwcp.hde.blocks.core import FileStamp
 from novacron.dwcp.hde.blocks.index import BlockIndex, open_index
 from tests.cli.booted import Booted
 
@@ -19,10 +19,10 @@ def node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Booted:
 def indexed(node: Booted, tenant: str, *, whole: bool = True) -> BlockIndex:
     """As a running node has it open."""
     index = open_index(node.directory.root / "dwcp" / "blocks", tenant)
-    file = index.begin_file(b"/srv/images/a.img", Stamp(4 << 20, 1, 2, 3))
+    file = index.begin_file(b"/srv/images/a.img", FileStamp(4 << 20, 1, 2, 3))
     index.add(file, [(number << 16, 1 << 16, bytes([number]) * 32) for number in range(64)])
     if whole:
-        index.mark_complete(file)
+        index.mark_file_indexed(file)
     return index
 
 
@@ -54,9 +54,9 @@ def test_one_tenant_is_forgotten_and_then_all(node: Booted) -> None:
 def test_a_running_node_is_not_disturbed_in_a_file_that_it_indexes(node: Booted) -> None:
     index = indexed(node, "acme", whole=False)
     assert node.json("hde", "index", "show")["tenants"][0]["blocks"] == 64
-    assert index._query("SELECT path FROM files") == [(b"/srv/images/a.img",)]
+    assert index._run_sql_query("SELECT path FROM files") == [(b"/srv/images/a.img",)]
     node.run("hde", "index", "clear")
-    assert index.empty
+    assert index.is_empty
     index.close()
 
 

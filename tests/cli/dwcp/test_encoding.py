@@ -4,17 +4,23 @@ from __future__ import annotations
 
 from novacron.cli.dwcp.encoding import MAX_SHOWN_DECISIONS, format_encoding
 from novacron.cli.output.progress import format_details, format_ratio, format_summary
-from novacron.dwcp.hde.report import EMPTY_REPORT, Coded, CodingReport, Decision, StageSeconds
+from novacron.dwcp.hde.report import (
+    EMPTY_REPORT,
+    CodecTotals,
+    CompressionReport,
+    Decision,
+    StageSeconds,
+)
 from tests.api.dwcp_stand_in import transfer_view
 
 MIB = 1 << 20
 ID = "ab540000" * 4
 WHY = "the link is what bounds: fewer bytes are faster"
-REPORT = CodingReport(
-    zero=Coded(10, 10 * MIB, 0),
-    raw=Coded(1, MIB, MIB + 4),
-    zstd=Coded(20, 20 * MIB, 5 * MIB),
-    delta=Coded(2, 2 * MIB, MIB // 64),
+REPORT = CompressionReport(
+    zero=CodecTotals(10, 10 * MIB, 0),
+    raw=CodecTotals(1, MIB, MIB + 4),
+    zstd=CodecTotals(20, 20 * MIB, 5 * MIB),
+    delta=CodecTotals(2, 2 * MIB, MIB // 64),
     refused_bases=3,
     budget_chunks=4,
     cpu_seconds=StageSeconds(read=0.05, encode=1.25),
@@ -42,8 +48,8 @@ def test_what_was_refused_what_the_cpu_was_and_why_the_codec_changed_is_said() -
 
 
 def test_the_last_decisions_are_shown() -> None:
-    many = CodingReport(
-        raw=Coded(1, 1, 5),
+    many = CompressionReport(
+        raw=CodecTotals(1, 1, 5),
         decisions=tuple(Decision(float(n), "raw", f"zstd {n}", WHY, 0, 0, 0.0) for n in range(20)),
     )
     text = format_encoding(many.as_json())
@@ -52,14 +58,14 @@ def test_the_last_decisions_are_shown() -> None:
 
 
 def test_nothing_but_zeros_has_no_ratio_and_nothing_at_all_no_table() -> None:
-    zeros = format_encoding(CodingReport(zero=Coded(1, MIB, 0)).as_json())
+    zeros = format_encoding(CompressionReport(zero=CodecTotals(1, MIB, 0)).as_json())
     assert "total     1       1.0 MiB  0 B          -" in zeros
     assert format_encoding(EMPTY_REPORT.as_json()) == "encoding: no data yet"
 
 
 def test_what_another_node_says_cannot_steer_a_terminal() -> None:
     evil = Decision(0.0, "\x1b[2J", "raw", "a\nb", 0, 0, 0.0)
-    text = format_encoding(CodingReport(raw=Coded(1, 1, 5), decisions=(evil,)).as_json())
+    text = format_encoding(CompressionReport(raw=CodecTotals(1, 1, 5), decisions=(evil,)).as_json())
     assert "\x1b" not in text
     assert "a\nb" not in text
 
@@ -69,7 +75,7 @@ def test_a_line_says_how_fast_the_wire_is_and_what_was_saved() -> None:
     assert "513 MiB on the wire at 4.0 MiB/s (3.5:1)" in format_details(view)
     done = transfer_view(ID, state="done", coding=REPORT, finished_at=1_700_000_016.5)
     assert "513 MiB on the wire (3.5:1)" in format_summary(done)
-    raw = CodingReport(raw=Coded(1, MIB, MIB + 4))
+    raw = CompressionReport(raw=CodecTotals(1, MIB, MIB + 4))
     assert "(1.0:1)" not in format_summary(transfer_view(ID, coding=raw, state="done"))
 
 

@@ -82,7 +82,7 @@ def test_a_dictionary_is_trained_and_says_what_it_gains(
     status, out, _ = run(*arguments, "--size", "4096")
     assert status == 0
     made = read_dictionary(output)
-    assert made.retrained
+    assert made.is_operator_trained
     assert len(made.content) == 4096
     assert f"dictionary {made.id} of 4096 bytes" in out
     assert "held-out messages" in out
@@ -127,4 +127,4 @@ def test_messages_that_the_node_kept_are_trained_from(
     assert "dwcp.hde.keep_messages" in err
     write(node.root / "dwcp" / "messages")
     assert run(*arguments)[0] == 0
-    assert read_dictionary(output).retrained
+    assert read_dictionary(output).is_operator_trained

@@ -9,7 +9,7 @@ import pytest
 
 from novacron.cli.node import doctor_offline
 from novacron.cli.node.doctor import format_findings
-from novacron.cli.node.doctor_offline import check_unit, last_error
+from novacron.cli.node.doctor_offline import check_systemd_unit, last_error
 from novacron.orchestration.doctor.findings import failed, ok, report, warning
 from tests.prerequisites import tmpfs
 
@@ -116,7 +116,7 @@ def test_a_failed_service_is_not_to_be_booted_by_hand(data_directory, doctor, sy
 )
 def test_states_of_a_service(load, active, sub, code):
     unit = {"LoadState": load, "ActiveState": active, "SubState": sub, "Result": "exit-code"}
-    assert check_unit("novacron.service", unit).code == code
+    assert check_systemd_unit("novacron.service", unit).code == code
 
 
 def test_only_an_error_since_the_last_successful_start_counts():

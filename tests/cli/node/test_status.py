@@ -188,10 +188,10 @@ def test_the_token_is_not_shown_to_another_users_process_that_has_the_nodes_numb
 ) -> None:
     # Its number came round again, and it listens where the node did.
     write_node(node, os.getpid(), rest.address)
-    real = endpoint._owner_uid
+    real = endpoint._file_owner_uid
     with monkeypatch.context() as patch:
         patch.setattr(
-            endpoint, "_owner_uid", lambda path: 4711 if "proc" in str(path) else real(path)
+            endpoint, "_file_owner_uid", lambda path: 4711 if "proc" in str(path) else real(path)
         )
         assert f"stale: process {os.getpid()}" in fails(run, *at(node))
     assert rest.asked == []

@@ -7,9 +7,9 @@ import io
 import pytest
 
 from novacron.cli.output.progress import (
-    NoProgress,
     ProgressBars,
     ProgressLines,
+    SilentProgressDisplay,
     format_details,
     format_figures,
     format_line,
@@ -125,7 +125,7 @@ class Terminal(io.StringIO):
 def test_the_screen_suits_the_stream(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TERM", "xterm")
     assert isinstance(open_screen(io.StringIO()), ProgressLines)
-    assert isinstance(open_screen(io.StringIO(), silent=True), NoProgress)
+    assert isinstance(open_screen(io.StringIO(), silent=True), SilentProgressDisplay)
     bars = open_screen(Terminal())
     assert isinstance(bars, ProgressBars)
     bars.close()

@@ -99,7 +99,7 @@ def test_a_token_that_cannot_be_recorded_is_not_made(
     def full(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(AuditLog, "_append", full)
+    monkeypatch.setattr(AuditLog, "_write_entries_durably", full)
     shown = node.run("token", "create", "x", "--role", "viewer", fails=1)
     assert "cannot write the audit log" in shown
     assert "the disk is full" in shown

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from novacron.cli.support import bundle
-from novacron.cli.support.scrubbing import scrub, scrub_lines
+from novacron.cli.support.scrubbing import redact_log_lines, scrub
 from novacron.data_directory import DataDirectory
 
 Run = Callable[..., tuple[int, str, str]]
@@ -38,7 +38,10 @@ def unpacked(path: Path | str) -> dict[str, str]:
 )
 def test_secrets_go_and_what_is_around_them_stays(text: str) -> None:
     text = f"before {text} after"
-    for found in (scrub_lines(text), json.loads(scrub_lines(json.dumps({"m": text})))["m"]):
+    for found in (
+        redact_log_lines(text),
+        json.loads(redact_log_lines(json.dumps({"m": text})))["m"],
+    ):
         assert "planted" not in found
         assert (found[:7], found[-6:]) == ("before ", " after")
 

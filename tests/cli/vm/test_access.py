@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from novacron.cli.vm.console import Transcript
+from novacron.cli.vm.console import ConsoleTranscript
 from novacron.cli.vm.terminal import TerminalModes, split_at_detach
 from novacron.data_directory import DataDirectory
 from tests.cli.conftest import HANG_UP, Answers
@@ -267,8 +267,8 @@ def test_a_machine_without_a_screen_says_how_to_get_one(
 
 
 def test_a_console_resumes_behind_what_it_showed(capsys: pytest.CaptureFixture[str]) -> None:
-    seen = Transcript()
-    seen.add("é one two".encode()[1:])
+    seen = ConsoleTranscript()
+    seen.append_output("é one two".encode()[1:])
     assert seen.unseen("é one two three".encode()) == b" three"
     assert capsys.readouterr().err == ""
     assert seen.unseen(b"much later") == b"much later"

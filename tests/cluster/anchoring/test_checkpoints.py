@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from novacron.cluster.anchoring import checkpoints
-from novacron.cluster.anchoring.checkpoints import Checkpoints, CheckpointTable
+from novacron.cluster.anchoring.checkpoints import AuditCheckpointWriter, CheckpointTable
 from novacron.database.component import Database
 from novacron.database.schema import SQLITE_SNAPSHOT
 from novacron.database.store import DatabaseUnavailableError
@@ -40,7 +40,7 @@ class Node:
         """Open the log, in a new process as far as it can tell."""
         self.log = AuditLog(self.directory, now=self.clock)
         self.log.open_blocking()
-        self.anchors = Checkpoints(self.database, self.log, NODE_ID, now=self.clock)
+        self.anchors = AuditCheckpointWriter(self.database, self.log, NODE_ID, now=self.clock)
 
     def stop(self) -> None:
         self.log.close_blocking()
@@ -170,7 +170,7 @@ async def test_a_record_that_went_because_it_was_old_contradicts_nothing(node: N
     node.log.open_blocking()
     node.record("b", "c", "d")
     assert records(node.directory)[0]["seq"] > 1
-    anchors = Checkpoints(node.database, node.log, NODE_ID, now=node.clock)
+    anchors = AuditCheckpointWriter(node.database, node.log, NODE_ID, now=node.clock)
     assert await anchors.add_checkpoint()
     assert anchors.conflicts == {}
 

@@ -15,7 +15,7 @@ from novacron.cluster.anchoring.checkpointer import (
     INITIAL_DELAY_SECONDS,
     MAX_MISSED_INTERVALS,
     RETRY_SECONDS,
-    Checkpointer,
+    AuditCheckpointer,
 )
 from novacron.component import HealthDepth, HealthState
 from novacron.config.schema import DatabaseSettings, SecuritySettings
@@ -67,7 +67,7 @@ class Node:
         self.security.audit.open_blocking()
         self.table = Table()
         settings = {} if engine == "sqlite" else {"postgresql": {"hosts": ("127.0.0.1:1",)}}
-        self.component = Checkpointer(
+        self.component = AuditCheckpointer(
             self.security,
             cast(Database, self.table),
             cast(Identity, StandInIdentity()),
@@ -161,7 +161,7 @@ async def test_a_database_that_never_answers_does_not_keep_the_node_from_stoppin
     async with running(tmp_path / "node") as node:
         node.table.hangs = True
         node.record()
-        with trio.fail_after(Checkpointer.stop_timeout):
+        with trio.fail_after(AuditCheckpointer.stop_timeout):
             await node.component.shutdown()
         assert node.table.tried == 1
         assert node.table.rows == []

@@ -10,7 +10,7 @@ import pytest
 
 from novacron.cluster.fence.core import HEARTBEAT_SECONDS, LEASE_SECONDS, TAKEOVER_MARGIN_SECONDS
 from novacron.cluster.fence.heartbeat import FailureDetector, Heartbeat
-from novacron.cluster.fence.owners import Owner, Owners
+from novacron.cluster.fence.owners import Owner, ResourceOwners
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.errors import StateUnavailableError
@@ -32,7 +32,7 @@ class Node:
 
         self.heart = Heartbeat(self.store, name, self._fenced, now)
         self.detector = FailureDetector(self.store, name, now, lambda: self.removed)
-        self.owners = Owners(self.store, name, "owner/")
+        self.owners = ResourceOwners(self.store, name, "owner/")
         self.now = now
 
     def _fenced(self) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 import trio
 
-from novacron.cluster.state.service import Service
+from novacron.cluster.state.service import ClusterStateService
 from novacron.config.dwcp import AssSettings
 from novacron.data_directory import DataDirectory
 from tests.cluster.cluster import TrustNode
@@ -22,7 +22,7 @@ class StateNode:
         self.trust = TrustNode(number, root)
         self.id = self.trust.id
         self.settings = AssSettings(port=0, **settings)
-        self.service: Service
+        self.service: ClusterStateService
         self._scope = trio.CancelScope()
         self._stopped = trio.Event()
         self._stopped.set()
@@ -40,7 +40,7 @@ class StateNode:
                     await self.trust.start(nursery, *(seed.trust for seed in seeds))
                     directory = DataDirectory(self.trust.directory.root)
                     directory.log.mkdir(exist_ok=True)
-                    self.service = Service(
+                    self.service = ClusterStateService(
                         self.id,
                         self.trust.security,
                         self.trust.network,

@@ -12,7 +12,7 @@ import trio
 
 from bench.servers.etcd import EtcdCluster
 from novacron.cluster.state.client import StateClient
-from novacron.cluster.state.engine import Engine
+from novacron.cluster.state.engine import StateEngine
 from novacron.cluster.state.etcd.connection import Address
 from novacron.cluster.state.etcd.engine import EtcdEngine, init_state
 from novacron.cluster.state.etcd.member import Member
@@ -36,7 +36,11 @@ class _Line:
     node_id = "asking"
 
     def __init__(self, serving: StateServer) -> None:
-        self._handlers = {READ: serving.read, WRITE: serving.write, WATCH: serving.watch}
+        self._handlers = {
+            READ: serving.handle_read_request,
+            WRITE: serving.handle_write_request,
+            WATCH: serving.handle_watch_request,
+        }
 
     def session(self, node_id: str) -> _Line:
         return self
@@ -53,7 +57,7 @@ def remote_engine(serving: StateServer) -> RemoteEngine:
 
 
 @asynccontextmanager
-async def asking(engine: Engine, *, voter: bool = True) -> AsyncIterator[StateClient]:
+async def asking(engine: StateEngine, *, voter: bool = True) -> AsyncIterator[StateClient]:
     """A client on a node that asks another one, which has *engine*."""
     serving = StateServer(lambda: engine, lambda node_id: voter)
     remote = remote_engine(serving)

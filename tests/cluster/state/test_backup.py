@@ -11,7 +11,7 @@ import pytest
 from novacron.cluster.state import backup, backup_file
 from novacron.cluster.state.backup_file import Backup
 from novacron.cluster.state.errors import BackupInvalidError, VoterRequiredError
-from novacron.cluster.state.service import Service
+from novacron.cluster.state.service import ClusterStateService
 from novacron.cluster.state.store import STARTED_OVER_KEY
 from tests.cluster.state.nodes import state_nodes
 from tests.network.conftest import until
@@ -35,7 +35,7 @@ SINCE = {
 }
 
 
-async def download(service: Service) -> bytes:
+async def download(service: ClusterStateService) -> bytes:
     about, data = await service.backups.download("", 0)
     while len(data) < about["size_bytes"]:
         data += (await service.backups.download(about["id"], len(data)))[1]
@@ -43,14 +43,14 @@ async def download(service: Service) -> bytes:
 
 
 async def restore(
-    service: Service, data: bytes, *, dry_run: bool = False, with_tokens: bool = False
+    service: ClusterStateService, data: bytes, *, dry_run: bool = False, with_tokens: bool = False
 ):
     id = service.backups.upload("", 0, data[:100])
     service.backups.upload(id, 100, data[100:])
     return await service.backups.restore(id, dry_run=dry_run, with_tokens=with_tokens)
 
 
-async def content(service: Service) -> dict[str, bytes]:
+async def content(service: ClusterStateService) -> dict[str, bytes]:
     entries = (await service.store.list("")).entries
     return {entry.key: entry.value for entry in entries if entry.key in SAVED}
 

@@ -20,8 +20,8 @@ from novacron.cluster.state.etcd.engine import EtcdEngine, init_state
 from novacron.cluster.state.etcd.member import Member
 from novacron.cluster.state.gossip.store import PREFIX, prefix_of
 from novacron.cluster.state.hybrid import HybridStore
-from novacron.cluster.state.messages import pack, unpack
-from novacron.cluster.state.mode import Mode
+from novacron.cluster.state.messages import encode_message_body, unpack
+from novacron.cluster.state.mode import GossipMode
 from novacron.cluster.state.server import StateServer
 from novacron.cluster.state.store import StateStore
 from novacron.data_directory import DataDirectory
@@ -79,7 +79,7 @@ async def gossip(root: Path, etcd: EtcdCluster) -> AsyncIterator[StateStore]:
 @asynccontextmanager
 async def hybrid(root: Path, etcd: EtcdCluster) -> AsyncIterator[StateStore]:
     async with etcd_store(etcd) as decided, gossiping(root, 1) as ([records], _):
-        yield HybridStore(decided, records, Mode(decided, records))
+        yield HybridStore(decided, records, GossipMode(decided, records))
 
 
 ENGINES: dict[str, Opener] = {
@@ -98,11 +98,11 @@ async def test_a_node_that_stops_lets_those_go_who_wait_for_changes(tmp_path: Pa
     await state.open()
     serving = StateServer(lambda: state, lambda node_id: True)
     revision = (await StateClient("node", lambda: [state]).list("")).revision
-    asked = pack({"prefix": "", "after": list(revision), "within": 60})
+    asked = encode_message_body({"prefix": "", "after": list(revision), "within": 60})
     answers = []
 
     async def wait() -> None:
-        answers.append(unpack(await serving.watch(cast(PeerSession, None), asked)))
+        answers.append(unpack(await serving.handle_watch_request(cast(PeerSession, None), asked)))
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(wait)

@@ -68,7 +68,7 @@ async def test_a_full_etcd_says_so_and_is_given_room() -> None:
                     await store.put("a", bytes(200_000))
             assert await store.get("a") is not None
             member = Member(Address(etcd.members[0].client))
-            await reclaim_space(member, await member.get_status())
+            await reclaim_space(member, await member.get_etcd_status())
             await member.aclose()
             await store.put("a", b"small")
 
@@ -166,7 +166,7 @@ async def test_an_answer_in_plain_text_is_repeated() -> None:
         with trio.fail_after(60):
             while True:
                 with pytest.raises(StateUnavailableError) as raised:
-                    await member.get_status()
+                    await member.get_etcd_status()
                 if "HTTP status" in raised.value.why:
                     break
                 await trio.sleep(0.05)  # It does not listen yet.

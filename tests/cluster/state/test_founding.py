@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from bench.servers.etcd import EtcdCluster
-from novacron.cluster.collections.local_copy import LocalCopy
+from novacron.cluster.collections.local_copy import ReplicaFile
 from novacron.cluster.state import reset
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.errors import (
@@ -21,17 +21,17 @@ from novacron.cluster.state.errors import (
 )
 from novacron.cluster.state.etcd.engine import to_base64
 from novacron.cluster.state.messages import (
-    ABOUT,
-    SEAT,
-    Keepers,
-    Seating,
-    encode_report,
-    pack,
+    ASSIGN_MEMBER_METHOD,
+    REPORT_METHOD,
+    MemberConfig,
+    VoterSet,
+    encode_message_body,
+    encode_voter_report,
     raise_for_error,
     unpack,
 )
-from novacron.cluster.state.service import Service
-from novacron.cluster.state.status import cluster_status
+from novacron.cluster.state.service import ClusterStateService
+from novacron.cluster.state.status import build_cluster_status
 from novacron.cluster.state.store import STARTED_OVER_KEY, Revision
 from novacron.cluster.state.succession import (
     initial_list,
@@ -41,7 +41,7 @@ from novacron.cluster.state.succession import (
     save,
     supersedes,
 )
-from novacron.cluster.state.voters.process import Voter
+from novacron.cluster.state.voters.process import EtcdProcess
 from novacron.cluster.state.voters.recovery import recover
 from novacron.config.dwcp import AssSettings
 from novacron.data_directory import DataDirectory
@@ -54,13 +54,13 @@ def short_probe(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reset, "PROBE_SECONDS", 2.0)
 
 
-def moved(known: Keepers, epoch: int) -> Keepers:
+def moved(known: VoterSet, epoch: int) -> VoterSet:
     return next_list(known, Revision(epoch, 5), ("a",), ())
 
 
-FILE = Keepers(100, 0, "embedded", ("a",), (), 110, 110, 110)
+FILE = VoterSet(100, 0, "embedded", ("a",), (), 110, 110, 110)
 LIVE = moved(FILE, 120)
-OLD_RELEASE = Keepers(120, 9, "etcd", ("a", "b", "c"))
+OLD_RELEASE = VoterSet(120, 9, "etcd", ("a", "b", "c"))
 AGAIN = initial_list(200, "a")
 
 
@@ -68,7 +68,7 @@ AGAIN = initial_list(200, "a")
     ("winner", "loser"),
     [
         (LIVE, FILE),
-        (LIVE, Keepers(*FILE[:5])),
+        (LIVE, VoterSet(*FILE[:5])),
         (OLD_RELEASE, LIVE),
         # The first node was restored, and has founded or moved a state by itself.
         (LIVE, moved(FILE, 300)),
@@ -80,13 +80,13 @@ AGAIN = initial_list(200, "a")
         # An operator has decided.
         (recovered_list(300, "etcd", "c"), LIVE),
         (moved(recovered_list(300, "embedded", "b"), 310), LIVE),
-        (Keepers(300, 0, "etcd", ("c",)), LIVE),
+        (VoterSet(300, 0, "etcd", ("c",)), LIVE),
         (moved(LIVE, 300), LIVE),
         # On two nodes in the same second.
         (recovered_list(300, "embedded", "b"), recovered_list(300, "embedded", "a")),
     ],
 )
-def test_which_voter_list_counts(winner: Keepers, loser: Keepers) -> None:
+def test_which_voter_list_counts(winner: VoterSet, loser: VoterSet) -> None:
     assert supersedes(winner, loser)
     assert not supersedes(loser, winner)
 
@@ -110,7 +110,7 @@ async def test_a_lost_state_is_replaced_only_by_the_operator(tmp_path: Path) -> 
         with pytest.raises(StateUnavailableError):
             await first.service.store.get("c/things/a", within=0.3)
         assert "--start-over" in first.service.health_problem
-        assert "--start-over" in (await cluster_status(first.service))["why"]
+        assert "--start-over" in (await build_cluster_status(first.service))["why"]
         with pytest.raises(VoterRefusedError, match="only from a voter"):
             await reset.start_over(second.service, others_stay_off=True)
         with pytest.raises(VoterRefusedError, match="would run twice"):
@@ -154,11 +154,17 @@ async def check_a_non_voter_changes_no_voters(voter: StateNode, other: StateNode
         known._replace(number=9, nodes=(voter.id, other.id)),
         recovered_list(known.origin + 9, "embedded", other.id),
     ):
-        report = encode_report(other.service.status_report()._replace(keepers=claimed))
-        await session.request(ABOUT, report, within=60)
+        report = encode_voter_report(other.service.status_report()._replace(keepers=claimed))
+        await session.request(REPORT_METHOD, report, within=60)
         assert voter.service.voter_list.current == known
     with pytest.raises(VoterRequiredError):
-        raise_for_error(unpack(await session.request(SEAT, pack({"seating": None}), within=60)))
+        raise_for_error(
+            unpack(
+                await session.request(
+                    ASSIGN_MEMBER_METHOD, encode_message_body({"seating": None}), within=60
+                )
+            )
+        )
     with pytest.raises(VoterRequiredError):
         await other.service.store.put("cluster/keepers", b"[]")
 
@@ -169,13 +175,15 @@ async def test_records_of_a_former_cluster_are_set_aside(
 ) -> None:
     async with state_nodes(tmp_path, 1) as (node,):
         directory = DataDirectory(tmp_path / "moved")
-        save(directory.voter_list, "another cluster", Keepers(100, 0, "external", ()))
-        copy = LocalCopy(directory.state / "collections.db")
+        save(directory.voter_list, "another cluster", VoterSet(100, 0, "external", ()))
+        copy = ReplicaFile(directory.state / "collections.db")
         copy.save({"c/members/former": b"{}"})
         copy.close()
         settings = AssSettings(port=0, endpoints=endpoints)
         # Opened only: it connects to nothing.
-        service = Service(node.id, node.trust.security, node.trust.network, settings, directory, "")
+        service = ClusterStateService(
+            node.id, node.trust.security, node.trust.network, settings, directory, ""
+        )
         await service.open()
         await service.close()
         assert not service.collections.records()
@@ -208,8 +216,8 @@ async def test_etcd_forgets_the_other_members_at_one_start_only(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with state_nodes(tmp_path, 1) as (node,), trio.open_nursery() as nursery:
-        voter = Voter(DataDirectory(tmp_path), node.id, node.trust.security, lambda: None)
-        await voter.init_member(Seating("", "", False, 1))
+        voter = EtcdProcess(DataDirectory(tmp_path), node.id, node.trust.security, lambda: None)
+        await voter.init_member(MemberConfig("", "", False, 1))
         starts: list[bool] = []
         monkeypatch.setattr(
             voter, "_run_process", lambda alone: starts.append(alone) or "it has ended"
@@ -238,7 +246,7 @@ async def test_a_wiped_external_etcd_gets_no_second_state(tmp_path: Path) -> Non
             await node.start(nursery)
             with pytest.raises(StateUnavailableError, match="no cluster state"):
                 await node.service.store.get("c/things/a", within=0.5)
-            assert "--start-over" in (await cluster_status(node.service))["why"]
+            assert "--start-over" in (await build_cluster_status(node.service))["why"]
             await reset.start_over(node.service, others_stay_off=True)
             assert await node.service.store.get("c/things/a") is not None
             await node.stop()

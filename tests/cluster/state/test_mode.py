@@ -15,7 +15,7 @@ from novacron.cluster.state.engine import ZERO_REVISION
 from novacron.cluster.state.errors import StateError, StateInvalidError, StateUnavailableError
 from novacron.cluster.state.gossip.store import GossipStore, prefix_of
 from novacron.cluster.state.messages import READ, WRITE
-from novacron.cluster.state.status import cluster_status
+from novacron.cluster.state.status import build_cluster_status
 from novacron.cluster.state.store import Put
 from novacron.orchestration.failover.service import why_no_failover
 from tests.cluster.state.nodes import state_nodes
@@ -47,7 +47,7 @@ async def test_gossip_mode_begins_after_five_seconds_and_ends_after_three_reads_
     leader = SimpleNamespace(get=get, there=True)
     gossip = GossipStore("a", SimpleNamespace(nodes=list))
     gossip.exchange.sync_with = merge
-    found = mode.Mode(StateClient("a", lambda: [leader]), gossip)
+    found = mode.GossipMode(StateClient("a", lambda: [leader]), gossip)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(found.run)
         assert not await after(4, there=False), "an election"
@@ -97,7 +97,7 @@ class Table:
 
 async def in_mode(node, wanted):
     while True:
-        view = await cluster_status(node.service)
+        view = await build_cluster_status(node.service)
         if view["mode"] == wanted:
             return view["why"]
         await trio.sleep(0.2)

@@ -11,12 +11,12 @@ import trio
 from novacron.security.pki.inspection import key_hash
 from novacron.security.pki.own_material import OwnMaterial
 from novacron.security.pki.revocations import Revocations
-from novacron.security.pki.rotation import Progress, Rotation
+from novacron.security.pki.rotation import CaRotation, RotationProgress
 from tests.cluster.cluster import TrustNode
 from tests.network.conftest import until
 
 
-def rotation_of(node: TrustNode) -> Rotation:
+def rotation_of(node: TrustNode) -> CaRotation:
     """With a state of its own, as a command has: what it shares with the node is on disk."""
     issuer = node.security.issuer()
     revocations = Revocations(node.directory)
@@ -24,17 +24,17 @@ def rotation_of(node: TrustNode) -> Rotation:
     hashes = [key_hash(root.public_key()) for root in roots]
     revocations.open_blocking(hashes, lambda: roots)
     issuer._revocations = revocations
-    return Rotation(issuer)
+    return CaRotation(issuer)
 
 
-async def step(node: TrustNode, name: str, **options: Any) -> Progress:
+async def step(node: TrustNode, name: str, **options: Any) -> RotationProgress:
     """Take the step *name* of a rotation on *node*."""
 
-    def take() -> Progress:
+    def take() -> RotationProgress:
         rotation = rotation_of(node)
         if name == "finish":
             return rotation.finish(functools.partial(_renew_own, node), **options)[0]
-        taken: Callable[[], Progress] = getattr(rotation, name)
+        taken: Callable[[], RotationProgress] = getattr(rotation, name)
         return taken()
 
     return await trio.to_thread.run_sync(take)
@@ -50,9 +50,9 @@ def _renew_own(node: TrustNode) -> None:
     ).material()
 
 
-async def ready(node: TrustNode) -> Progress:
+async def ready(node: TrustNode) -> RotationProgress:
     """Once every node has said that it is ready for the next step."""
-    found: list[Progress] = []
+    found: list[RotationProgress] = []
 
     async def look() -> bool:
         found[:] = [await trio.to_thread.run_sync(lambda: rotation_of(node).progress())]

@@ -12,8 +12,8 @@ import trio.testing
 
 from novacron.cluster.errors import NodeInitializedError
 from novacron.cluster.tokens.lookups import MAX_CONCURRENT_LOOKUPS
-from novacron.cluster.trust.authority_records import RecordExchange
-from novacron.cluster.trust.join import _check_no_dependents
+from novacron.cluster.trust.authority_records import CaRecordSync
+from novacron.cluster.trust.join import _refuse_if_ca_has_dependents
 from novacron.network.members import Member
 from tests.cluster.cluster import TrustNode, request_for
 from tests.network.authority import node_id
@@ -56,10 +56,10 @@ async def test_unknown_join_tokens_do_not_pile_up_behind_the_shared_state(
         reads.append(args)
         await trio.sleep_forever()
 
-    security: Any = SimpleNamespace(certificates=None, join_tokens=SimpleNamespace(find={}.get))
+    security: Any = SimpleNamespace(certificates=None, join_tokens=SimpleNamespace(find_by_id={}.get))
     service: Any = SimpleNamespace(collections=SimpleNamespace(read=read))
-    records = RecordExchange(security, service, service, set())
-    monkeypatch.setattr(records, "_is_sharing", lambda: True)
+    records = CaRecordSync(security, service, service, set())
+    monkeypatch.setattr(records, "_shares_records_with_voters", lambda: True)
     for number in range(2 * MAX_CONCURRENT_LOOKUPS):
         nursery.start_soon(records.fetch_token, f"ncj_{number:016x}_{'a' * 43}", "192.0.2.99")
     await trio.testing.wait_all_tasks_blocked()
@@ -73,8 +73,8 @@ def test_the_first_node_rejoins_its_own_cluster_without_force(tmp_path: Path) ->
     issuer, (own,) = first.security.issuer(), first.security.certificates.authority_hashes()
     issuer.join(issuer.tokens.create_blocking()[0], request_for(OLD))
     with pytest.raises(NodeInitializedError):
-        _check_no_dependents(first.directory, own, False, issuer.now())
+        _refuse_if_ca_has_dependents(first.directory, own, False, issuer.now())
     issuer.ledger.write([entry._replace(holder=True) for entry in issuer.ledger.read()])
-    _check_no_dependents(first.directory, own, False, issuer.now())
+    _refuse_if_ca_has_dependents(first.directory, own, False, issuer.now())
     with pytest.raises(NodeInitializedError):
-        _check_no_dependents(first.directory, "0" * 64, False, issuer.now())
+        _refuse_if_ca_has_dependents(first.directory, "0" * 64, False, issuer.now())

@@ -12,11 +12,11 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from novacron.cluster.errors import TrustMessageError
 from novacron.cluster.trust import messages
 from novacron.cluster.trust.authority_holders import holder_status
-from novacron.cluster.trust.authority_keys import KeyExchange
-from novacron.cluster.trust.authority_records import RecordExchange
+from novacron.cluster.trust.authority_keys import CaKeyExchange
+from novacron.cluster.trust.authority_records import CaRecordSync
 from novacron.security.errors import JoinTokenSharedError, NotAuthorityError
 from novacron.security.pki import inspection, key_files
-from novacron.security.pki.issuer import Issuer
+from novacron.security.pki.issuer import CertificateIssuer
 from novacron.security.pki.record_merge import AuthorityRecords, merge_into_files
 from novacron.security.pki.revocations import Revocations
 from tests.cluster.cluster import TrustNode, join_directory, request_for
@@ -36,20 +36,22 @@ def opened(number: int, root: Path, first: TrustNode | None = None) -> TrustNode
     return node
 
 
-def key_exchange(node: TrustNode, service: Any = None) -> KeyExchange:
+def key_exchange(node: TrustNode, service: Any = None) -> CaKeyExchange:
     unused: Any = None
-    return KeyExchange(node.security, unused, service, unused, set(), unused)
+    return CaKeyExchange(node.security, unused, service, unused, set(), unused)
 
 
 @pytest.fixture
 def nodes(tmp_path: Path) -> tuple[TrustNode, TrustNode]:
     first = opened(1, tmp_path)
     voter = opened(2, tmp_path, first)
-    assert key_exchange(voter)._store_keys(key_exchange(first)._export_keys())
+    assert key_exchange(voter)._store_received_ca_keys(
+        key_exchange(first)._export_private_ca_keys()
+    )
     return first, voter
 
 
-def exchange(one: Issuer, other: Issuer) -> None:
+def exchange(one: CertificateIssuer, other: CertificateIssuer) -> None:
     records = merge_into_files(other, merge_into_files(one, AuthorityRecords()))
     merge_into_files(one, records)
 
@@ -127,21 +129,21 @@ def test_a_copy_makes_no_founder_and_ends_with_a_rejoin(nodes: tuple[TrustNode, 
     first, voter = nodes
     certificates = voter.security.certificates
     assert (certificates.holds_authority_key, certificates.is_first_node) == (True, False)
-    foreign = inspection.private_bytes(inspection.new_key(), Encoding.DER)
-    assert key_exchange(voter)._store_keys([foreign]) == []
+    foreign = inspection.serialize_private_key(inspection.generate_p256_key(), Encoding.DER)
+    assert key_exchange(voter)._store_received_ca_keys([foreign]) == []
     issuer = first.security.issuer()
     token = issuer.tokens.create_blocking(node_id=voter.id)[0]
     join_directory(voter.directory, issuer, token, voter.id)
-    assert key_files.list_copies(voter.directory) == []
+    assert key_files.list_ca_key_copies(voter.directory) == []
 
 
 def test_a_voter_takes_only_ledger_entries_that_the_ca_key_has_signed(
     nodes: tuple[TrustNode, TrustNode],
 ) -> None:
     unused: Any = None
-    first, voter = (RecordExchange(node.security, unused, unused, set()) for node in nodes)
+    first, voter = (CaRecordSync(node.security, unused, unused, set()) for node in nodes)
     entry = nodes[0].security.issuer().own_entry()
-    message = messages.unpack(messages.IssuedRecord, first._sign_entry(entry))
+    message = messages.unpack(messages.IssuedRecord, first._sign_ledger_entry(entry))
     with pytest.raises(TrustMessageError):
         voter._import_ledger_entry(
             message._replace(entry=message.entry.replace(b"localhost", b"other"))

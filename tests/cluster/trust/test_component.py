@@ -14,13 +14,13 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from novacron.cluster.errors import RenewalError
 from novacron.cluster.trust import authority_requests
-from novacron.cluster.trust.messages import SIGN, STATE, pack
+from novacron.cluster.trust.messages import SIGN, STATE, encode_trust_message
 from novacron.component import HealthDepth, HealthState
 from novacron.errors import NovaCronError
 from novacron.network.errors import RequestFailedError
 from novacron.protocol.frames import encode_payload
 from novacron.security.errors import PeerRejectedError
-from novacron.security.pki.authority_copy import AuthorityCopy
+from novacron.security.pki.authority_copy import VoterAuthority
 from novacron.security.pki.inspection import load_certificates
 from tests.cluster.cluster import TrustNode
 from tests.network.conftest import until
@@ -200,7 +200,9 @@ async def test_nobody_valid_is_refused_while_certificates_are_renewed_again_and_
             nonlocal made
             while not stop.is_set():
                 session = await knocking.network._contacts.connect(host, int(port))
-                await session.request(STATE, pack(knocking.trust._own_trust_state()), within=60)
+                await session.request(
+                    STATE, encode_trust_message(knocking.trust._own_trust_state()), within=60
+                )
                 made += 1
 
         async with trio.open_nursery() as knockers:
@@ -230,7 +232,7 @@ async def test_a_voter_whose_certificate_is_not_valid_yet_issues_another(
     async with chain(tmp_path) as ((first, second, third), _):
         voter, authority = second.security, first.security.issuer().authority
         (hash,) = authority.hashes()
-        copy = AuthorityCopy(second.directory, voter.keyring, 1)
+        copy = VoterAuthority(second.directory, voter.keyring, 1)
         copy.write_key(copy.successor_path(hash), authority.load_key(hash))
         ahead = time.time
         monkeypatch.setattr(time, "time", lambda: ahead() - 7200)
@@ -283,7 +285,9 @@ async def test_one_node_cannot_be_renewed_as_another(tmp_path: Path) -> None:
         der = load_certificates(pem, "", "")[0].public_bytes(Encoding.DER)
         session = await second.session(first)
         with pytest.raises(RequestFailedError, match="not signed by the key of node"):
-            await session.request(SIGN, pack(sign._replace(certificate=der)), within=60)
+            await session.request(
+                SIGN, encode_trust_message(sign._replace(certificate=der)), within=60
+            )
         # With its own certificate and proof, but a request for the other's name.
         foreign = cast(Any, type(joined))(
             joined.directory, joined.settings, third.id, (), joined.joined
@@ -292,7 +296,7 @@ async def test_one_node_cannot_be_renewed_as_another(tmp_path: Path) -> None:
             authority_requests._build_renewal_request, foreign, b""
         )
         with pytest.raises(RequestFailedError, match=f"for node {third.id}"):
-            await session.request(SIGN, pack(sign), within=60)
+            await session.request(SIGN, encode_trust_message(sign), within=60)
 
 
 async def test_a_renewed_certificate_of_the_authority_reaches_every_node(tmp_path: Path) -> None:

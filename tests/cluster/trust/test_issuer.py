@@ -24,7 +24,7 @@ from novacron.security.errors import (
 from novacron.security.keys.keyring import Keyring
 from novacron.security.pki import inspection
 from novacron.security.pki.inspection import NODE_URI
-from novacron.security.pki.issuer import MAX_PER_NODE_PER_DAY, Grant, Issuer
+from novacron.security.pki.issuer import MAX_PER_NODE_PER_DAY, CertificateGrant, CertificateIssuer
 from novacron.security.pki.join_tokens import JoinTokens
 from novacron.security.pki.requests import create_csr
 from tests.cluster.cluster import new_key, request_for
@@ -48,10 +48,10 @@ class Holder:
         self.revocations = self.certificates.revocations
         self.issuer = self.again()
 
-    def again(self) -> Issuer:
+    def again(self) -> CertificateIssuer:
         keyring = Keyring(self.directory)
         keyring.open()
-        return Issuer(
+        return CertificateIssuer(
             self.directory,
             SecuritySettings(),
             keyring,
@@ -64,7 +64,7 @@ class Holder:
     def token(self, node_id: str | None = None) -> str:
         return self.tokens.create_blocking(node_id=node_id)[0]
 
-    def join(self, node_id: str, *names: str) -> Grant:
+    def join(self, node_id: str, *names: str) -> CertificateGrant:
         return self.issuer.join(self.token(), request_for(node_id, *names))
 
 
@@ -73,7 +73,7 @@ def holder(tmp_path: Path) -> Holder:
     return Holder(tmp_path)
 
 
-def parsed(grant: Grant) -> x509.Certificate:
+def parsed(grant: CertificateGrant) -> x509.Certificate:
     return x509.load_pem_x509_certificate(grant.certificate.encode())
 
 

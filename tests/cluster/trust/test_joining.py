@@ -17,7 +17,7 @@ from novacron.security.keys.keyring import Keyring
 from novacron.security.pki import join_journal
 from novacron.security.pki.certificates import Certificates
 from novacron.security.pki.inspection import key_hash
-from novacron.security.pki.join_journal import Asked, Granted
+from novacron.security.pki.join_journal import GrantedJoin, PendingJoin
 from novacron.security.pki.join_tokens import JoinTokenText
 from novacron.security.pki.joined_material import read_joined
 from novacron.security.pki.names import canonical_name
@@ -38,13 +38,15 @@ def holder(tmp_path: Path) -> Holder:
     return Holder(tmp_path / "authority")
 
 
-def grant_to(holder: Holder, directory: DataDirectory) -> Granted:
+def grant_to(holder: Holder, directory: DataDirectory) -> GrantedJoin:
     key, key_text = new_key()
     authority = key_hash(holder.issuer.authority.certificate().public_key())
     grant = holder.issuer.join(holder.token(OTHER_ID), create_csr(key, OTHER_ID, ["localhost"]))
-    asked = Asked(OTHER_ID, authority, key_text)
+    asked = PendingJoin(OTHER_ID, authority, key_text)
     join_journal.write_request(directory, asked)
-    granted = Granted(asked, grant.certificate, grant.authority, "", "192.0.2.1:7400", 1.0, (), ())
+    granted = GrantedJoin(
+        asked, grant.certificate, grant.authority, "", "192.0.2.1:7400", 1.0, (), ()
+    )
     join_journal.write_granted(directory, granted)
     return granted
 
@@ -61,7 +63,7 @@ def test_what_was_granted_is_in_place_and_the_key_nowhere_else(
     granted = grant_to(holder, directory)
     assert join_journal.finish(directory)
     assert not join_journal.finish(directory)
-    assert not join_journal.journal_path(directory).exists()
+    assert not join_journal.join_journal_path(directory).exists()
     joined = read_joined(directory)
     assert joined is not None
     assert (joined.authority, joined.source) == (granted.asked.authority, "192.0.2.1:7400")
@@ -164,7 +166,7 @@ def test_a_part_that_is_lost_or_damaged_is_named(tmp_path: Path, holder: Holder,
 
 def test_a_boot_before_the_grant_goes_on_as_it_was(tmp_path: Path, holder: Holder) -> None:
     directory = prepared(tmp_path / "node")
-    asked = Asked(OTHER_ID, "f" * 64, new_key()[1])
+    asked = PendingJoin(OTHER_ID, "f" * 64, new_key()[1])
     join_journal.write_request(directory, asked)
     mine = opened(directory, holder)
     assert mine.joined is None
@@ -173,7 +175,7 @@ def test_a_boot_before_the_grant_goes_on_as_it_was(tmp_path: Path, holder: Holde
 
 def test_a_damaged_journal_is_no_obstacle(tmp_path: Path, holder: Holder) -> None:
     directory = prepared(tmp_path / "node")
-    join_journal.journal_path(directory).write_bytes(b"{")
+    join_journal.join_journal_path(directory).write_bytes(b"{")
     assert join_journal.read_request(directory) is None
     assert not join_journal.finish(directory)
     assert opened(directory, holder).joined is None
@@ -222,9 +224,9 @@ def test_a_name_in_another_spelling_is_not_asked_for_for_ever(
     said = ("B.Example.", "2001:0DB8::7", "::ffff:192.0.2.7", *(f"n{i}.example" for i in range(20)))
     request = create_csr(key, OTHER_ID, ["localhost", *map(canonical_name, said)])
     grant = holder.issuer.join(holder.token(OTHER_ID), request)
-    asked = Asked(OTHER_ID, authority, key_text)
+    asked = PendingJoin(OTHER_ID, authority, key_text)
     join_journal.write_granted(
-        directory, Granted(asked, grant.certificate, grant.authority, "", "x", 1.0, (), said)
+        directory, GrantedJoin(asked, grant.certificate, grant.authority, "", "x", 1.0, (), said)
     )
     join_journal.finish(directory)
     mine = opened(directory, holder)
@@ -245,7 +247,7 @@ def test_names_that_no_certificate_can_have_are_refused_before_anything_is_sent(
             closed.bind(("127.0.0.1", 0))
             with pytest.raises(RequestRefusedError, match=why):
                 join(DataDirectory(tmp_path), Settings(), closed.getsockname(), token, names=names)
-    assert not join_journal.journal_path(DataDirectory(tmp_path)).exists()
+    assert not join_journal.join_journal_path(DataDirectory(tmp_path)).exists()
 
 
 def renewed_for(holder: Holder, mine: Certificates) -> tuple[bytes, bytes]:

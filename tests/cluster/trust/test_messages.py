@@ -7,7 +7,14 @@ from typing import Any
 import pytest
 
 from novacron.cluster.errors import TrustMessageError
-from novacron.cluster.trust.messages import Report, Sign, Signed, State, pack, unpack
+from novacron.cluster.trust.messages import (
+    Report,
+    Sign,
+    Signed,
+    State,
+    encode_trust_message,
+    unpack,
+)
 from novacron.protocol.frames import encode_payload
 
 
@@ -29,7 +36,7 @@ def test_a_field_of_a_newer_release_is_ignored_and_a_missing_one_refused() -> No
     ],
 )
 def test_each_field_is_held_to_its_type_and_limits(message: Any, wrong: dict[str, Any]) -> None:
-    assert unpack(type(message), pack(message)) == message
+    assert unpack(type(message), encode_trust_message(message)) == message
     for name, value in wrong.items():
         with pytest.raises(TrustMessageError, match=name):
             unpack(type(message), encode_payload({**message._asdict(), name: value}))

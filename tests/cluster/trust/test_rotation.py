@@ -13,7 +13,7 @@ import trio
 
 from novacron.cluster.trust import component
 from novacron.cluster.trust.authority_requests import _sign_message
-from novacron.cluster.trust.messages import REPORT, ROOTS, STATE, Report, pack
+from novacron.cluster.trust.messages import REPORT, ROOTS, STATE, Report, encode_trust_message
 from novacron.component import HealthDepth, HealthState
 from novacron.errors import NovaCronError
 from novacron.network.errors import RequestFailedError
@@ -51,7 +51,9 @@ async def knocking(visitor: TrustNode, *hosts: TrustNode) -> AsyncIterator[None]
             session = await visitor.network._contacts.connect(name, int(port))
             with trio.move_on_after(70):
                 try:
-                    await session.request(STATE, pack(visitor.trust._own_trust_state()), within=60)
+                    await session.request(
+                        STATE, encode_trust_message(visitor.trust._own_trust_state()), within=60
+                    )
                 except NovaCronError as exc:
                     # A session is closed when another one takes its place.
                     if "closed it normally" not in exc.why and "Goodbye" not in exc.why:
@@ -277,25 +279,25 @@ async def test_nobody_reports_for_another_node_nor_takes_a_report_back(tmp_path:
             theirs._replace(proof=mine.proof),
         ):
             with pytest.raises(RequestFailedError, match="is not signed by the key of node"):
-                await session.request(REPORT, pack(forged), within=60)
+                await session.request(REPORT, encode_trust_message(forged), within=60)
         old = await trio.to_thread.run_sync(signed_report, path, 0)
-        await session.request(REPORT, pack(old), within=60)
+        await session.request(REPORT, encode_trust_message(old), within=60)
         ahead = await trio.to_thread.run_sync(signed_report, path, 99)
         with pytest.raises(RequestFailedError, match="bundle 99 does not exist"):
-            await session.request(REPORT, pack(ahead), within=60)
+            await session.request(REPORT, encode_trust_message(ahead), within=60)
         assert status.read() == before
         # By way of another it is the same; from a node that holds no key it goes on once.
         status.clear()
-        await (await third.session(second)).request(REPORT, pack(theirs), within=60)
+        await (await third.session(second)).request(REPORT, encode_trust_message(theirs), within=60)
         assert status.read()[third.id].number == 1
         with pytest.raises(RequestFailedError, match="does not hold the CA key"):
-            passed = pack(theirs._replace(passed_on=True))
+            passed = encode_trust_message(theirs._replace(passed_on=True))
             await (await third.session(second)).request(REPORT, passed, within=60)
         kept = await trio.to_thread.run_sync(signed_report, path, 2)
         await step(first, "issue")
         await ready(first)
         before = status.read()
-        await (await second.session(first)).request(REPORT, pack(kept), within=60)
+        await (await second.session(first)).request(REPORT, encode_trust_message(kept), within=60)
         assert status.read() == before
         status.path.write_bytes(b"{")
         assert status.read() == {}
@@ -341,7 +343,7 @@ async def test_lists_that_are_older_foreign_unsigned_or_cut_off_change_nothing(
             second.network.register_handler(ROOTS, say)
             session = await second.session(third)
             state = second.trust._own_trust_state()._replace(roots=99)
-            await session.request(STATE, pack(state), within=60)
+            await session.request(STATE, encode_trust_message(state), within=60)
             await until(lambda: not third.trust._latest)
             assert path.read_bytes() == present, why
             assert third.security.certificates.material.bundle == document

@@ -22,7 +22,7 @@ from novacron.security.keys.keyring import Keyring
 from novacron.security.pki import join_journal, trust_bundle
 from novacron.security.pki.certificates import Certificates
 from novacron.security.pki.inspection import load_certificates
-from novacron.security.pki.join_journal import Asked
+from novacron.security.pki.join_journal import PendingJoin
 from novacron.security.pki.requests import create_csr
 from tests.cluster.authority_node import NOW, Node
 from tests.cluster.cluster import join_directory, new_key
@@ -46,7 +46,7 @@ def join(holder: Node, directory: DataDirectory, pin: str, **changes: Any) -> No
     authority = check_presented(holder.peer_chain(), pin, "HOST", NOW)
     grant = holder.issuer.join(id, create_csr(key, OTHER, ("localhost",)))
     answer = {**grant._asdict(), "revocations": "", "left_out": [], **changes}
-    asked = Asked(OTHER, pin, pem, id)
+    asked = PendingJoin(OTHER, pin, pem, id)
     granted = _verify_grant(asked, answer, authority, ("192.0.2.1", 7400), (), NOW)
     join_journal.write_granted(directory, granted)
     assert join_journal.finish(directory)

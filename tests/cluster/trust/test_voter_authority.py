@@ -10,10 +10,10 @@ import pytest
 import trio
 
 from novacron.cluster.members import CERTIFICATES
-from novacron.cluster.state.component import State
+from novacron.cluster.state.component import StateComponent
 from novacron.cluster.trust import authority_keys, messages
 from novacron.cluster.trust.authority_records import JOIN_TOKENS, REVOCATIONS
-from novacron.cluster.trust.component import Trust
+from novacron.cluster.trust.component import ClusterTrust
 from novacron.component import HealthDepth, HealthState
 from novacron.config.dwcp import AssSettings
 from novacron.config.schema import DwcpSettings, NetworkSettings
@@ -21,8 +21,8 @@ from novacron.errors import NovaCronError
 from novacron.network import Network
 from novacron.security.errors import JoinConflictError, JoinTokenError, NotAuthorityError
 from novacron.security.pki import inspection, key_files
-from novacron.security.pki.issuer import Grant
-from novacron.security.pki.rotation import Rotation
+from novacron.security.pki.issuer import CertificateGrant
+from novacron.security.pki.rotation import CaRotation
 from tests.cluster.cluster import TrustNode, request_for
 from tests.network.authority import Identity, node_id
 from tests.network.conftest import until
@@ -42,8 +42,10 @@ class Node(TrustNode):
         settings = NetworkSettings(port=0, seeds=tuple(seed.address for seed in seeds))
         self.network = Network(self.security, identity, settings, cast(Any, self.view))
         dwcp = DwcpSettings(ass=AssSettings(port=0))
-        self.state = State(self.security, self.network, identity, dwcp, settings, self.directory)
-        self.trust = Trust(self.security, self.network, self.state)
+        self.state = StateComponent(
+            self.security, self.network, identity, dwcp, settings, self.directory
+        )
+        self.trust = ClusterTrust(self.security, self.network, self.state)
         with self.scope:
             async with trio.open_nursery() as nursery:
                 for component in (self.security, self.network, self.state, self.trust):
@@ -73,14 +75,18 @@ class Node(TrustNode):
         own = inspection.load_certificates(certificates.material.trusted[1], "")[0]
         return certificates.holds_authority_key and inspection.is_ca_holder(own)
 
-    async def admit(self, token: str, number: int, *names: str) -> tuple[Grant, list[str]]:
+    async def admit(
+        self, token: str, number: int, *names: str
+    ) -> tuple[CertificateGrant, list[str]]:
         """What the API does with a join request."""
         secret = token.rpartition("_")[0]
         await self.trust.fetch_join_token(secret, "127.0.0.1")
         principal = self.security.join_tokens.authenticate(secret)
         admission = await self.trust.admission()
         request = request_for(node_id(number), *names)
-        return cast("tuple[Grant, list[str]]", await admission.join(principal.name, request))
+        return cast(
+            "tuple[CertificateGrant, list[str]]", await admission.join(principal.name, request)
+        )
 
     async def token(self, node_name: str = "") -> str:
         return str((await (await self.trust.admission()).create_token(node_name, None)).token)
@@ -136,11 +142,11 @@ async def keeps_the_key_from_a_non_voter(voter: Node, spare: Node) -> None:
         await spare.token()
     assert voter.name in refused.value.remedy
     # As if it had been a voter.
-    (copy,) = key_files.list_copies(voter.directory)
-    keys = voter.trust._keys._export_keys()
+    (copy,) = key_files.list_ca_key_copies(voter.directory)
+    keys = voter.trust._keys._export_private_ca_keys()
     assert keys[0] not in copy.read_bytes()
     assert spare.security.issuer().authority.store_keys(keys)
-    await eventually(lambda: not key_files.list_copies(spare.directory))
+    await eventually(lambda: not key_files.list_ca_key_copies(spare.directory))
 
 
 async def accepts_a_token_once(early: str, first: Node, second: Node, third: Node) -> None:
@@ -189,7 +195,7 @@ async def replaces_a_reinstalled_host(second: Node, third: Node) -> None:
 
 
 async def rotates(leader: Node, *others: Node) -> None:
-    rotation = Rotation(leader.security.issuer())
+    rotation = CaRotation(leader.security.issuer())
     for step in (rotation.begin, rotation.issue):
         new = (await trio.to_thread.run_sync(step)).new
         await eventually(lambda: not rotation.progress().lagging_nodes)
@@ -201,7 +207,7 @@ async def rotates(leader: Node, *others: Node) -> None:
     for voter in (leader, *others[:2]):
         await eventually(lambda v=voter: v.admits)
         assert list(voter.directory.pki.glob("*.key")) == [
-            key_files.copy_path(voter.directory, new)
+            key_files.ca_key_copy_path(voter.directory, new)
         ]
 
 

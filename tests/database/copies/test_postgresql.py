@@ -19,14 +19,14 @@ import trio
 from bench.servers.postgresql import PostgreSQL
 from novacron.config.schema import DatabaseSettings
 from novacron.data_directory import DataDirectory
-from novacron.database.copies.postgresql import PostgresqlOperations
+from novacron.database.copies.postgresql import PostgresqlAdmin
 from novacron.database.copies.reader import BackupFile, open_file
 from novacron.database.copies.sqlite_restore import lock_out_node, restore_file
 from novacron.database.copies.tables import Column, Table
 from novacron.database.copies.writer import write_backup
-from novacron.database.postgresql.session import Session, open_session
+from novacron.database.postgresql.session import PgSession, open_session
 from novacron.database.postgresql.store import PostgresqlStore
-from novacron.database.postgresql.target import Target
+from novacron.database.postgresql.target import PgTarget
 from novacron.database.schema import revisions
 from novacron.database.store import (
     DatabaseLimitError,
@@ -60,8 +60,8 @@ class World:
         self.data = DataDirectory(root)
 
     @property
-    def operations(self) -> PostgresqlOperations:
-        return PostgresqlOperations(self.settings, self.data, NODE, lambda: (AUTHORITY,))
+    def operations(self) -> PostgresqlAdmin:
+        return PostgresqlAdmin(self.settings, self.data, NODE, lambda: (AUTHORITY,))
 
     def sql(self, statement: str) -> str:
         return self.server.psql(statement, database=self.name)
@@ -75,12 +75,12 @@ class World:
             f" FROM generate_series(1, {count}) i"
         )
 
-    def session(self, *, silence: float = 1.0) -> Session:
+    def session(self, *, silence: float = 1.0) -> PgSession:
         settings = self.settings.postgresql.model_copy(update={"connect_timeout": 2.0})
-        return open_session(Target(settings, query_timeout=10.0), silence, writable=False)
+        return open_session(PgTarget(settings, query_timeout=10.0), silence, writable=False)
 
     def back_up(self, path: Path) -> None:
-        with contextlib.closing(self.operations.open_snapshot()) as snapshot:
+        with contextlib.closing(self.operations.open_read_snapshot()) as snapshot:
             write_backup(snapshot, path, "1.2.3", quiet)
 
     def restore(self, path: Path, *, force: bool = True) -> Path | None:
@@ -94,7 +94,7 @@ class World:
 @pytest.fixture
 def world(cluster: Cluster, tmp_path: Path) -> World:
     made = World(cluster, tmp_path / "node")
-    made.operations.migrate(quiet)
+    made.operations.migrate_schema(quiet)
     return made
 
 
@@ -201,7 +201,7 @@ def test_a_backup_from_a_server_that_stops_answering_fails_and_leaves_nothing(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     world = World(cluster, tmp_path / "node")
-    world.operations.migrate(quiet)
+    world.operations.migrate_schema(quiet)
     world.fill(20_000)
     quick = world.settings.postgresql.model_copy(update={"connect_timeout": 2.0})
     world.settings = world.settings.model_copy(update={"postgresql": quick, "query_timeout": 1.0})
@@ -217,7 +217,7 @@ def test_a_backup_from_a_server_that_stops_answering_fails_and_leaves_nothing(
 
     try:
         with (
-            contextlib.closing(world.operations.open_snapshot()) as snapshot,
+            contextlib.closing(world.operations.open_read_snapshot()) as snapshot,
             pytest.raises(DatabaseUnreachableError, match="timed out"),
         ):
             write_backup(snapshot, target / "b", "1", pause_once)
@@ -232,7 +232,7 @@ def test_a_backup_can_be_taken_from_a_standby_and_a_restoration_cannot(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     world = World(cluster, tmp_path / "node")
-    world.operations.migrate(quiet)
+    world.operations.migrate_schema(quiet)
     world.fill(100)
     world.back_up(tmp_path / "b")
     with PostgreSQL(standby_of=cluster.server, durable=False) as standby:
@@ -246,7 +246,7 @@ def test_a_backup_can_be_taken_from_a_standby_and_a_restoration_cannot(
         with pytest.raises(DatabaseReadOnlyError, match="standby"):
             world.restore(tmp_path / "b")
         with pytest.raises(DatabaseReadOnlyError, match="standby"):
-            world.operations.migrate(quiet)
+            world.operations.migrate_schema(quiet)
 
 
 def test_who_migrates_waits_for_another_and_says_when_that_takes_too_long(
@@ -260,9 +260,9 @@ def test_who_migrates_waits_for_another_and_says_when_that_takes_too_long(
     with world.session() as other:
         other.fetch("SELECT pg_advisory_lock(%s)", (LOCK_KEY,))
         with pytest.raises(DatabaseLimitError, match="is locked"):
-            world.operations.migrate(quiet)
+            world.operations.migrate_schema(quiet)
     assert world.operations.status()["state"] == "absent"
-    assert world.operations.migrate(quiet).before is None
+    assert world.operations.migrate_schema(quiet).before is None
 
 
 def test_tables_that_somebody_holds_are_waited_for_no_longer_than_allowed(
@@ -343,7 +343,7 @@ def test_a_server_that_is_killed_under_a_restoration_has_the_old_rows_or_the_new
 ) -> None:
     with postgresql_cluster(durable=True) as cluster:
         world = World(cluster, tmp_path / "node", query_timeout=2.0)
-        world.operations.migrate(quiet)
+        world.operations.migrate_schema(quiet)
         world.fill(5_000)
         world.back_up(tmp_path / "b")
         begun = time.monotonic()
@@ -410,7 +410,7 @@ def larger(cluster: Cluster, tmp_path: Path, second: str, monkeypatch: pytest.Mo
     model.write_text(sqlite_snapshot())
     monkeypatch.setattr(operations, "SQLITE_SNAPSHOT", model)
     made = World(cluster, tmp_path / "node")
-    made.operations.migrate(quiet)
+    made.operations.migrate_schema(quiet)
     assert made.operations.verify(full=True).findings == []
     return made
 
@@ -472,7 +472,7 @@ async def test_a_node_that_runs_goes_on_after_a_forced_restoration(
 ) -> None:
     world.fill(50)
     world.back_up(tmp_path / "b")
-    store = PostgresqlStore(Target(world.settings.postgresql, query_timeout=10.0))
+    store = PostgresqlStore(PgTarget(world.settings.postgresql, query_timeout=10.0))
     count, add = "SELECT count(*) FROM node_registration", "DELETE FROM node_registration WHERE 1=1"
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:

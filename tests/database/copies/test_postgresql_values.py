@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from novacron.database.copies.tables import Column, Table
-from novacron.database.postgresql.session import Session
+from novacron.database.postgresql.session import PgSession
 from novacron.database.schema import revisions
 from novacron.errors import DatabaseError
 from tests.database.copies.support import Values, quiet
@@ -29,7 +29,7 @@ ROWS = st.lists(
 @pytest.fixture(scope="module")
 def shared(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> World:
     made = World(cluster, tmp_path_factory.mktemp("shared"))
-    made.operations.migrate(quiet)
+    made.operations.migrate_schema(quiet)
     return made
 
 
@@ -43,7 +43,7 @@ def test_arbitrary_values_are_what_they_were(shared: World, rows: list[list[obje
     operations = shared.operations
     with operations.exclusive_access("restore", force=True):
         operations.restore(source, quiet, keep=False)
-    with contextlib.closing(operations.open_snapshot()) as snapshot:
+    with contextlib.closing(operations.open_read_snapshot()) as snapshot:
         (table,) = (t for t in snapshot.tables if t.name == "node_registration")
         found = [list(row) for row in snapshot.rows(table)]
     assert sorted(map(repr, found)) == sorted(map(repr, rows))
@@ -56,13 +56,13 @@ def test_what_follows_the_commit_does_not_make_a_restoration_fail(
     there = shared.count()
     shared.back_up(tmp_path / "b")
     shared.sql("DELETE FROM node_registration")
-    plain = Session.execute
+    plain = PgSession.execute
 
-    def execute(session: Session, statement: str, parameters: tuple[object, ...] = ()) -> int:
+    def execute(session: PgSession, statement: str, parameters: tuple[object, ...] = ()) -> int:
         if statement == "ANALYZE":
             raise DatabaseError("the connection was lost")
         return plain(session, statement, parameters)
 
-    monkeypatch.setattr(Session, "execute", execute)
+    monkeypatch.setattr(PgSession, "execute", execute)
     shared.restore(tmp_path / "b")
     assert shared.count() == there

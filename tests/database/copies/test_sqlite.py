@@ -352,7 +352,7 @@ def test_the_checksum_is_of_the_rows_and_not_of_their_order() -> None:
     def of(kinds: list[str], *values: list[object]) -> tuple[int, int]:
         found = RowChecksum(kinds)
         for row in values:
-            found.add(row)
+            found.add_row(row)
         return found.rows, found.value
 
     kinds = ["integer", "real", "text"]

@@ -15,12 +15,12 @@ from novacron.component import HealthDepth, HealthState
 from novacron.database import schema
 from novacron.database.postgresql import engine as postgresql_engine
 from novacron.database.postgresql import supervisor
-from novacron.database.postgresql.connection import Connection
+from novacron.database.postgresql.connection import PgConnection
 from novacron.database.postgresql.migrate import LOCK_KEY
 from novacron.database.postgresql.schema import read_authority
 from novacron.database.postgresql.session import open_session
-from novacron.database.postgresql.target import Target
-from novacron.database.registrations import deregister, register
+from novacron.database.postgresql.target import PgTarget
+from novacron.database.registrations import deregister_node, register_node
 from novacron.database.store import (
     DatabaseCorruptError,
     DatabaseCredentialsError,
@@ -62,7 +62,7 @@ async def test_a_first_boot_makes_the_schema_and_claims_the_database(
     first = node()
     async with first.booted() as database:
         assert database.store.engine == "postgresql"
-        await register(database.store, NODE, "boot-1", {"rest": "127.0.0.1:1"}, started=1.0)
+        await register_node(database.store, NODE, "boot-1", {"rest": "127.0.0.1:1"}, started=1.0)
         health = await database.health_check(HealthDepth.FULL)
         assert health.state is HealthState.HEALTHY
         assert health.details["server"] == cluster.server.address
@@ -75,7 +75,7 @@ async def test_a_first_boot_makes_the_schema_and_claims_the_database(
         assert await registrations(database.store) == [
             (NODE, "boot-1", '{"rest": "127.0.0.1:1"}', 1)
         ]
-        assert await deregister(database.store, NODE, "boot-1")
+        assert await deregister_node(database.store, NODE, "boot-1")
     assert again.progress.messages == [], "nothing was to be migrated"
 
 
@@ -91,13 +91,13 @@ async def test_a_boot_asks_once_after_the_connection_is_made(
     async with node().booted():
         pass
     asked = []
-    plain = Connection.exchange
+    plain = PgConnection.exchange
 
-    async def watched(self: Connection, steps: Any, deadline: float, mode: Any = None) -> Any:
+    async def watched(self: PgConnection, steps: Any, deadline: float, mode: Any = None) -> Any:
         asked.append(steps)
         return await plain(self, steps, deadline, mode)
 
-    monkeypatch.setattr(Connection, "exchange", watched)
+    monkeypatch.setattr(PgConnection, "exchange", watched)
     choose = cluster.settings if login == "password" else cluster.certified
     async with Bench(tmp_path, engine="postgresql", postgresql=choose(name=name)).booted():
         assert len(asked) == 1
@@ -106,16 +106,16 @@ async def test_a_boot_asks_once_after_the_connection_is_made(
 async def test_a_database_whose_sessions_write_numbers_short_is_in_order(
     node: Node, cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    pinned = Target.pinned.fget
+    pinned = PgTarget.pinned.fget
     assert pinned is not None
     short = {"extra_float_digits": "0"}
-    monkeypatch.setattr(Target, "pinned", property(lambda target: pinned(target) | short))
+    monkeypatch.setattr(PgTarget, "pinned", property(lambda target: pinned(target) | short))
     for _ in range(2):
         async with node().booted():
             pass
-    target = Target(cluster.settings(name=name), query_timeout=10.0)
+    target = PgTarget(cluster.settings(name=name), query_timeout=10.0)
     with await trio.to_thread.run_sync(partial(open_session, target, 5.0, writable=False)) as found:
-        assert await trio.to_thread.run_sync(read_authority, found.row, "") == OURS
+        assert await trio.to_thread.run_sync(read_authority, found.fetch_row, "") == OURS
 
 
 async def test_two_nodes_that_boot_at_once_migrate_once(
@@ -125,7 +125,7 @@ async def test_two_nodes_that_boot_at_once_migrate_once(
 
     async def boot(bench: Bench) -> None:
         async with bench.booted() as database:
-            await register(database.store, bench.node_id, "boot", {}, started=1.0)
+            await register_node(database.store, bench.node_id, "boot", {}, started=1.0)
 
     async with trio.open_nursery() as nursery:
         for bench in benches:
@@ -344,7 +344,7 @@ async def test_a_server_that_lets_nobody_else_in_degrades_the_node_until_it_does
         await trio.to_thread.run_sync(cluster.server.psql, "ALTER ROLE changed PASSWORD 'new'")
         async with held_connection(database.store):
             error = await refusal(
-                lambda within: database.store.fetch_one("SELECT 1", within=within)
+                lambda within: database.store.fetch_one("SELECT 1", timeout_seconds=within)
             )
             assert isinstance(error, DatabaseCredentialsError)
         health = await database.health_check(HealthDepth.DEEP)

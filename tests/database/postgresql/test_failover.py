@@ -19,12 +19,12 @@ from novacron.config.schema import PostgresqlSettings
 from novacron.database.postgresql import dial as postgresql_dial
 from novacron.database.postgresql import failover as postgresql_failover
 from novacron.database.postgresql.dial import dial
-from novacron.database.postgresql.errors import read_only_error, unavailable_error
-from novacron.database.postgresql.exchange import Step
+from novacron.database.postgresql.errors import read_only_error, server_unavailable_error
+from novacron.database.postgresql.exchange import PipelineStep
 from novacron.database.postgresql.parameters import BoundStatement
 from novacron.database.postgresql.session import open_session
 from novacron.database.postgresql.store import PostgresqlStore
-from novacron.database.postgresql.target import Endpoint, Target
+from novacron.database.postgresql.target import PgEndpoint, PgTarget
 from novacron.database.postgresql.timeline import Timeline, TimelineGuard, read_timeline
 from novacron.database.store import (
     DatabaseOutcomeUnknownError,
@@ -58,7 +58,7 @@ class World:
         self, *, query_timeout: float = 10.0, **changes: Any
     ) -> AsyncIterator[PostgresqlStore]:
         with trio.fail_after(120):
-            target = Target(self.settings(**changes), query_timeout=query_timeout)
+            target = PgTarget(self.settings(**changes), query_timeout=query_timeout)
             async with open_store(target) as store:
                 yield store
 
@@ -161,7 +161,7 @@ async def test_a_node_that_boots_takes_the_newest_of_two_and_says_that_there_is_
         async with divided.opened(reverse=reverse) as store:
             assert store.pool.server == pair.primary.address
         # An operator's command, too: a backup of the other one would lack what is acknowledged.
-        target = Target(divided.settings(reverse=reverse), query_timeout=10.0)
+        target = PgTarget(divided.settings(reverse=reverse), query_timeout=10.0)
         for changing in (False, True):
             with open_session(target, 10.0, writable=changing) as session:
                 assert session.where == pair.primary.address
@@ -190,7 +190,7 @@ async def test_a_node_moves_by_itself_to_a_server_that_was_promoted_beside_a_liv
 
         async def write_to_the_old_one() -> None:
             with pytest.raises(DatabaseOutcomeUnknownError):
-                await store.execute(INSERT, item(1), within=30.0)
+                await store.execute(INSERT, item(1), timeout_seconds=30.0)
 
         async with trio.open_nursery() as nursery:
             # Waits for the standby; what is not known of it is said when the node moves.
@@ -213,7 +213,7 @@ async def test_a_commit_that_no_standby_confirms_is_not_acknowledged_and_has_the
         with pytest.raises(DatabaseOutcomeUnknownError, match="not replicated"):
             await store.execute(INSERT, item(1))
         with pytest.raises(DatabaseOutcomeUnknownError), trio.move_on_after(0.2):
-            await store.execute(INSERT, item(3), within=10.0)
+            await store.execute(INSERT, item(3), timeout_seconds=10.0)
         with slowed(steered_clock):
             assert await store.fetch_one("SELECT count(*) FROM item") == (2,)
         # Nothing of it is where the standby takes over; the node has found that out by itself.
@@ -228,13 +228,13 @@ async def test_a_server_that_is_named_twice_is_not_taken_for_two(
     world: World, often: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     looks = trio.Semaphore(0)
-    plain = postgresql_failover.FailoverMonitor._poll_servers
+    plain = postgresql_failover.FailoverMonitor._poll_for_new_primary
 
-    async def watched(self: postgresql_failover.FailoverMonitor, present: Endpoint) -> None:
+    async def watched(self: postgresql_failover.FailoverMonitor, present: PgEndpoint) -> None:
         await plain(self, present)
         looks.release()
 
-    monkeypatch.setattr(postgresql_failover.FailoverMonitor, "_poll_servers", watched)
+    monkeypatch.setattr(postgresql_failover.FailoverMonitor, "_poll_for_new_primary", watched)
     server = world.pair.primary
     with Proxy(("127.0.0.1", server.port)) as proxy:
         hosts = (server.address, proxy.address)
@@ -282,8 +282,8 @@ async def test_a_server_may_refuse_a_statement_that_is_optional(world: World) ->
     async with world.opened() as store:
         deadline = trio.current_time() + 5.0
         steps = [
-            Step(BoundStatement(b"SELECT nothing()"), 1, optional=True),
-            Step(BoundStatement(b"SELECT 1"), 1),
+            PipelineStep(BoundStatement(b"SELECT nothing()"), 1, optional=True),
+            PipelineStep(BoundStatement(b"SELECT 1"), 1),
         ]
         async with held_connection(store) as connection:
             answer = await connection.exchange(steps, deadline)
@@ -296,39 +296,39 @@ async def test_of_a_name_that_stands_for_several_servers_each_is_tried(
 ) -> None:
     tried: list[str | None] = []
 
-    async def addresses(endpoint: Endpoint) -> list[str | None]:
+    async def addresses(endpoint: PgEndpoint) -> list[str | None]:
         return ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
 
-    async def refuse(target: Target, endpoint: Endpoint, address: str | None) -> None:
+    async def refuse(target: PgTarget, endpoint: PgEndpoint, address: str | None) -> None:
         tried.append(address)
         raise {
-            "192.0.2.1": unavailable_error("db:1", "nobody listens"),
+            "192.0.2.1": server_unavailable_error("db:1", "nobody listens"),
             "192.0.2.2": read_only_error("db:1", "it is a standby"),
-            "192.0.2.3": unavailable_error("db:1", "it does not answer"),
+            "192.0.2.3": server_unavailable_error("db:1", "it does not answer"),
         }[str(address)]
 
-    monkeypatch.setattr(postgresql_dial, "_resolve_endpoint", addresses)
-    monkeypatch.setattr(postgresql_dial, "_connect", refuse)
+    monkeypatch.setattr(postgresql_dial, "_resolve_host_addresses", addresses)
+    monkeypatch.setattr(postgresql_dial, "_connect_and_log_in", refuse)
     with pytest.raises(DatabaseReadOnlyError, match="it is a standby"):
-        await dial(Target(PostgresqlSettings(hosts=("db:1",)), query_timeout=1.0))
+        await dial(PgTarget(PostgresqlSettings(hosts=("db:1",)), query_timeout=1.0))
     assert tried == ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
 
 
 async def test_a_silent_address_leaves_the_next_one_its_share_of_the_time(
     monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
-    async def addresses(endpoint: Endpoint) -> list[str | None]:
+    async def addresses(endpoint: PgEndpoint) -> list[str | None]:
         return ["192.0.2.1", "192.0.2.2"]
 
-    async def answer(target: Target, endpoint: Endpoint, address: str | None) -> str | None:
+    async def answer(target: PgTarget, endpoint: PgEndpoint, address: str | None) -> str | None:
         if address == "192.0.2.1":
             await trio.sleep_forever()
         return address
 
-    monkeypatch.setattr(postgresql_dial, "_resolve_endpoint", addresses)
-    monkeypatch.setattr(postgresql_dial, "_connect", answer)
-    target = Target(PostgresqlSettings(hosts=("db:1",)), query_timeout=1.0)
-    assert await postgresql_dial._try_addresses(target, Endpoint("db", 1)) == "192.0.2.2"
+    monkeypatch.setattr(postgresql_dial, "_resolve_host_addresses", addresses)
+    monkeypatch.setattr(postgresql_dial, "_connect_and_log_in", answer)
+    target = PgTarget(PostgresqlSettings(hosts=("db:1",)), query_timeout=1.0)
+    assert await postgresql_dial._connect_to_any_address(target, PgEndpoint("db", 1)) == "192.0.2.2"
 
 
 def test_a_timeline_is_older_only_than_a_later_one_of_the_same_system() -> None:
@@ -358,14 +358,16 @@ def test_the_newest_timeline_is_remembered_and_another_system_begins_anew() -> N
 async def test_a_standby_whose_primary_does_not_answer_is_not_all_that_is_told(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def refuse(target: Target, endpoint: Endpoint) -> None:
+    async def refuse(target: PgTarget, endpoint: PgEndpoint) -> None:
         if endpoint.host == "primary":
-            raise unavailable_error("primary:1", "nobody listens")
+            raise server_unavailable_error("primary:1", "nobody listens")
         raise read_only_error("standby:1", "it is a standby")
 
-    monkeypatch.setattr(postgresql_dial, "_try_addresses", refuse)
+    monkeypatch.setattr(postgresql_dial, "_connect_to_any_address", refuse)
     with pytest.raises(DatabaseReadOnlyError) as caught:
-        await dial(Target(PostgresqlSettings(hosts=("primary:1", "standby:1")), query_timeout=1.0))
+        await dial(
+            PgTarget(PostgresqlSettings(hosts=("primary:1", "standby:1")), query_timeout=1.0)
+        )
     assert caught.value.why == (
         "it is a standby; PostgreSQL at primary:1 is unavailable: nobody listens"
     )

@@ -15,7 +15,7 @@ from novacron.database.postgresql.connection import MAX_PREPARED_STATEMENTS
 from novacron.database.postgresql.dial import dial
 from novacron.database.postgresql.session import open_session
 from novacron.database.postgresql.store import PostgresqlStore
-from novacron.database.postgresql.target import Target
+from novacron.database.postgresql.target import PgTarget
 from novacron.database.store import DatabaseInvalidError, DatabaseLimitError, DatabaseTransientError
 from tests.contracts.check_store import INSERT, TABLE, count, item
 from tests.database.support import held_connection
@@ -30,7 +30,7 @@ def name(cluster: Cluster) -> str:
 
 
 @asynccontextmanager
-async def open_store(target: Target) -> AsyncIterator[PostgresqlStore]:
+async def open_store(target: PgTarget) -> AsyncIterator[PostgresqlStore]:
     store = PostgresqlStore(target)
     store.pool.adopt(await dial(target))
     # Not in a nursery around the block: its exceptions would come out in a group.
@@ -47,7 +47,7 @@ async def opened(
 ) -> AsyncIterator[PostgresqlStore]:
     settings = cluster.settings(name=name, **changes)
     with trio.fail_after(120):
-        async with open_store(Target(settings, query_timeout=query_timeout)) as store:
+        async with open_store(PgTarget(settings, query_timeout=query_timeout)) as store:
             yield store
 
 
@@ -200,9 +200,9 @@ async def test_a_statement_has_its_deadline_and_ends_on_the_server(
 ) -> None:
     async with opened(cluster, name) as store:
         with pytest.raises(DatabaseLimitError):
-            await store.fetch_one("SELECT pg_sleep(30)", within=0.2)
+            await store.fetch_one("SELECT pg_sleep(30)", timeout_seconds=0.2)
         with pytest.raises(DatabaseLimitError):
-            await store.execute("SELECT pg_sleep(30)", within=0.2)
+            await store.execute("SELECT pg_sleep(30)", timeout_seconds=0.2)
         assert await running(store) == 0
         assert store.statistics().connections <= 2, "the connections were kept"
 
@@ -220,7 +220,7 @@ async def test_the_server_keeps_the_deadline_where_the_node_does_not(
 ) -> None:
     async with opened(cluster, name, query_timeout=5.0) as store:
         assert await store.fetch_one("SHOW statement_timeout") == ("5s",)
-        assert await store.fetch_one("SHOW statement_timeout", within=60.0) == ("1min",)
+        assert await store.fetch_one("SHOW statement_timeout", timeout_seconds=60.0) == ("1min",)
         assert await store.fetch_one("SHOW statement_timeout") == ("5s",)
 
 
@@ -233,7 +233,7 @@ async def test_a_full_pool_has_a_deadline_and_a_bounded_line(
 
         async def late() -> None:
             with pytest.raises(DatabaseLimitError) as caught:
-                await store.fetch_one("SELECT 1", within=0.3)
+                await store.fetch_one("SELECT 1", timeout_seconds=0.3)
             refused.append(str(caught.value))
             assert caught.value.key == "database.postgresql.pool_max"
 
@@ -256,13 +256,13 @@ async def test_one_round_trip_reads_and_writes(cluster: Cluster, name: str) -> N
             connection = await store.pool.acquire(None, trio.current_time() + 5)
             store.pool.release(connection)
             sent = []
-            plain = connection._flush
+            plain = connection._flush_send_buffer
 
             async def watched() -> None:
                 sent.append(1)
                 await plain()
 
-            connection._flush = watched  # type: ignore[method-assign]
+            connection._flush_send_buffer = watched  # type: ignore[method-assign]
             await store.execute(INSERT, item(1))
             await store.fetch_one("SELECT 1")
             assert len(sent) == 2, "the change of the mode travels with the statement"

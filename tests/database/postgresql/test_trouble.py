@@ -27,19 +27,19 @@ from bench.nodes.authority import Authority
 from novacron.database.postgresql import connection as postgresql_connection
 from novacron.database.postgresql import dial as postgresql_dial
 from novacron.database.postgresql import parameters as postgresql_parameters
-from novacron.database.postgresql.connection import Connection
+from novacron.database.postgresql.connection import PgConnection
 from novacron.database.postgresql.dial import dial
 from novacron.database.postgresql.errors import (
+    connection_limit_error,
     map_failed_login,
     read_only_error,
-    too_many_connections,
-    unavailable_error,
+    server_unavailable_error,
 )
-from novacron.database.postgresql.exchange import Step
+from novacron.database.postgresql.exchange import PipelineStep
 from novacron.database.postgresql.migrate import SchemaChange, migrate_database
 from novacron.database.postgresql.parameters import BoundStatement
-from novacron.database.postgresql.session import Session, open_session
-from novacron.database.postgresql.target import Endpoint, Target, parse_endpoint
+from novacron.database.postgresql.session import PgSession, open_session
+from novacron.database.postgresql.target import PgEndpoint, PgTarget, parse_endpoint
 from novacron.database.store import (
     DEFAULT_MAX_ROWS,
     DatabaseConnectionsError,
@@ -102,7 +102,7 @@ async def test_a_server_that_cannot_even_be_tried_is_away(
     cluster: Cluster, host: str, why: str
 ) -> None:
     with trio.fail_after(120), pytest.raises(DatabaseUnreachableError) as caught:
-        await dial(Target(cluster.settings(hosts=(host,)), query_timeout=5.0))
+        await dial(PgTarget(cluster.settings(hosts=(host,)), query_timeout=5.0))
     assert why in caught.value.why
 
 
@@ -112,7 +112,7 @@ async def test_a_database_that_cannot_keep_every_text_is_refused(
     latin = f"{name}_latin"
     made = f"CREATE DATABASE {latin} ENCODING 'LATIN1' TEMPLATE template0"
     await trio.to_thread.run_sync(partial(cluster.server.psql, made, database="postgres"))
-    target = Target(cluster.settings(name=latin), query_timeout=5.0)
+    target = PgTarget(cluster.settings(name=latin), query_timeout=5.0)
     with trio.fail_after(120), pytest.raises(DatabaseUnavailableError, match="LATIN1"):
         await dial(target)
     with pytest.raises(DatabaseUnavailableError, match="LATIN1"):
@@ -136,7 +136,7 @@ async def test_every_setting_arrives_as_it_was_sent(
     }.items():
         monkeypatch.setenv(variable, value)
     settings = cluster.settings(name=name, password="env:PGPASSWORD")
-    target = Target(settings, query_timeout=seconds)
+    target = PgTarget(settings, query_timeout=seconds)
     with trio.fail_after(120):
         for _ in range(2):
             (await dial(target)).close()
@@ -156,8 +156,8 @@ def test_a_role_that_does_not_exist_is_not_away() -> None:
 async def test_a_pooler_in_between_is_refused(
     cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch, passed: str
 ) -> None:
-    monkeypatch.setattr(Target, "_startup_options", lambda _: passed)
-    target = Target(cluster.settings(name=name), query_timeout=5.0)
+    monkeypatch.setattr(PgTarget, "_startup_options", lambda _: passed)
+    target = PgTarget(cluster.settings(name=name), query_timeout=5.0)
     with trio.fail_after(120), pytest.raises(DatabaseUnavailableError) as caught:
         await dial(target)
     assert "settings were dropped" in caught.value.why
@@ -196,17 +196,17 @@ async def test_certificates_of_the_node_that_do_not_do_are_named(
         (str(tmp_path), good.private_key, "not a regular file", "certificate"),
     ):
         changed = {"certificate": certificate, "private_key": f"file:{key.removeprefix('file:')}"}
-        target = Target(good.model_copy(update=changed), query_timeout=5.0)
+        target = PgTarget(good.model_copy(update=changed), query_timeout=5.0)
         with trio.fail_after(120), pytest.raises(DatabaseUnavailableError) as caught:
             await dial(target)
         assert said in caught.value.why
         assert caught.value.key == f"database.postgresql.{concerns}"
     endpoint = target.endpoints[0]
-    found = Target(good, query_timeout=5.0).parameters(endpoint, None)
+    found = PgTarget(good, query_timeout=5.0).parameters(endpoint, None)
     assert found["sslpassword"], "nothing is asked for on the terminal"
     without = good.model_copy(update={"certificate": None, "private_key": None})
     with trio.fail_after(120), pytest.raises(DatabaseUnavailableError) as caught:
-        await dial(Target(without, query_timeout=5.0))
+        await dial(PgTarget(without, query_timeout=5.0))
     assert "client certificate" in caught.value.what
 
 
@@ -260,7 +260,9 @@ async def test_a_password_that_was_changed_at_the_server_first_ends_nothing(
             while store.pool.refusal is None:
                 await trio.sleep(0.01)
             # All that is open is in use: then it is said why there is no more.
-            error = await refusal(lambda within: store.fetch_one("SELECT 1", within=within))
+            error = await refusal(
+                lambda within: store.fetch_one("SELECT 1", timeout_seconds=within)
+            )
             assert isinstance(error, DatabaseCredentialsError)
             nursery.cancel_scope.cancel()
         async with trio.open_nursery() as nursery:
@@ -276,16 +278,16 @@ async def test_a_password_that_was_changed_at_the_server_first_ends_nothing(
 async def test_a_standby_beside_a_server_that_is_full_ends_nothing(
     cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    full = too_many_connections("first:5432", "sorry, too many clients already")
+    full = connection_limit_error("first:5432", "sorry, too many clients already")
     standby = read_only_error("second:5432", "it is a standby that follows another server")
 
-    async def refuse(target: Target, endpoint: Endpoint) -> Connection:
+    async def refuse(target: PgTarget, endpoint: PgEndpoint) -> PgConnection:
         raise full if endpoint.host == "127.0.0.1" else standby
 
     hosts = ("second.example:5432", cluster.server.address)
-    other = Target(cluster.settings(name=name, hosts=hosts), query_timeout=5.0)
+    other = PgTarget(cluster.settings(name=name, hosts=hosts), query_timeout=5.0)
     async with opened(cluster, name) as store:
-        monkeypatch.setattr(postgresql_dial, "_try_addresses", refuse)
+        monkeypatch.setattr(postgresql_dial, "_connect_to_any_address", refuse)
         with pytest.raises(DatabaseConnectionsError):
             await dial(other)
         for error in (standby, full):
@@ -293,7 +295,7 @@ async def test_a_standby_beside_a_server_that_is_full_ends_nothing(
             assert await store.fetch_one("SELECT 1") == (1,)
         async with held_connection(store):
             with pytest.raises(DatabaseConnectionsError):
-                await store.fetch_one("SELECT 1", within=0.05)
+                await store.fetch_one("SELECT 1", timeout_seconds=0.05)
         assert store.pool.outage is None
 
 
@@ -306,7 +308,9 @@ async def test_a_secret_that_is_gone_is_an_error_of_the_database(
     async with opened(cluster, name, password=f"file:{secret}") as store:
         secret.unlink()
         async with held_connection(store):
-            error = await refusal(lambda within: store.fetch_one("SELECT 1", within=within))
+            error = await refusal(
+                lambda within: store.fetch_one("SELECT 1", timeout_seconds=within)
+            )
         assert isinstance(error, DatabaseCredentialsError)
         assert "cannot read the secret file" in str(error)
         assert await store.fetch_one("SELECT 1") == (1,)
@@ -338,7 +342,7 @@ async def test_rows_that_are_given_up_too_late_are_whole_or_none(
     async def nothing(connection: object) -> None:
         """The statement has been done when the cancellation arrives."""
 
-    monkeypatch.setattr(postgresql_connection.Connection, "_send_cancel_request", nothing)
+    monkeypatch.setattr(postgresql_connection.PgConnection, "_send_cancel_request", nothing)
     monkeypatch.setattr(postgresql_connection, "CANCEL_TIMEOUT_SECONDS", 60.0)
     sql = f"SELECT g, repeat('x', 200) FROM generate_series(1, {size}) g"
     with Proxy(("127.0.0.1", cluster.server.port)) as proxy:
@@ -348,7 +352,7 @@ async def test_rows_that_are_given_up_too_late_are_whole_or_none(
             found: int | None = None
             with contextlib.suppress(DatabaseLimitError):
                 if how == "overdue":
-                    found = len(await store.fetch_all(sql, within=0.25))
+                    found = len(await store.fetch_all(sql, timeout_seconds=0.25))
                 else:
                     with trio.move_on_after(0.25):
                         found = len(await store.fetch_all(sql))
@@ -438,7 +442,7 @@ async def test_statements_that_the_server_forgot_are_prepared_anew(
             for _ in range(3):
                 assert await store.fetch_one("SELECT :x + 1", {"x": 1}) == (2,)
             connection = await store.pool.acquire(None, trio.current_time() + 5)
-            step = Step(BoundStatement(forget.encode()))
+            step = PipelineStep(BoundStatement(forget.encode()))
             assert (await connection.exchange([step], trio.current_time() + 5)).error is None
             store.pool.release(connection)
             assert await store.fetch_one("SELECT :x + 1", {"x": 1}) == (2,)
@@ -448,12 +452,14 @@ async def test_statements_that_the_server_forgot_are_prepared_anew(
 def test_a_migration_on_a_server_that_stops_answering_is_given_up(
     cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def connect(target: Target, endpoint: Any) -> None:
-        raise unavailable_error(endpoint.address, "nobody answers")
+    def connect(target: PgTarget, endpoint: Any) -> None:
+        raise server_unavailable_error(endpoint.address, "nobody answers")
 
-    target = Target(cluster.settings(name=name), query_timeout=5.0)
-    with Session(target, target.endpoints[0], 0.2) as session:
-        monkeypatch.setattr("novacron.database.postgresql.session._connect", connect)
+    target = PgTarget(cluster.settings(name=name), query_timeout=5.0)
+    with PgSession(target, target.endpoints[0], 0.2) as session:
+        monkeypatch.setattr(
+            "novacron.database.postgresql.session._open_psycopg_connection", connect
+        )
         monkeypatch.setattr(
             SchemaChange, "claim", lambda *_: session.execute("SELECT pg_sleep(10)")
         )
@@ -470,7 +476,7 @@ def test_a_migration_on_a_server_that_stops_answering_is_given_up(
     [("db", "db", 5432), ("[::1]", "::1", 5432), ("::1:7", "::1", 7), ("/run:7", "/run", 7)],
 )
 def test_a_server_can_be_named_in_each_form(text: str, host: str, port: int) -> None:
-    assert parse_endpoint(text) == Endpoint(host, port)
+    assert parse_endpoint(text) == PgEndpoint(host, port)
 
 
 async def test_a_silent_server_is_given_up_before_the_deadline_of_a_statement(
@@ -481,6 +487,6 @@ async def test_a_silent_server_is_given_up_before_the_deadline_of_a_statement(
         async with opened(cluster, name, hosts=(proxy.address,), connect_timeout=2.0) as store:
             proxy.mode("silent")
             with pytest.raises(DatabaseTransientError, match="was lost"):
-                await store.fetch_one("SELECT 1", within=1000.0)
+                await store.fetch_one("SELECT 1", timeout_seconds=1000.0)
             assert store.pool.outage is not None
             proxy.mode("pass")

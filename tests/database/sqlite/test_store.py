@@ -68,7 +68,7 @@ async def test_a_cancelled_write_keeps_nothing(store: SqliteStore) -> None:
 
 async def test_a_statement_past_its_deadline_is_interrupted_and_named(store: SqliteStore) -> None:
     with trio.fail_after(120), pytest.raises(DatabaseLimitError) as caught:
-        await store.fetch_one(ENDLESS, within=0.05)
+        await store.fetch_one(ENDLESS, timeout_seconds=0.05)
     assert "timed out after 0.05 s" in str(caught.value)
     assert caught.value.key == "database.query_timeout"
     assert await store.fetch_one("SELECT 1") == (1,)
@@ -80,9 +80,9 @@ async def test_no_connection_is_ever_used_by_two_threads_at_once(
     users: dict[int, int] = {}
     clashes: list[int] = []
     lock = threading.Lock()
-    plain = module.Connection.run
+    plain = module.SqliteConnection.run
 
-    def watched(self: module.Connection, *args: object, **options: object) -> object:
+    def watched(self: module.SqliteConnection, *args: object, **options: object) -> object:
         with lock:
             users[id(self)] = users.get(id(self), 0) + 1
             if users[id(self)] > 1:
@@ -93,7 +93,7 @@ async def test_no_connection_is_ever_used_by_two_threads_at_once(
             with lock:
                 users[id(self)] -= 1
 
-    monkeypatch.setattr(module.Connection, "run", watched)
+    monkeypatch.setattr(module.SqliteConnection, "run", watched)
 
     async def impatient(number: int) -> None:
         for step in range(10):
@@ -197,14 +197,14 @@ async def test_a_lock_that_another_process_keeps_is_a_transient_error(tmp_path: 
 
 def interrupt_early(monkeypatch: pytest.MonkeyPatch) -> None:
     """Closing soon interrupts what still runs, and waits for its end as long as that takes."""
-    plain = module.Connection.interrupt
+    plain = module.SqliteConnection.interrupt
 
-    def interrupt(connection: module.Connection) -> None:
+    def interrupt(connection: module.SqliteConnection) -> None:
         monkeypatch.setattr(module, "CLOSE_GRACE_SECONDS", 60.0)
         plain(connection)
 
     monkeypatch.setattr(module, "CLOSE_GRACE_SECONDS", 0.1)
-    monkeypatch.setattr(module.Connection, "interrupt", interrupt)
+    monkeypatch.setattr(module.SqliteConnection, "interrupt", interrupt)
 
 
 async def test_closing_interrupts_what_is_still_running(

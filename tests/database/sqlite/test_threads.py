@@ -17,7 +17,7 @@ import trio.testing
 from trio.testing import MockClock
 
 from novacron.database.sqlite import store as module
-from novacron.database.sqlite.connection import Connection
+from novacron.database.sqlite.connection import SqliteConnection
 from novacron.database.sqlite.store import SqliteStore
 from novacron.database.store import (
     DatabaseInvalidError,
@@ -38,7 +38,7 @@ async def store(tmp_path: Path) -> AsyncIterator[SqliteStore]:
     await store.close()
 
 
-def hanging(store: SqliteStore, connection: Connection | None = None) -> threading.Event:
+def hanging(store: SqliteStore, connection: SqliteConnection | None = None) -> threading.Event:
     """What lets the SQL function ``hang()`` return: SQLite cannot be interrupted in it, as by a disk
     that answers nothing."""
     let_go = threading.Event()
@@ -88,8 +88,8 @@ async def test_closing_twice_at_once_waits_for_a_running_statement(
     store: SqliteStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "CLOSE_GRACE_SECONDS", 5.0)
-    interrupted: list[Connection] = []
-    monkeypatch.setattr(Connection, "interrupt", interrupted.append)
+    interrupted: list[SqliteConnection] = []
+    monkeypatch.setattr(SqliteConnection, "interrupt", interrupted.append)
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery, busy_writer(store):
             for _ in range(3):
@@ -155,7 +155,9 @@ async def test_one_that_waited_and_then_ran_too_long_is_told_so(
 
     async def endless() -> None:
         with pytest.raises(DatabaseLimitError) as error:
-            await store.execute(f"INSERT INTO item (id) SELECT hang() + ({ENDLESS})", within=1.0)
+            await store.execute(
+                f"INSERT INTO item (id) SELECT hang() + ({ENDLESS})", timeout_seconds=1.0
+            )
         caught.append(str(error.value))
 
     with trio.fail_after(120):
@@ -263,7 +265,7 @@ async def test_one_that_its_group_has_not_come_to_leaves_at_its_deadline(
 
 async def refused_in_line(store: SqliteStore, within: float) -> None:
     with pytest.raises(DatabaseLimitError) as caught:
-        await store.execute("INSERT INTO item (id) VALUES (5)", within=within)
+        await store.execute("INSERT INTO item (id) VALUES (5)", timeout_seconds=within)
     assert "no connection became free" in str(caught.value)
 
 

@@ -245,7 +245,7 @@ async def _in_a_task(work: Callable[[], Awaitable[object]]) -> None:
 
 async def test_a_deadline_cuts_one_and_names_it(store: SqliteStore) -> None:
     works = [insert(store, 1)]
-    works.append(lambda: store.execute(f"INSERT INTO item (text) {ENDLESS}", within=0.1))
+    works.append(lambda: store.execute(f"INSERT INTO item (text) {ENDLESS}", timeout_seconds=0.1))
     works.append(insert(store, 2))
     found = await all_at_once(store, *works)
     assert isinstance(found.pop(1), DatabaseLimitError)
@@ -264,7 +264,7 @@ async def test_the_line_has_a_deadline_though_the_thread_hangs(store: SqliteStor
             nursery.start_soon(store.execute, "INSERT INTO item (id) VALUES (hang())")
             await trio.testing.wait_all_tasks_blocked()
             with pytest.raises(DatabaseLimitError) as caught:
-                await store.execute(INSERT, {"id": 5}, within=0.05)
+                await store.execute(INSERT, {"id": 5}, timeout_seconds=0.05)
             assert "no connection became free within 0.05 s" in str(caught.value)
             assert caught.value.key == "database.query_timeout"
             assert store.statistics().waiting == 0

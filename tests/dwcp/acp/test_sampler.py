@@ -18,7 +18,7 @@ from novacron.dwcp.acp.sampler import BURST_PAUSE_SECONDS, BURST_PINGS, MAX_PATH
 from novacron.dwcp.link import LinkCounters, LinkStatistics, StreamStatistics
 from novacron.environment.path import PathMeasure
 from novacron.network.session import RttSample
-from novacron.protocol.measure import Link
+from novacron.protocol.measure import PingTracker
 from tests.dwcp.amst.sides import Side, move, sides
 from tests.network.authority import Certificates
 from tests.network.conftest import MakeNode, Node, until
@@ -172,13 +172,13 @@ class FakeSession:
         self.stream = FakeStream(host)
         self.opened_at = trio.current_time()
         self.protocol = self
-        self.link = Link()
+        self.link = PingTracker()
         self.trips: list[RttSample] = []
         self.bursts: list[float] = []
         self._sequence = 0
 
     def ping(self, trip_us: float) -> None:
-        self.link.ping_sent(self._sequence, 0.0)
+        self.link.record_ping_sent(self._sequence, 0.0)
         self.link.pong_received(self._sequence, trip_us / 1e6)
         self.trips.append(RttSample(trip_us / 1e6, None))
         self._sequence += 1

@@ -17,13 +17,13 @@ from novacron.dwcp.acp.window import (
     MAX_ROUNDS,
     OWN_QUEUE_SECONDS,
     RATE_SECONDS,
-    Counters,
     PathWindow,
     PingSample,
+    TcpCounters,
 )
 from novacron.environment.path import PathMeasure
 
-NONE = Counters(
+NONE = TcpCounters(
     key="session",
     rtt_us=0,
     rttvar_us=0,
@@ -39,11 +39,11 @@ NONE = Counters(
 )
 
 
-def counters(key: str = "session", **fields: Any) -> Counters:
+def counters(key: str = "session", **fields: Any) -> TcpCounters:
     return NONE._replace(key=key, **fields)
 
 
-def stream(key: str, **fields: Any) -> Counters:
+def stream(key: str, **fields: Any) -> TcpCounters:
     return NONE._replace(**{"key": key, "limited": False, **fields})
 
 
@@ -55,11 +55,11 @@ def pings(
     window: PathWindow,
     now: float,
     *pings_us: float,
-    session: Counters | None = None,
-    streams: Sequence[Counters] = (),
+    session: TcpCounters | None = None,
+    streams: Sequence[TcpCounters] = (),
 ) -> bool:
     trips = [PingSample(each, session) for each in pings_us]
-    return window.record_round(now, trips=trips, session=session, streams=streams)
+    return window.record_round(now, pings=trips, session=session, streams=streams)
 
 
 def test_nothing_sampled_is_nothing_measured() -> None:
@@ -115,8 +115,8 @@ def test_the_single_round_trip_is_computed_back_from_what_the_kernel_smoothed(
     """So a way that has changed shows in ten pings, far away or near, and no event loop with it."""
     window = PathWindow(10)
     trips = session_trips([way_us] * 11)
-    window.record_round(99.0, trips=trips[:1], session=None, streams=())
-    window.record_round(100.0, trips=trips[1:], session=None, streams=())
+    window.record_round(99.0, pings=trips[:1], session=None, streams=())
+    window.record_round(100.0, pings=trips[1:], session=None, streams=())
     found = measured(window)
     # What the kernel says has no fraction of a microsecond, and the sample eightfold that error.
     assert found.min_rtt_us == pytest.approx(way_us, abs=16)
@@ -130,8 +130,8 @@ def test_computed_back_each_sample_is_the_one_that_was_there(
 ) -> None:
     window = PathWindow(100)
     trips = session_trips(samples, rtt_us)
-    window.record_round(0.0, trips=trips, session=None, streams=())
-    for found, sample in zip(list(window._trips)[1:], samples[1:], strict=True):
+    window.record_round(0.0, pings=trips, session=None, streams=())
+    for found, sample in zip(list(window._rtts)[1:], samples[1:], strict=True):
         assert found == pytest.approx(sample, abs=16)
 
 
@@ -152,7 +152,7 @@ def test_a_sample_that_cannot_be_told_is_a_ping_that_is_plausible() -> None:
         ),
     ):
         window = PathWindow(10)
-        window.record_round(100.0, trips=trips, session=None, streams=())
+        window.record_round(100.0, pings=trips, session=None, streams=())
         assert window.newest_us == expected
 
 
@@ -317,7 +317,7 @@ rounds = st.lists(
 
 @given(rounds, st.integers(5, 20))
 def test_whatever_counters_say_the_figures_are_possible_and_the_window_bounded(
-    found: list[tuple[float, list[float], list[Counters]]], samples: int
+    found: list[tuple[float, list[float], list[TcpCounters]]], samples: int
 ) -> None:
     window, now = PathWindow(samples), 0.0
     for wait, trips, streams in found:

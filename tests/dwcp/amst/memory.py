@@ -60,7 +60,7 @@ class MemoryLink(V1Link):
                 continue
             out._rotate(sending)
             if piece := await sending.next_piece():
-                out._charge_limits(sending, 0 if piece.zeros else piece.size, 0)
+                out._charge_rate_and_window(sending, 0 if piece.zeros else piece.size, 0)
                 await trio.sleep(0 if piece.zeros else self._wire.faults.chunk_delay)
                 if not sending.finished:
                     await self._deliver(sending, piece)

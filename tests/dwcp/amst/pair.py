@@ -14,7 +14,7 @@ import trio
 
 from novacron.api.operations.responses.transfers import Transfer as View
 from novacron.config.schema import AmstSettings, DwcpSettings, HdeSettings
-from novacron.dwcp.amst.transfers.context import Context
+from novacron.dwcp.amst.transfers.context import TransferContext
 from novacron.dwcp.amst.transfers.options import TransferOptions
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.amst.transfers.transfers import Transfers
@@ -111,7 +111,9 @@ class Side:
             amst=self.settings, hde=self.hde or HdeSettings(dedup="never", codec="off")
         )
         links: Any = OneSide(self._wires, self.id)
-        context = Context(self.node.network, links, self.data, settings, self._reserve_bytes)
+        context = TransferContext(
+            self.node.network, links, self.data, settings, self._reserve_bytes
+        )
         context.retry = RetryPolicy(delay=0.02, max_delay=0.2)
         self.transfers = Transfers(context)
         try:

@@ -12,11 +12,11 @@ import trio
 
 from novacron.config.schema import AmstSettings
 from novacron.dwcp.amst.links.address_book import AddressBook
-from novacron.dwcp.amst.links.congestion import Congestion
+from novacron.dwcp.amst.links.congestion import CongestionControl
 from novacron.dwcp.amst.links.listener import DataListener, open_data_listener
 from novacron.dwcp.amst.links.native import NativeEngine, NativeLink
-from novacron.dwcp.amst.links.rdma import Rdma
-from novacron.dwcp.amst.links.registry import Links
+from novacron.dwcp.amst.links.rdma import RdmaDevice
+from novacron.dwcp.amst.links.registry import LinkRegistry
 from novacron.dwcp.amst.links.v1.connections import V1Connections
 from novacron.dwcp.link import Source, Target
 from novacron.network.session import PeerSession
@@ -91,10 +91,12 @@ class Side:
         self.mode = mode
         self.versions: tuple[int, ...] = (3, 1)
         self.settings = AmstSettings(**{"chunk_bytes": CHUNK, "rdma": "off", **settings})
-        self.rdma = Rdma(enabled=self.settings.rdma == "auto", device=self.settings.rdma_device)
+        self.rdma = RdmaDevice(
+            enabled=self.settings.rdma == "auto", device=self.settings.rdma_device
+        )
         self.mode_of: Callable[[str], str] | None = None
         self.asks = 0
-        self.links: Links
+        self.links: LinkRegistry
         self.relay: Relay
         self._directory = directory
         self._engine: NativeEngine | None = None
@@ -107,12 +109,12 @@ class Side:
     async def open(self, nursery: trio.Nursery) -> None:
         if 3 in self.versions:
             self._engine = await NativeEngine.open(nursery, threads=1)
-        congestion = Congestion("auto")
+        congestion = CongestionControl("auto")
         listener = self._listener = await open_data_listener("127.0.0.1", 0)
         self.relay = Relay(nursery, listener.port)
         await nursery.start(self.relay.serve)
         v1 = V1Connections(self.node.security.certificates, nursery)
-        self.links = Links(
+        self.links = LinkRegistry(
             self.node.network,
             self.settings,
             mode=self.mode,

@@ -81,7 +81,7 @@ def test_the_limits_are_the_tables(page: str) -> None:
     assert wire.MAX_CHUNK_BYTES == 4 << 20
     assert wire.MIN_CHUNK_BYTES == 64 << 10
     assert "64 KiB to 4 MiB" in limits["content of a frame"]
-    assert limits["payload of a frame without content"] == f"{wire.MAX_CONTROL_BYTES} bytes"
+    assert limits["payload of a frame without content"] == f"{wire.MAX_CONTROL_PAYLOAD_BYTES} bytes"
     assert limits["acknowledgements in a frame"] == str(wire.MAX_ACKS)
     assert limits["frames under one key"] == str(wire.EPOCH_FRAMES)
     assert limits["bytes under one key"] == f"{wire.EPOCH_BYTES >> 30} GiB"

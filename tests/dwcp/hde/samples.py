@@ -26,6 +26,7 @@ from novacron.dwcp.amst.transfers.messages import (
     EntriesTaken,
     Entry,
     EntryState,
+    ErrorReport,
     Finish,
     Finished,
     FinishedObject,
@@ -36,7 +37,6 @@ from novacron.dwcp.amst.transfers.messages import (
     Pause,
     Pull,
     Start,
-    Trouble,
 )
 from novacron.dwcp.hde.dictionary import SHIPPED, serialize_dictionary
 from novacron.dwcp.hde.training import DEFAULT_BYTES, train_content
@@ -211,8 +211,8 @@ class _Author:
         )
         return stem + rng.choice(_ENDINGS)
 
-    def _trouble(self) -> Trouble:
-        return Trouble(*self._random.choice(_TROUBLES))
+    def _trouble(self) -> ErrorReport:
+        return ErrorReport(*self._random.choice(_TROUBLES))
 
 
 def messages(count: int, seed: int = SEED) -> list[bytes]:

@@ -29,7 +29,7 @@ def test_the_shipped_ones_are_whole_and_called_by_their_ids() -> None:
     for path in paths:
         found = read_dictionary(path)
         assert found.id == int(path.stem)
-        assert not found.retrained
+        assert not found.is_operator_trained
     assert sorted(SHIPPED.iterdir()) == sorted(paths)
 
 
@@ -37,7 +37,7 @@ def test_one_of_an_operator_has_an_id_that_comes_from_its_content(tmp_path: Path
     path = tmp_path / "own.zdict"
     path.write_bytes(serialize_dictionary(retrained_id(CONTENT), CONTENT))
     found = read_dictionary(path, key=KEY)
-    assert found.retrained
+    assert found.is_operator_trained
     assert found.content == CONTENT
 
 

@@ -21,7 +21,7 @@ from novacron.dwcp.hde.messages import (
     MAX_RATIO,
     MIN_BYTES,
     MessageCodec,
-    is_encoded,
+    is_compressed_message,
 )
 from tests.dwcp.hde.samples import messages
 from tests.sampling import examples
@@ -48,7 +48,7 @@ def declaring(size: int) -> bytes:
 @settings(deadline=None)
 @given(st.binary(max_size=5000) | st.builds(lambda part: part * 50, st.binary(max_size=200)))
 def test_what_comes_out_is_what_went_in(message: bytes) -> None:
-    if is_encoded(message):
+    if is_compressed_message(message):
         return  # no msgpack map begins so
     assert CODEC.decode(CODEC.encode(message, SHIPPED)) == message
 
@@ -65,7 +65,7 @@ def test_messages_of_transfers_become_less_than_half() -> None:
 
 def test_no_message_becomes_larger() -> None:
     for message in (b"", b"\x80", secrets.token_bytes(MIN_BYTES), secrets.token_bytes(4000)):
-        if not is_encoded(message):
+        if not is_compressed_message(message):
             assert CODEC.encode(message, SHIPPED) == message
 
 

@@ -10,8 +10,8 @@ import pytest
 from novacron.dwcp.hde.report import (
     EMPTY_REPORT,
     MAX_DECISIONS,
-    Coded,
-    CodingReport,
+    CodecTotals,
+    CompressionReport,
     Decision,
     StageSeconds,
 )
@@ -21,17 +21,17 @@ def decision(at: float) -> Decision:
     return Decision(at, "raw", "zstd 1", "the link is what bounds", 10_000, 20_000, 3.5)
 
 
-ONE = CodingReport(
-    zero=Coded(4, 400, 0),
-    raw=Coded(1, 100, 104),
-    zstd=Coded(2, 200, 50),
-    delta=Coded(1, 100, 10),
+ONE = CompressionReport(
+    zero=CodecTotals(4, 400, 0),
+    raw=CodecTotals(1, 100, 104),
+    zstd=CodecTotals(2, 200, 50),
+    delta=CodecTotals(1, 100, 10),
     refused_bases=1,
     cpu_seconds=StageSeconds(read=0.5, encode=1.0),
     decisions=(decision(1.0),),
 )
-TWO = CodingReport(
-    lz4=Coded(3, 300, 150),
+TWO = CompressionReport(
+    lz4=CodecTotals(3, 300, 150),
     budget_chunks=2,
     cpu_seconds=StageSeconds(encode=0.25, seal=0.125),
     decisions=(decision(0.5), decision(2.0)),
@@ -51,13 +51,13 @@ def test_objects_and_attempts_add_up() -> None:
 
 def test_what_was_not_sent_has_no_ratio() -> None:
     assert EMPTY_REPORT.ratio is None
-    assert CodingReport(zero=Coded(1, 4096, 0)).ratio is None
+    assert CompressionReport(zero=CodecTotals(1, 4096, 0)).ratio is None
 
 
 def test_the_last_decisions_are_kept_and_no_more() -> None:
     found = EMPTY_REPORT
     for at in range(3 * MAX_DECISIONS):
-        found = found.plus(CodingReport(decisions=(decision(float(at)),)))
+        found = found.plus(CompressionReport(decisions=(decision(float(at)),)))
     assert [one.at for one in found.decisions] == [
         float(at) for at in range(2 * MAX_DECISIONS, 3 * MAX_DECISIONS)
     ]
@@ -66,8 +66,8 @@ def test_the_last_decisions_are_kept_and_no_more() -> None:
 def test_it_is_the_same_after_it_was_written_and_read() -> None:
     both = ONE.plus(TWO)
     document = json.loads(json.dumps(both.as_json()))
-    assert CodingReport.from_json(document) == both
-    assert CodingReport.from_json({}) == EMPTY_REPORT
+    assert CompressionReport.from_json(document) == both
+    assert CompressionReport.from_json({}) == EMPTY_REPORT
 
 
 def changed(**changes: Any) -> dict[str, Any]:
@@ -91,4 +91,4 @@ def changed(**changes: Any) -> dict[str, Any]:
 )
 def test_what_is_no_report_is_refused(document: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match=r"report|number|string"):
-        CodingReport.from_json(document)
+        CompressionReport.from_json(document)

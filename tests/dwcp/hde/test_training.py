@@ -13,7 +13,7 @@ from novacron.dwcp.hde.errors import TrainingError
 from novacron.dwcp.hde.training import (
     DEFAULT_BYTES,
     MIN_SAMPLES,
-    measure_gain,
+    measure_compression_gain,
     read_samples,
     train,
 )
@@ -57,7 +57,7 @@ def test_the_same_messages_make_the_same_dictionary_in_any_order() -> None:
     found = train(SAMPLES).dictionary
     assert found.content == train(list(reversed(SAMPLES))).dictionary.content
     assert found.digest == hashlib.sha256(found.content).digest()
-    assert found.retrained
+    assert found.is_operator_trained
 
 
 def test_a_trained_one_can_be_written_and_read(tmp_path: Path) -> None:
@@ -66,7 +66,7 @@ def test_a_trained_one_can_be_written_and_read(tmp_path: Path) -> None:
     path.write_bytes(serialize_dictionary(made.id, made.content))
     read = read_dictionary(path)
     assert (read.id, read.digest, read.content) == (made.id, made.digest, made.content)
-    assert measure_gain(read, SAMPLES[:50]).messages == 50
+    assert measure_compression_gain(read, SAMPLES[:50]).messages == 50
 
 
 @pytest.mark.parametrize(

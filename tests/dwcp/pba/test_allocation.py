@@ -7,22 +7,22 @@ import numpy
 import pytest
 
 from bench.pba.deadlines import measure
-from novacron.dwcp.pba.allocation import Allocator, Claim, allocate
+from novacron.dwcp.pba.allocation import Allocator, BandwidthClaim, allocate
 from novacron.dwcp.pba.traces import Trace
 
 
 @pytest.mark.parametrize(
     ("claims", "shares"),
     [
-        ([Claim(4), Claim(1)], [800, 200]),
-        ([Claim(16, ceiling=100), Claim(2), Claim(1)], [100, 600, 300]),
-        ([Claim(1, floor=300), Claim(16)], [600, 400]),  # 300 of the low 500
-        ([Claim(4, floor=10), Claim(1)], [800, 200]),
-        ([Claim(1, 2000, 24), Claim(16)], [400, 600]),
-        ([Claim(16, 1e9, 60), Claim(1, 2000, 24)], [600, 400]),
-        ([Claim(16, 1e9, -1), Claim(1, 2000, 24)], [600, 400]),
-        ([Claim(16, 1e9, 5), Claim(1, floor=100)], [800, 200]),
-        ([Claim(1, 1e9, 5), Claim(16)], [995, 5]),
+        ([BandwidthClaim(4), BandwidthClaim(1)], [800, 200]),
+        ([BandwidthClaim(16, ceiling=100), BandwidthClaim(2), BandwidthClaim(1)], [100, 600, 300]),
+        ([BandwidthClaim(1, floor=300), BandwidthClaim(16)], [600, 400]),  # 300 of the low 500
+        ([BandwidthClaim(4, floor=10), BandwidthClaim(1)], [800, 200]),
+        ([BandwidthClaim(1, 2000, 24), BandwidthClaim(16)], [400, 600]),
+        ([BandwidthClaim(16, 1e9, 60), BandwidthClaim(1, 2000, 24)], [600, 400]),
+        ([BandwidthClaim(16, 1e9, -1), BandwidthClaim(1, 2000, 24)], [600, 400]),
+        ([BandwidthClaim(16, 1e9, 5), BandwidthClaim(1, floor=100)], [800, 200]),
+        ([BandwidthClaim(1, 1e9, 5), BandwidthClaim(16)], [995, 5]),
     ],
 )
 def test_floors_then_deadlines_then_weights(claims, shares):
@@ -33,7 +33,7 @@ def test_all_is_given_out_and_nobody_stands_still():
     chance = random.Random(1)
     for _ in range(200):
         claims = [
-            Claim(
+            BandwidthClaim(
                 chance.choice([1, 4, 64]),
                 chance.uniform(0, 1e5),
                 chance.choice([None, -1, 0, 4, 100]),
@@ -47,13 +47,16 @@ def test_all_is_given_out_and_nobody_stands_still():
         assert all(0 < share <= one.ceiling for share, one in zip(shares, claims, strict=True))
 
 
-@pytest.mark.parametrize("claims", [[Claim(1), Claim(64), Claim(4)], [Claim(1, 1e9, 5)]])
+@pytest.mark.parametrize(
+    "claims",
+    [[BandwidthClaim(1), BandwidthClaim(64), BandwidthClaim(4)], [BandwidthClaim(1, 1e9, 5)]],
+)
 def test_nothing_is_limited_without_a_promise_or_without_a_rival(claims):
     assert not any(Allocator().limits(claims, 5e5, 1e6, used=1e6, loaded=True))
 
 
 def test_room_that_is_not_used_is_lent_and_taken_back():
-    allocator, claims = Allocator(), [Claim(1, 1e9, 5), Claim(16)]
+    allocator, claims = Allocator(), [BandwidthClaim(1, 1e9, 5), BandwidthClaim(16)]
     assert allocator.limits(claims, 5e5, 1e6, used=1e6, loaded=True) == [0, 5000]
     assert allocator.limits(claims, 5e5, 1e6, used=1e5, loaded=False)[1] > 9e5
     later = [allocator.limits(claims, 5e5, 1e6, used=1e6, loaded=True)[1] for _ in range(4)]
@@ -71,5 +74,7 @@ def test_deadlines_are_kept_on_a_link_that_wanders():
 def test_limits_soon_follow_a_link_that_has_become_much_faster():
     allocator, used = Allocator(), 1e6
     for _ in range(12):
-        used = sum(allocator.limits([Claim(1, floor=1)] * 2, 5e5, 1e6, used=used, loaded=False))
+        used = sum(
+            allocator.limits([BandwidthClaim(1, floor=1)] * 2, 5e5, 1e6, used=used, loaded=False)
+        )
     assert used > 1e8

@@ -6,8 +6,8 @@ import numpy
 import pytest
 
 from bench.pba.model import WEIGHTS, load
-from novacron.dwcp.pba.model import Model
-from novacron.dwcp.pba.predictor import Predictor
+from novacron.dwcp.pba.model import LstmModel
+from novacron.dwcp.pba.predictor import BandwidthPredictor
 
 SHIPPED = load(WEIGHTS[0])
 either = pytest.mark.parametrize("model", [SHIPPED, None], ids=["shipped", "simple"])
@@ -23,7 +23,7 @@ def feed(predictor, rates):
 
 @either
 def test_the_band_holds_four_times_out_of_five(model):
-    predictor, rates = Predictor(model), noisy(500)
+    predictor, rates = BandwidthPredictor(model), noisy(500)
     said = feed(predictor, rates)
     held = [f.q10[0] <= came <= f.q90[0] for f, came in zip(said, rates[1:], strict=False)]
     assert 0.76 <= numpy.mean(held) <= 0.84
@@ -34,19 +34,19 @@ def test_the_band_holds_four_times_out_of_five(model):
 
 
 def test_a_forecast_depends_neither_on_speed_nor_on_other_links():
-    together = Predictor(SHIPPED)
+    together = BandwidthPredictor(SHIPPED)
     together.observe({"dead": 0})
     for rate in noisy(40):
         said = together.observe({"dead": 0, "fast": 1000 * rate})
-    alone = feed(Predictor(SHIPPED), noisy(40))[-1]
+    alone = feed(BandwidthPredictor(SHIPPED), noisy(40))[-1]
     assert numpy.divide(said["fast"].q10, 1000) == pytest.approx(alone.q10, rel=1e-4)
     assert together.transfer_time("dead", 1) is None
 
 
 def test_the_gate_leaves_a_bad_model_and_tries_its_successor():
-    arrays = SHIPPED.arrays()
+    arrays = SHIPPED.copy_weights()
     arrays["head_bias"] += 5
-    predictor = Predictor(Model.from_arrays(arrays))
+    predictor = BandwidthPredictor(LstmModel.from_arrays(arrays))
     last = feed(predictor, noisy(60))[-1]
     assert last.expert != "lstm"
     assert last.q50[0] == pytest.approx(1e7, rel=0.2)
@@ -58,13 +58,13 @@ def test_the_gate_leaves_a_bad_model_and_tries_its_successor():
 
 @either
 def test_a_jump_is_believed(model):
-    first, second = feed(Predictor(model), [1e8] * 60 + [2e7] * 2)[-2:]
+    first, second = feed(BandwidthPredictor(model), [1e8] * 60 + [2e7] * 2)[-2:]
     assert first.q50[0] == second.q50[-1] == pytest.approx(2e7)
     assert "jumped" in first.why
 
 
 def test_the_band_of_an_idle_link_widens():
-    predictor = Predictor(SHIPPED)
+    predictor = BandwidthPredictor(SHIPPED)
     before = feed(predictor, noisy(40))[-1]
     predictor.record_idle("a", 3600)
     after = predictor.forecast("a")
@@ -75,7 +75,7 @@ def test_the_band_of_an_idle_link_widens():
 
 @pytest.mark.parametrize("rate", [-1, float("nan"), float("inf")])
 def test_what_is_no_rate_changes_no_link(rate):
-    predictor = Predictor()
+    predictor = BandwidthPredictor()
     with pytest.raises(ValueError, match="link b"):
         predictor.observe({"a": 1, "b": rate})
     assert predictor.forecast("a") is None
@@ -83,7 +83,7 @@ def test_what_is_no_rate_changes_no_link(rate):
 
 @pytest.fixture
 def dropped():
-    predictor = Predictor(SHIPPED)
+    predictor = BandwidthPredictor(SHIPPED)
     feed(predictor, [1e9] * 100 + [1e8] * 20)
     return predictor
 

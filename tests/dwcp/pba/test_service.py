@@ -10,13 +10,13 @@ import trio
 from novacron.api.operations.responses import PredictedLink
 from novacron.config.schema import DwcpSettings
 from novacron.data_directory import DataDirectory
-from novacron.dwcp.amst.transfers.counters import Counters, Totals
-from novacron.dwcp.hde.report import Coded, CodingReport
+from novacron.dwcp.amst.transfers.counters import Totals, TransferCounters
+from novacron.dwcp.hde.report import CodecTotals, CompressionReport
 from novacron.dwcp.link import LinkCounters, LinkStatistics, Progress, StreamStatistics
 from novacron.dwcp.pba import history
 from novacron.dwcp.pba.flows import MigrationFlow, TransferFlow
 from novacron.dwcp.pba.history import History, Point
-from novacron.dwcp.pba.service import Pba
+from novacron.dwcp.pba.service import BandwidthService
 from novacron.orchestration.migration.timetable import slow_link_nodes
 
 
@@ -57,7 +57,7 @@ def running(tmp_path, monkeypatch, autojump_clock):
     @contextlib.asynccontextmanager
     async def run(*wires, **amst):
         settings = DwcpSettings(amst=amst)
-        pba = Pba(DataDirectory(tmp_path), lambda: settings, lambda: wires, list)
+        pba = BandwidthService(DataDirectory(tmp_path), lambda: settings, lambda: wires, list)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(pba.run)
             await trio.sleep(12.5)
@@ -107,11 +107,13 @@ async def test_a_move_makes_room_for_another_until_its_guest_would_suffer(runnin
 @pytest.mark.parametrize(
     ("coding", "wire_bytes"),
     [
-        (CodingReport(), 2000),
+        (CompressionReport(), 2000),
         # The engine reports a delta chunk under its codec as well.
         (
-            CodingReport(
-                raw=Coded(1, 1000, 1000), zstd=Coded(1, 1000, 10), delta=Coded(1, 1000, 10)
+            CompressionReport(
+                raw=CodecTotals(1, 1000, 1000),
+                zstd=CodecTotals(1, 1000, 10),
+                delta=CodecTotals(1, 1000, 10),
             ),
             1010,
         ),
@@ -122,7 +124,7 @@ def test_a_transfer_counts_each_wire_byte_once(coding, wire_bytes):
         peer="a",
         id=b"1",
         options=SimpleNamespace(deadline_at=None, floor_bps=0),
-        counters=Counters(Totals(bytes_moved=2000, coding=coding.as_json()), "sent"),
+        counters=TransferCounters(Totals(bytes_moved=2000, coding=coding.as_json()), "sent"),
     )
     assert TransferFlow(transfer, 1).sent_bytes() == wire_bytes
 

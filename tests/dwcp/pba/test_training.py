@@ -7,7 +7,7 @@ import pytest
 
 from novacron.dwcp.pba import training
 from novacron.dwcp.pba.experts import FEATURES, HORIZONS
-from novacron.dwcp.pba.model import HIDDEN_UNITS, SHAPES, Model
+from novacron.dwcp.pba.model import HIDDEN_UNITS, SHAPES, LstmModel
 
 
 def test_gradients_are_the_slopes_of_the_loss(monkeypatch):
@@ -18,7 +18,7 @@ def test_gradients_are_the_slopes_of_the_loss(monkeypatch):
     examples.append(random.random((6, 3, 1)) < 0.8)
 
     def loss(changed):
-        model, total = Model(weights | changed), 0
+        model, total = LstmModel(weights | changed), 0
         hidden = cell = numpy.zeros((3, HIDDEN_UNITS))
         for features, target, count, kept in zip(*examples, strict=True):
             hidden, cell, _ = model.step(features, hidden * kept, cell * kept)
@@ -44,8 +44,8 @@ def test_training_learns_repeats_itself_and_never_sees_the_last_fifth():
     assert figures["mae_to_simple"] < 0.85
     assert done[-1] == 1
     dips[:, 80:] = 5
-    again, other = (training.train(dips, epochs=40, seed=seed)[0].arrays() for seed in (0, 1))
-    assert (again["gates"] == model.arrays()["gates"]).all()
+    again, other = (training.train(dips, epochs=40, seed=seed)[0].copy_weights() for seed in (0, 1))
+    assert (again["gates"] == model.copy_weights()["gates"]).all()
     assert (again["gates"] != other["gates"]).any()
 
 
@@ -71,4 +71,4 @@ def test_damaged_weights_are_refused(damage, words):
     arrays = training.initial_weights(numpy.random.default_rng(0))
     damage(arrays)
     with pytest.raises(ValueError, match=words):
-        Model.from_arrays(arrays).check()
+        LstmModel.from_arrays(arrays).check()

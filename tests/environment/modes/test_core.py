@@ -71,9 +71,9 @@ def test_scores_lie_between_nothing_and_one_and_one_mode_always_leads(
     found: PathMeasure, rdma: bool | None
 ) -> None:
     scores = score_path(found, rdma=rdma)
-    assert all(0.0 <= scores.of(mode) <= 1.0 for mode in MODES)
+    assert all(0.0 <= scores.for_mode(mode) <= 1.0 for mode in MODES)
     assert choose_mode(scores, None, 0.1) in MODES
-    assert max(scores.of(mode) for mode in MODES) >= 0.5
+    assert max(scores.for_mode(mode) for mode in MODES) >= 0.5
     for mode in MODES:
         assert explain_mode(scores, mode)
 
@@ -185,8 +185,8 @@ def test_the_present_mode_stays_unless_another_is_better_by_the_hysteresis(
     scores = score_path(found, rdma=rdma)
     chosen = choose_mode(scores, present, hysteresis)
     if chosen != present:
-        assert scores.of(chosen) - scores.of(present) >= hysteresis - 1e-6
-        assert scores.of(chosen) == max(scores.of(mode) for mode in MODES)
+        assert scores.for_mode(chosen) - scores.for_mode(present) >= hysteresis - 1e-6
+        assert scores.for_mode(chosen) == max(scores.for_mode(mode) for mode in MODES)
     # Whoever won stays, with the same scores: there is no way around in a circle.
     assert choose_mode(scores, chosen, hysteresis) == chosen
 

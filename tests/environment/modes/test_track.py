@@ -101,7 +101,7 @@ def test_the_first_mode_comes_with_the_tenth_sample() -> None:
     track = PathModeTracker(RULES)
     assert not track.observe(NEAR._replace(samples=9), rdma=False, now=1.0)
     assert track.name is None
-    assert track.as_mode(NEAR._replace(samples=9)).why == "9 of 10 round trips so far"
+    assert track.describe_path_mode(NEAR._replace(samples=9)).why == "9 of 10 round trips so far"
     assert track.observe(NEAR, rdma=False, now=2.0)
     assert track.name == DATACENTER
 
@@ -116,7 +116,7 @@ def test_another_mode_has_to_lead_in_three_rounds_after_the_cool_down() -> None:
     assert track.name == DATACENTER
     assert track.observe(FAR, rdma=False, now=31.0)
     assert track.name == INTERNET
-    assert track.as_mode(FAR).since == 31.0
+    assert track.describe_path_mode(FAR).since == 31.0
 
 
 def test_more_is_measured_while_another_mode_is_in_doubt_and_not_while_it_cools_down() -> None:
@@ -136,7 +136,7 @@ def test_more_is_measured_while_another_mode_is_in_doubt_and_not_while_it_cools_
 def test_a_peer_on_this_host_gets_no_mode() -> None:
     track = PathModeTracker(RULES)
     track.observe(measure(same_host=True), rdma=False, now=0.0)
-    found = track.as_mode(measure(same_host=True))
+    found = track.describe_path_mode(measure(same_host=True))
     assert found.name is None
     assert "on this host" in found.why
     assert not track.may_change(60_000)

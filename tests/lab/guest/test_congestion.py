@@ -12,7 +12,7 @@ import trio
 
 from novacron._native import tcp
 from novacron.dwcp.acp.algorithms import Policy, choose_for_path
-from novacron.dwcp.amst.links.congestion import Choice, Congestion
+from novacron.dwcp.amst.links.congestion import CongestionChoice, CongestionControl
 from novacron.dwcp.amst.links.native import NativeEngine, NativeLink
 from novacron.dwcp.amst.links.wire import HELLO_BYTES
 from novacron.dwcp.errors import LinkLostError
@@ -39,8 +39,8 @@ def nothing_measured(peer: str) -> None:
     return None
 
 
-def datacenter(path: Callable[[str], PathMeasure | None] = near_path) -> Congestion:
-    return Congestion("auto", dctcp="auto", path=path, mode_of=lambda peer: "datacenter")
+def datacenter(path: Callable[[str], PathMeasure | None] = near_path) -> CongestionControl:
+    return CongestionControl("auto", dctcp="auto", path=path, mode_of=lambda peer: "datacenter")
 
 
 @contextmanager
@@ -57,14 +57,16 @@ def marking(end: VethEnd) -> Iterator[None]:
 
 
 class Connection:
-    def __init__(self, near: socket.socket, far: socket.socket, choices: list[Choice]) -> None:
+    def __init__(
+        self, near: socket.socket, far: socket.socket, choices: list[CongestionChoice]
+    ) -> None:
         self.near = near
         self.far = far
         self.asking, self.answering = choices
 
 
 async def connect(
-    pair: VethPair, asking: Congestion, answering: Congestion, *, listens: bool = True
+    pair: VethPair, asking: CongestionControl, answering: CongestionControl, *, listens: bool = True
 ) -> Connection:
     """As a supervisor dials and a data listener accepts. The caller closes both sockets, or gives
     them away."""
@@ -94,7 +96,7 @@ def both_closed(connection: Connection) -> Iterator[Connection]:
 
 @asynccontextmanager
 async def joined(
-    pair: VethPair, asking: Congestion, answering: Congestion
+    pair: VethPair, asking: CongestionControl, answering: CongestionControl
 ) -> AsyncIterator[tuple[NativeLink, NativeLink]]:
     """Two engines and a link of some streams over the wire."""
     keys = {
@@ -118,7 +120,7 @@ async def joined(
             made = await connect(pair, asking, answering)
             assert (made.asking.got, made.answering.got) == ("dctcp", "dctcp")
             near.add_dialled(made.near, number)
-            far.add_accepted(made.far, await read_hello(made.far))
+            far.add_accepted_socket(made.far, await read_hello(made.far))
         try:
             yield near, far
         finally:
@@ -225,7 +227,7 @@ async def test_dctcp_is_refused_over_a_hop_of_twenty_milliseconds(veth_pair: Vet
 async def test_dctcp_is_refused_where_the_answering_node_does_not_allow_it(
     veth_pair: VethPair,
 ) -> None:
-    refusing = Congestion("auto", path=near_path)
+    refusing = CongestionControl("auto", path=near_path)
     with both_closed(await connect(veth_pair, datacenter(), refusing, listens=False)) as made:
         assert not tcp.info(made.near.fileno()).ecn
         assert (made.asking.wanted, made.asking.got) == ("dctcp", "cubic")
@@ -235,7 +237,7 @@ async def test_dctcp_is_refused_where_the_answering_node_does_not_allow_it(
 
 async def test_the_algorithm_follows_delay_and_losses(veth_pair: VethPair) -> None:
     policy = Policy(dctcp=True)
-    plain = Congestion("auto")
+    plain = CongestionControl("auto")
     for netem, names in (
         ((), ("dctcp", "bbr")),  # which of the two is a matter of the emulator's speed
         (("delay", "3ms"), ("bbr",)),

@@ -30,7 +30,7 @@ LIMITED_BYTES = 256 << 10
 
 
 @contextmanager
-def open_channels(pair: RxePair) -> Iterator[tuple[rdma.Channel, rdma.Channel]]:
+def open_channels(pair: RxePair) -> Iterator[tuple[rdma.RdmaChannel, rdma.RdmaChannel]]:
     with closing(rdma.open_device("rxe0")) as left, closing(rdma.open_device("rxe1")) as right:
         channels = (
             left.open_channel(SLOTS, SLOT_BYTES),
@@ -56,7 +56,7 @@ def messages() -> Iterator[bytes]:
 class Stream:
     """What one end sends, and what has to arrive at the other."""
 
-    def __init__(self, sender: rdma.Channel) -> None:
+    def __init__(self, sender: rdma.RdmaChannel) -> None:
         self.sender = sender
         self.sent_bytes = 0
         self.received_bytes = 0
@@ -76,7 +76,7 @@ class Stream:
 
 
 def exchange(
-    channels: tuple[rdma.Channel, rdma.Channel], limit_bytes: int, until: Callable[[], bool]
+    channels: tuple[rdma.RdmaChannel, rdma.RdmaChannel], limit_bytes: int, until: Callable[[], bool]
 ) -> tuple[Stream, Stream]:
     """Both ends send at once until each has sent *limit_bytes*, or *until* says so."""
     streams = (Stream(channels[0]), Stream(channels[1]))
@@ -92,7 +92,7 @@ def exchange(
     return streams
 
 
-def fails(channel: rdma.Channel) -> str:
+def fails(channel: rdma.RdmaChannel) -> str:
     """Waits for the channel's failure, sending where there is room; its reason."""
     deadline = time.monotonic() + DEADLINE_SECONDS
     try:
@@ -115,7 +115,7 @@ def test_messages_cross_in_both_directions_at_once(rxe_pair: RxePair) -> None:
 
 
 @contextmanager
-def removal(channels: tuple[rdma.Channel, rdma.Channel], *command: str) -> Iterator[None]:
+def removal(channels: tuple[rdma.RdmaChannel, rdma.RdmaChannel], *command: str) -> Iterator[None]:
     """Removes something while it is in use. This kernel's rxe waits until its device is closed."""
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     try:
@@ -127,7 +127,7 @@ def removal(channels: tuple[rdma.Channel, rdma.Channel], *command: str) -> Itera
     assert process.returncode == 0, output
 
 
-def transfer_until_failure(channels: tuple[rdma.Channel, rdma.Channel]) -> str:
+def transfer_until_failure(channels: tuple[rdma.RdmaChannel, rdma.RdmaChannel]) -> str:
     with pytest.raises(NativeFailureError) as caught:
         exchange(channels, 1 << 40, lambda: False)
     return str(caught.value)

@@ -17,7 +17,7 @@ import pytest
 import trio
 
 from novacron._native import rdma
-from novacron._native.rdma import Channel
+from novacron._native.rdma import RdmaChannel
 from novacron.dwcp.amst.links.native import NativeEngine
 from novacron.dwcp.amst.links.supervisor import SETTING_UP
 from novacron.dwcp.errors import LinkLostError
@@ -34,7 +34,9 @@ SLOT_BYTES = MAX_CHUNK + 4096
 """A frame has a header, a checksum and a tag around its chunk."""
 
 
-def connected(near: rdma.Device, far: rdma.Device) -> tuple[Channel, Channel]:
+def connected(
+    near: rdma.OpenRdmaDevice, far: rdma.OpenRdmaDevice
+) -> tuple[RdmaChannel, RdmaChannel]:
     channels = near.open_channel(SLOTS, SLOT_BYTES), far.open_channel(SLOTS, SLOT_BYTES)
     channels[0].connect(channels[1].local())
     channels[1].connect(channels[0].local())
@@ -42,7 +44,9 @@ def connected(near: rdma.Device, far: rdma.Device) -> tuple[Channel, Channel]:
 
 
 @asynccontextmanager
-async def links(near: rdma.Device, far: rdma.Device, *, encrypt: bool) -> AsyncIterator[Pair]:
+async def links(
+    near: rdma.OpenRdmaDevice, far: rdma.OpenRdmaDevice, *, encrypt: bool
+) -> AsyncIterator[Pair]:
     """Two engines, joined by one stream over RDMA and none over TCP."""
     keys = {
         name: os.urandom(size) for name, size in (("link_id", 16), ("secret", 32), ("context", 32))

@@ -48,4 +48,4 @@ async def test_another_engine_is_not_sent_sqlites_statements() -> None:
     store = Store()
     store.engine = "postgresql"
 
-    assert BackgroundJobs(None, store, None).jobs() == []  # type: ignore[arg-type]
+    assert BackgroundJobs(None, store, None).list_jobs() == []  # type: ignore[arg-type]

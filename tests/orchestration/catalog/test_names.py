@@ -115,7 +115,7 @@ async def test_of_two_nodes_that_want_one_name_at_once_exactly_one_gets_it(clust
                 for parts, name in ((a, f"web{number}"), (b, f"WEB{number}")):
                     nursery.start_soon(rename, parts, vms[parts], name, refusals)
             assert len(refusals) == 1
-            assert sum(len(parts.inventory.with_name(f"web{number}")) for parts in vms) == 1
+            assert sum(len(parts.inventory.vms_named(f"web{number}")) for parts in vms) == 1
 
 
 async def test_every_way_to_give_a_name_is_refused_and_a_freed_name_is_usable_at_once(cluster):

@@ -39,7 +39,7 @@ async def test_huge_pages(host, choices, code):
 @pytest.mark.parametrize(("synchronised", "code"), [(True, ""), (False, "clock.unsynchronised")])
 async def test_clock(host, monkeypatch, synchronised, code):
     monkeypatch.setattr(clock, "read", lambda: clock.Clock(synchronised, 0, 0, 0, 0))
-    assert (await checks.check_clock(host)).code == code
+    assert (await checks.check_clock_synchronised(host)).code == code
 
 
 async def test_a_container_may_hide_the_clocks_state(host, monkeypatch):
@@ -47,7 +47,7 @@ async def test_a_container_may_hide_the_clocks_state(host, monkeypatch):
         raise NativeError("cannot read the kernel's clock state")
 
     monkeypatch.setattr(clock, "read", refused)
-    assert (await checks.check_clock(host)).status == "skipped"
+    assert (await checks.check_clock_synchronised(host)).status == "skipped"
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ import tempfile
 import pytest
 
 from novacron.orchestration.doctor import kvm
-from novacron.orchestration.doctor.kvm import KvmFacts, check_kvm, evaluate_kvm
+from novacron.orchestration.doctor.kvm import KvmFacts, check_kvm, evaluate_kvm_test
 
 ABSENT = "open: No such file or directory"
 
@@ -32,18 +32,18 @@ def facts(output, flags="", group="kvm"):
     ],
 )
 def test_a_kvm_that_cannot_be_used(found, code, advice):
-    finding = evaluate_kvm(found, "auto", "tcg")
+    finding = evaluate_kvm_test(found, "auto", "tcg")
     assert (finding.status, finding.code) == ("warning", code)
     assert advice in " ".join([finding.remedy, *finding.commands])
 
 
 def test_it_is_a_failure_where_the_configuration_demands_kvm():
-    assert evaluate_kvm(facts(ABSENT), "kvm", "kvm").status == "failed"
+    assert evaluate_kvm_test(facts(ABSENT), "kvm", "kvm").status == "failed"
 
 
 def test_a_repaired_kvm_needs_a_restart_of_the_node():
-    assert evaluate_kvm(facts("microseconds: 40"), "auto", "tcg").code == "kvm.unused"
-    assert evaluate_kvm(facts("microseconds: 40"), "auto", "kvm").status == "ok"
+    assert evaluate_kvm_test(facts("microseconds: 40"), "auto", "tcg").code == "kvm.unused"
+    assert evaluate_kvm_test(facts("microseconds: 40"), "auto", "kvm").status == "ok"
 
 
 async def test_the_launcher_runs_the_test(launcher, monkeypatch):

@@ -14,12 +14,12 @@ from novacron.vm.qemu.launcher import Launcher
 
 @pytest.mark.root("runs QEMU as another user")
 async def test_a_launcher_with_a_user_for_vms_is_in_order(launcher):
-    assert (await checks.check_launcher(launcher)).status == "ok"
+    assert (await checks.check_launcher_running(launcher)).status == "ok"
 
 
 async def test_vms_under_the_nodes_own_user_are_a_warning(data):
     launcher = Launcher(VmSettings(user="root" if os.geteuid() == 0 else None), data)
-    assert (await checks.check_launcher(launcher)).code == "launcher.same_user"
+    assert (await checks.check_launcher_running(launcher)).code == "launcher.same_user"
 
 
 async def test_a_launcher_older_than_the_installed_one(launcher, monkeypatch):
@@ -29,28 +29,30 @@ async def test_a_launcher_older_than_the_installed_one(launcher, monkeypatch):
         return running + 1
 
     monkeypatch.setattr(launcher, "installed_version", newer)
-    assert (await checks.check_launcher(launcher)).code == "launcher.outdated"
+    assert (await checks.check_launcher_running(launcher)).code == "launcher.outdated"
 
 
 async def test_a_missing_launcher_is_reported_once(no_launcher):
-    found = await checks.check_launcher(no_launcher)
+    found = await checks.check_launcher_running(no_launcher)
     assert (found.status, found.code) == ("failed", "launcher.unreachable")
-    assert (await checks.check_limits(no_launcher)).status == "skipped"
-    assert (await checks.check_landlock(no_launcher)).status == "skipped"
+    assert (await checks.check_cgroup_limits(no_launcher)).status == "skipped"
+    assert (await checks.check_landlock_enforced(no_launcher)).status == "skipped"
 
 
 async def test_a_launcher_that_died_and_left_its_directory(data, autojump_clock):
     launcher = Launcher(VmSettings(launcher=str(data.root / "socket")), data)
-    assert (await checks.check_launcher(launcher)).code == "launcher.unreachable"
+    assert (await checks.check_launcher_running(launcher)).code == "launcher.unreachable"
 
 
 async def test_a_launcher_without_a_cgroup_of_its_own_sets_no_limits(launcher):
-    assert (await checks.check_limits(launcher)).code == "cgroups.no_limits"
+    assert (await checks.check_cgroup_limits(launcher)).code == "cgroups.no_limits"
 
 
 async def test_landlock_is_found_where_the_kernel_has_it(launcher):
     has_it = ctypes.CDLL(None).syscall(444, None, ctypes.c_size_t(0), 1) > 0
-    assert (await checks.check_landlock(launcher)).code == ("" if has_it else "landlock.off")
+    assert (await checks.check_landlock_enforced(launcher)).code == (
+        "" if has_it else "landlock.off"
+    )
 
 
 async def test_a_host_with_limits_and_without_landlock(launcher, monkeypatch):
@@ -60,8 +62,8 @@ async def test_a_host_with_limits_and_without_landlock(launcher, monkeypatch):
         )
 
     monkeypatch.setattr(checks, "probe", unconfined)
-    assert (await checks.check_landlock(launcher)).code == "landlock.off"
-    assert (await checks.check_limits(launcher)).status == "ok"
+    assert (await checks.check_landlock_enforced(launcher)).code == "landlock.off"
+    assert (await checks.check_cgroup_limits(launcher)).status == "ok"
 
 
 async def test_a_probe_that_hangs_is_killed(launcher):

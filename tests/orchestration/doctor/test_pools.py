@@ -9,7 +9,7 @@ import trio
 
 from novacron.config.vm import VmSettings
 from novacron.orchestration.doctor import pools as checks
-from novacron.orchestration.doctor.pools import check_pool, check_space
+from novacron.orchestration.doctor.pools import check_pool, check_pool_free_space
 from novacron.vm.storage.pools import Pool, Pools, Space
 from tests.prerequisites import tmpfs
 
@@ -116,5 +116,5 @@ async def test_a_pool_without_a_free_byte(data, launcher):
 
 def test_a_pool_that_runs_low():
     pool = Pool("fast", Path("/srv"))
-    assert check_space(pool, Space(1000 * GIB, 20 * GIB), GIB).code == "pool.low_space"
-    assert check_space(pool, Space(1000 * GIB, 200 * GIB), GIB) is None
+    assert check_pool_free_space(pool, Space(1000 * GIB, 20 * GIB), GIB).code == "pool.low_space"
+    assert check_pool_free_space(pool, Space(1000 * GIB, 200 * GIB), GIB) is None

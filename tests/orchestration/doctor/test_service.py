@@ -25,7 +25,7 @@ def broken_doctor(data, degraded=(), bridges=("absent0",)):
 
 
 async def codes(doctor):
-    report = DoctorReport.model_validate(await doctor.run(600))
+    report = DoctorReport.model_validate(await doctor.run_host_checks(600))
     assert all(one.remedy for one in report.findings if one.status in ("warning", "failed"))
     return {one.check: one.code for one in report.findings}
 

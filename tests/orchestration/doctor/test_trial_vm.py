@@ -45,7 +45,7 @@ async def test_the_guest_runs_and_nothing_is_left_also_of_two_runs_at_once(data,
     vm, found = trial(data), []
 
     async def check():
-        found.append(await vm.check())
+        found.append(await vm.check_vm_can_boot())
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(check)
@@ -57,7 +57,7 @@ async def test_the_guest_runs_and_nothing_is_left_also_of_two_runs_at_once(data,
 async def test_a_write_that_does_not_reach_the_disk_is_found(data, launcher, monkeypatch):
     change_code(monkeypatch, "cd13", "9090")
     vm = trial(data)
-    assert (await vm.check()).code == "vm.disk_not_written"
+    assert (await vm.check_vm_can_boot()).code == "vm.disk_not_written"
     assert await traces(vm, data, launcher) == []
 
 
@@ -66,7 +66,7 @@ async def test_a_running_qemu_does_not_count_without_the_guests_response(
 ):
     change_code(monkeypatch, "0461", "0441")
     monkeypatch.setattr(trial_vm, "LIFETIME_SECONDS", 0)
-    found = await trial(data).check()
+    found = await trial(data).check_vm_can_boot()
     assert found.code == "vm.qemu_ended"
     assert "exit 0" in found.summary, "the guest did not power itself off"
 
@@ -74,14 +74,14 @@ async def test_a_running_qemu_does_not_count_without_the_guests_response(
 async def test_a_qemu_that_refuses_is_quoted(data, launcher, monkeypatch):
     monkeypatch.setattr(trial_vm, "BOOT_DISK_SLOT", 1)  # The chipset's.
     vm = trial(data)
-    found = await vm.check()
+    found = await vm.check_vm_can_boot()
     assert (found.status, found.code) == ("failed", "vm.qemu_ended")
     assert "slot 1" in found.summary
     assert await traces(vm, data, launcher) == []
 
 
 async def test_without_qemu_no_vm_starts(data):
-    assert (await trial(data, qemu="/absent/qemu").check()).code == "vm.no_start"
+    assert (await trial(data, qemu="/absent/qemu").check_vm_can_boot()).code == "vm.no_start"
 
 
 @pytest.mark.parametrize("crashed", [False, True], ids=["cancelled", "crashed"])
@@ -91,7 +91,7 @@ async def test_a_guest_that_hangs_is_removed(data, launcher, monkeypatch, crashe
     if crashed:
         monkeypatch.setattr(vm, "remove_leftovers", trio.lowlevel.checkpoint)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(vm.check)
+        nursery.start_soon(vm.check_vm_can_boot)
         await until((data.root / "vm" / "run" / vm.id / "qmp").exists)
         nursery.cancel_scope.cancel()
     if crashed:

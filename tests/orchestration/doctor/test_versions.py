@@ -20,10 +20,10 @@ OWN = {"NovaCron": "1.2.0", "QEMU": "7.2.22", "etcd": "3.4.23"}
     ],
 )
 def test_supported_versions(supported, too_old, oldest, newest, too_new):
-    assert versions.check_supported(supported, too_old).status == "failed"
-    assert versions.check_supported(supported, oldest) is None
-    assert versions.check_supported(supported, newest) is None
-    assert versions.check_supported(supported, too_new).status == "warning"
+    assert versions.check_version_supported(supported, too_old).status == "failed"
+    assert versions.check_version_supported(supported, oldest) is None
+    assert versions.check_version_supported(supported, newest) is None
+    assert versions.check_version_supported(supported, too_new).status == "warning"
 
 
 @pytest.mark.parametrize(

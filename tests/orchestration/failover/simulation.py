@@ -152,17 +152,17 @@ class SimulatedNode:
 
     # --- What failover asks for --------------------------------------------------------------------
 
-    def ids(self):
+    def vm_ids(self):
         return self.records.keys()
 
     def marked_ids(self):
         return self.marks
 
-    async def mark(self, id):
+    async def mark_for_failover(self, id):
         await self.write()
         self.marks.add(id)
 
-    async def unmark(self, id):
+    async def unmark_for_failover(self, id):
         await self.write()
         self.marks.discard(id)
 
@@ -193,7 +193,7 @@ class SimulatedNode:
         self.world.taken_from[id] = lost
         self.marks.add(id)
 
-    async def run(self, id):
+    async def start_if_desired(self, id):
         await self.gate()
         if id in self.deadlines or id not in self.records:
             return
@@ -211,7 +211,7 @@ class SimulatedNode:
     def report_lost_nodes(self, lost, doubtful, removed):
         pass
 
-    def report_frozen(self, *, away):
+    def report_frozen(self, *, frozen):
         pass
 
 

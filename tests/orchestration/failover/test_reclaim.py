@@ -11,14 +11,14 @@ from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.store import AWAITS_START_OVER_PREFIX, STARTED_OVER_KEY
 from novacron.data_directory import DataDirectory
 from novacron.orchestration.failover.engine import OWNER_PREFIX
-from novacron.orchestration.failover.reclaim import HEAD_START_SECONDS, Reclaim
+from novacron.orchestration.failover.reclaim import HEAD_START_SECONDS, VmReclaimer
 
 
 class Node:
     def __init__(self, store, name, *, running):
         self.vms, self.running, self.time = {"db", f"only-{name}"}, running, 0.0
         self.outdated = set()
-        self.check = Reclaim(
+        self.check = VmReclaimer(
             store, name, self, OWNER_PREFIX, lambda: self.time, self.has_left
         ).check
 

@@ -9,20 +9,20 @@ import trio
 
 from novacron.api.operations.responses import UsageHistory
 from novacron.orchestration.metrics import usage
-from novacron.orchestration.metrics.history import History
+from novacron.orchestration.metrics.history import UsageSampleHistory
 
 NOON, DAY = 1_800_000_000, 86400
 
 
-def shown(history: History, span: str, now: float) -> dict[int, float | None]:
-    view = UsageHistory.model_validate(history.view("web", span, now))
+def shown(history: UsageSampleHistory, span: str, now: float) -> dict[int, float | None]:
+    view = UsageHistory.model_validate(history.samples_as_json("web", span, now))
     return {sample.at - NOON: sample.cpu_percent for sample in view.samples}
 
 
-def sampled(*samples: tuple[int, int]) -> History:
-    history = History()
+def sampled(*samples: tuple[int, int]) -> UsageSampleHistory:
+    history = UsageSampleHistory()
     for seconds, value in samples:
-        history.add("web", "cpu_percent", value, NOON + seconds)
+        history.add_sample("web", "cpu_percent", value, NOON + seconds)
     return history
 
 
@@ -33,7 +33,7 @@ def test_steps_hold_means_and_gaps_stay_gaps() -> None:
     history.expire(NOON + DAY)
     assert shown(history, "day", NOON + DAY) == {900: 5}
     history.expire(NOON + DAY + 900)
-    assert history.dump() == History().dump()
+    assert history.dump() == UsageSampleHistory().dump()
 
 
 def test_a_clock_that_is_set_back_keeps_what_was_before() -> None:
@@ -48,7 +48,7 @@ async def test_graphs_begin_anew_after_damage_and_outlive_the_node(
     # The second run samples nothing: what it shows it has read.
     for interval in (0.01, DAY):
         monkeypatch.setattr(usage, "SAMPLE_INTERVAL_SECONDS", interval)
-        run = usage.Usage(SimpleNamespace(guests={}), file)
+        run = usage.UsageSampler(SimpleNamespace(guests={}), file)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(run.run)
             while all(one["cpu_percent"] is None for one in run.view("day")["samples"]):
@@ -60,8 +60,8 @@ async def test_graphs_begin_anew_after_damage_and_outlive_the_node(
 
 def test_the_graphs_of_one_vm_fill_those_of_another_node() -> None:
     source, destination = sampled((0, 1), (300, 2)), sampled((-300, 9), (600, 3))
-    source.add("db", "cpu_percent", 5, NOON)
+    source.add_sample("db", "cpu_percent", 5, NOON)
     destination.load(source.dump(), "web")
-    destination.add("web", "cpu_percent", 5, NOON + 615)
+    destination.add_sample("web", "cpu_percent", 5, NOON + 615)
     assert shown(destination, "day", NOON + 900) == {-300: 9, 0: 1, 300: 2, 600: 4}
-    assert destination.dump("db") == History().dump()
+    assert destination.dump("db") == UsageSampleHistory().dump()

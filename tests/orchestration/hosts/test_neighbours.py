@@ -10,7 +10,7 @@ from novacron.cluster.state.gossip.store import GossipStore
 from novacron.orchestration.hosts import neighbours
 from novacron.orchestration.hosts.calls import HostQuery, HostReport
 from novacron.orchestration.hosts.neighbours import Neighbours, matches_vm
-from novacron.orchestration.hosts.reports import Reports
+from novacron.orchestration.hosts.reports import HostGossip
 from novacron.orchestration.hosts.status import HostStatus, parse_cpuinfo, read_host
 from novacron.orchestration.peers import Node
 from novacron.tasks.events import Events
@@ -52,7 +52,7 @@ class GossipingHost(Host):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.store.exchange.run)
             nursery.start_soon(self.neighbours.run)
-            await Reports(self.store, self.neighbours, self.events, self.tell).run()
+            await HostGossip(self.store, self.neighbours, self.events, self.tell).run()
 
     async def tell(self, asked):
         return (await super().tell(asked)).model_copy(update={"number": self.events.number})
@@ -170,10 +170,10 @@ async def test_a_node_that_reports_is_not_asked_and_one_of_a_release_before_is(
         await trio.sleep(5)  # Until the tombstones are collected.
         older.asked.clear()
         board.passing = lambda *place: questions.append(place)
-        before = b.store.exchange.replica.versions()
+        before = b.store.exchange.replica.versions_by_owner()
         await trio.sleep(2 * neighbours.POLL_INTERVAL_SECONDS)
         assert questions.count(("host.read", "request")) == len(older.asked) == 4
-        assert b.store.exchange.replica.versions() == before
+        assert b.store.exchange.replica.versions_by_owner() == before
         # What comes by way of others is no sign that it would answer.
         board.nodes["a"].round_trips = dict
         b.have("web")

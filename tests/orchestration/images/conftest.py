@@ -125,7 +125,7 @@ async def created(parts, name, **more):
 
 async def listed(parts):
     """By reference."""
-    answer = await parts.swarm.cluster_images.survey.list_all(ListImages(), ANN)
+    answer = await parts.swarm.cluster_images.survey.list_cluster_images(ListImages(), ANN)
     return {image["reference"]: image for image in answer["images"]}
 
 

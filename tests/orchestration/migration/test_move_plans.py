@@ -6,7 +6,7 @@ from novacron.dwcp.pba.forecasts import Band
 from novacron.orchestration.migration.forecast import (
     SETUP_SECONDS,
     SWITCHOVER_SECONDS,
-    Load,
+    MigrationLoad,
     estimate_duration,
     forecast,
 )
@@ -92,7 +92,7 @@ def test_what_is_written_meanwhile_is_sent_again(memory, written, seconds, downt
 
 
 def test_a_range_follows_the_link_the_packed_memory_and_the_limit():
-    load, link = Load(files=1000, memory=4000, packed=1000), Band(50, 100, 200)
+    load, link = MigrationLoad(files=1000, memory=4000, packed=1000), Band(50, 100, 200)
     low, likely, high = estimate_duration(load, link)
     assert low < 10 < 20 < likely < 22 < 40 < high
     assert estimate_duration(load, link, limit=10)[1] == pytest.approx(likely + 90)

@@ -64,7 +64,7 @@ async def metrics(parts):
     for family in families:
         family.values.clear()
     await parts.usage.sample_vms()
-    parts.faults._update()
+    parts.faults._update_vm_gauges()
     return {one.name: value for one in families for value in one.values.values()}
 
 
@@ -133,7 +133,7 @@ async def with_a_past(parts, **more):
     await show_on_console(parts, "login:")
     # Paused, its firmware reads no more.
     await parts.vms.pause(OfVm(vm="db"))
-    parts.usage._history.add(vm.id, "sent_bps", 7, vm.created_at - 1800)
+    parts.usage._history.add_sample(vm.id, "sent_bps", 7, vm.created_at - 1800)
     return vm
 
 

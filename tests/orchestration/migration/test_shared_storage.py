@@ -180,7 +180,7 @@ def test_messages_keep_the_fields_that_earlier_releases_use(message, fields):
 
 
 async def test_a_file_that_arrives_after_its_migration_ended_is_discarded(hosts):
-    staging = transfer.Staging()
+    staging = transfer.StagedSnapshotFiles()
 
     async def chunks():
         yield b"me"

@@ -121,7 +121,7 @@ class Gate:
     def __init__(self, monkeypatch):
         self.wait_connected, self.opened = trio.Event(), trio.Event()
         self.breaks = False
-        send = blocks.Sender.send
+        send = blocks.ReplicaSender.send
 
         async def held(sender, number, view):
             if number:
@@ -131,7 +131,7 @@ class Gate:
                     raise trio.BrokenResourceError("the line is cut")
             await send(sender, number, view)
 
-        monkeypatch.setattr(blocks.Sender, "send", held)
+        monkeypatch.setattr(blocks.ReplicaSender, "send", held)
 
     async def catch(self, parts):
         self.wait_connected, self.opened = trio.Event(), trio.Event()
@@ -178,7 +178,7 @@ async def test_a_replica_shows_one_moment_however_a_round_ends(hosts, monkeypatc
             await do(a, a.vms.resize_disk, ResizeDisk(vm="db", disk="data", size_bytes=2 * MIB))
             await gate.catch(a)
             last = await write_both(a, 3)
-            a.swarm.replication._release_point_in_time = AsyncMock()
+            a.swarm.replication._release_disk_snapshot = AsyncMock()
         assert await replica(b) == first
         gate.opened.set()
         async with hosts[0].running() as a:

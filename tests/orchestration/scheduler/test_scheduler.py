@@ -187,7 +187,7 @@ async def test_no_second_host_is_asked_after_an_incident_on_the_first(pair, monk
     plan = await a.swarm.scheduler.plan_new(CreateVm(name="x", disk_bytes=MIB))
     assert plan["node"] == "a"
     incident = AsyncMock(side_effect=RemoteProtocolError("an unexpected error"))
-    monkeypatch.setattr(a.swarm.scheduler, "_create_here", incident)
+    monkeypatch.setattr(a.swarm.scheduler, "_create_vm_on_this_node", incident)
     with pytest.raises(RemoteProtocolError):
         await made(a, "x")
     assert names(b) == []
@@ -215,10 +215,10 @@ async def test_machines_are_spread_and_each_move_has_its_cost_and_gain(pair, mon
     monkeypatch.setattr(a.swarm.forwarder, "forward", loses_one_of_each)
     monkeypatch.setattr("novacron.orchestration.hosts.restarts.RETRY_SECONDS", 0.0)
     # A migration that may be under way ends the task; a read is repeated.
-    task = await a.swarm.rebalancer.start(Rebalance(even=True), "ann", ANN)
+    task = await a.swarm.rebalancer.enqueue_rebalance(Rebalance(even=True), "ann", ANN)
     assert (await a.tasks.wait_ended(task.id)).error["code"] == "vm.unresponsive"
     assert asked.count("vm.migrate") == 1
-    task = await a.swarm.rebalancer.start(Rebalance(even=True), "ann", ANN)
+    task = await a.swarm.rebalancer.enqueue_rebalance(Rebalance(even=True), "ann", ANN)
     result = await ended(a, task)
     assert (asked.count("vm.migrate"), result["failed"]) == (2, [])
     assert [one["vm"] for one in result["moves"]] == [move["vm"]]
@@ -288,4 +288,7 @@ async def test_a_machine_stays_with_its_disks_unless_others_have_them_as_well(sh
     machine = Vm(name="db", memory_bytes=2**30, disks=(disk,))
     hosts = await build_fleet([host_of(a, ()), host_of(b, ())], 1.0)
     decision = hosts.decide(need_of(machine, b, runs=False))
-    assert (decision.host.name, decision.decided_by) == (best, "order" if shared else "fetching")
+    assert (decision.best_host.name, decision.decided_by) == (
+        best,
+        "order" if shared else "fetching",
+    )

@@ -8,7 +8,7 @@ import pytest
 from novacron.errors import NetworkError
 from novacron.orchestration.peers import Node, UnknownRequestError
 from novacron.orchestration.scheduler import drains
-from novacron.orchestration.scheduler.drains import Drains, ReturnResponse
+from novacron.orchestration.scheduler.drains import NodeDrainer, ReturnResponse
 
 SENDING = ReturnResponse(left=("web",), stayed=())
 ENDED = ReturnResponse(left=(), stayed=())
@@ -29,11 +29,11 @@ async def test_the_result_names_what_stayed(autojump_clock, monkeypatch, answers
     call = AsyncMock(side_effect=[SENDING, *answers])
     monkeypatch.setattr(drains, "RETURN", SimpleNamespace(call=call))
     node = SimpleNamespace(
-        _peers=SimpleNamespace(all=lambda: [Node("b", "b")]),
+        _peers=SimpleNamespace(all_nodes=lambda: [Node("b", "b")]),
         _inventory=SimpleNamespace(vms={name: SimpleNamespace(name=name) for name in arrived}),
     )
     task = Mock(commit=AsyncMock())
-    await Drains._undrain(node, task, None)
+    await NodeDrainer._undrain(node, task, None)
     result = task.commit.call_args.kwargs["result"]
     assert [line.partition(":")[0] for line in result["stayed"]] == stayed
     assert [one.args[2].look for one in call.call_args_list].count(False) == 1, "one change is sent"

@@ -6,7 +6,7 @@ import pytest
 
 from novacron.config.schema import VmSettings
 from novacron.database.host_records import HostRecords
-from novacron.orchestration.vms.admission import Admission
+from novacron.orchestration.vms.admission import VmAdmission
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.vm.errors import VmConflictError
 from novacron.vm.hypervisor import Hypervisor
@@ -20,7 +20,9 @@ async def test_a_cordon_outlives_the_node_and_ends_when_it_is_told_to(data_direc
         settings = VmSettings()
         pools = Pools(settings, data_directory)
         hypervisor = Hypervisor(settings, data_directory, pools, print)
-        admission = Admission(settings, records, Inventory(records, print), pools, hypervisor, list)
+        admission = VmAdmission(
+            settings, records, Inventory(records, print), pools, hypervisor, list
+        )
         await admission.open()
         return records, admission
 

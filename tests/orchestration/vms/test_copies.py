@@ -15,7 +15,7 @@ from novacron.orchestration.requests import (
 )
 from novacron.vm.cloud_init.seed import instance_id, seed_image
 from novacron.vm.devices import state_files
-from novacron.vm.devices.registry import cdroms, writable_disks
+from novacron.vm.devices.registry import cdrom_drives, writable_disks
 from novacron.vm.errors import VmConflictError
 from novacron.vm.qemu import freeze
 from tests.orchestration.qemu_host import (
@@ -56,7 +56,7 @@ async def test_an_import_is_the_same_instance_only_in_place_of_its_original(host
         await parts.vms.edit(EditVm(vm="web", name="old"))
         beside = await imported("")
         assert instance_id(beside) == beside.id
-        assert cdroms(beside)[0].image == cdroms(original)[0].image
+        assert cdrom_drives(beside)[0].image == cdrom_drives(original)[0].image
         for name in ("old", "web"):
             await ended(parts, await parts.vms.delete(DeleteVm(vm=name), "test"))
         await parts.images.delete("setup")
@@ -65,7 +65,7 @@ async def test_an_import_is_the_same_instance_only_in_place_of_its_original(host
         assert instance_id(restored) == original.id
         tank = parts.pools.get("tank")
         assert {disk.pool for disk in restored.disks} == {"tank"}
-        assert tank.path_of(cdroms(restored)[0].file).read_bytes() == ISO
+        assert tank.path_of(cdrom_drives(restored)[0].file).read_bytes() == ISO
         assert original.id.encode() in seed_image(restored)
         assert (tank.vms / restored.id / "seed.iso").read_bytes() == seed_image(restored)
         await ended(parts, await parts.vms.clone(CloneVm(vm="web", name="copy"), "test"))

@@ -92,4 +92,4 @@ async def test_a_frozen_qemu_is_not_asked_to_take_its_locks(host):
         vm = await create(parts, "db", start=False)
         await parts.inventory.update(vm.id, taken=Taken(node="a", node_name="a", at=1.0))
         without_monitor = SimpleNamespace(id=vm.id, state="paused", freeze_reason="no quorum")
-        assert not await parts.power._try_acquire_locks(without_monitor)
+        assert not await parts.power._try_acquire_image_locks(without_monitor)

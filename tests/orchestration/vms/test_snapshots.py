@@ -177,7 +177,7 @@ async def test_a_failure_leaves_the_machine_running_on_whole_disks(host, monkeyp
             raise OSError(28, "No space left on device")
 
         with monkeypatch.context() as patched:
-            patched.setattr(saved_memory, "_wait_for_status", full)
+            patched.setattr(saved_memory, "_wait_for_memory_save_status", full)
             wanted = TakeSnapshot(vm="web", name="first")
             await failure(parts, await parts.vms.snapshot(wanted, "test"))
         assert snapshots(parts) == []
@@ -191,7 +191,7 @@ async def test_a_failure_leaves_the_machine_running_on_whole_disks(host, monkeyp
             raise OSError
 
         with monkeypatch.context() as patched:
-            patched.setattr(saved_memory, "_wait_for_status", dies)
+            patched.setattr(saved_memory, "_wait_for_memory_save_status", dies)
             await failure(parts, await parts.vms.snapshot(wanted, "test"))
         await until(lambda: state(parts, "web")["state"] == "running")
         await answering(parts)

@@ -9,7 +9,7 @@ import pytest
 
 from novacron.security import storage
 from novacron.security.access import tokens as module
-from novacron.security.access.tokens import Tokens
+from novacron.security.access.tokens import NodeTokens
 from novacron.security.errors import (
     StorageFailedError,
     TokenInvalidError,
@@ -30,9 +30,9 @@ class Scene:
         self.node.open_blocking()
         self.made = self.node.create_blocking("ci", "operator", 24 * HOUR)
 
-    def another(self) -> Tokens:
+    def another(self) -> NodeTokens:
         """As another process sees the same file."""
-        return Tokens(self.directory, now=self.clock)
+        return NodeTokens(self.directory, now=self.clock)
 
     def valid(self, secret: str) -> bool:
         principal = self.node.authenticate(secret)

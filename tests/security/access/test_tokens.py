@@ -17,7 +17,7 @@ from novacron.log.redaction import mask
 from novacron.security import Role, storage
 from novacron.security.access import tokens
 from novacron.security.access.roles import Principal
-from novacron.security.access.tokens import Tokens
+from novacron.security.access.tokens import NodeTokens
 from novacron.security.errors import (
     SecretReferenceError,
     StorageFailedError,
@@ -36,8 +36,8 @@ class Clock:
         return self.time
 
 
-def opened(directory: DataDirectory, clock: Clock | None = None) -> Tokens:
-    made = Tokens(directory, now=clock) if clock else Tokens(directory)
+def opened(directory: DataDirectory, clock: Clock | None = None) -> NodeTokens:
+    made = NodeTokens(directory, now=clock) if clock else NodeTokens(directory)
     made.open_blocking()
     return made
 
@@ -80,19 +80,19 @@ def test_only_a_hash_is_stored(tmp_path: Path) -> None:
 
 
 @pytest.fixture(scope="module")
-def some(tmp_path_factory: pytest.TempPathFactory) -> tuple[Tokens, str]:
+def some(tmp_path_factory: pytest.TempPathFactory) -> tuple[NodeTokens, str]:
     all_tokens = opened(prepared(tmp_path_factory.mktemp("tokens")))
     return all_tokens, all_tokens.create_blocking("x", "viewer").secret
 
 
 @given(text=st.text(max_size=400))
-def test_no_other_text_lets_anybody_in(some: tuple[Tokens, str], text: str) -> None:
+def test_no_other_text_lets_anybody_in(some: tuple[NodeTokens, str], text: str) -> None:
     assert some[0].authenticate(text) is None
 
 
 @given(data=st.data())
 def test_a_token_with_one_character_changed_lets_nobody_in(
-    some: tuple[Tokens, str], data: st.DataObject
+    some: tuple[NodeTokens, str], data: st.DataObject
 ) -> None:
     all_tokens, secret = some
     index = data.draw(st.integers(0, len(secret) - 1))
@@ -105,7 +105,7 @@ def test_a_token_with_one_character_changed_lets_nobody_in(
 
 def test_the_first_boot_leaves_a_token_for_the_administrator(tmp_path: Path) -> None:
     directory = prepared(tmp_path)
-    made, warnings = Tokens(directory).open_blocking()
+    made, warnings = NodeTokens(directory).open_blocking()
     assert made
     assert warnings == []
     secret = (directory.secrets / "admin.token").read_text().strip()
@@ -117,7 +117,7 @@ def test_the_first_boot_leaves_a_token_for_the_administrator(tmp_path: Path) -> 
 def test_the_administrators_file_is_not_made_again_once_it_was_removed(tmp_path: Path) -> None:
     directory = prepared(tmp_path)
     opened(directory).admin_path.unlink()
-    assert Tokens(directory).open_blocking() == (False, [])
+    assert NodeTokens(directory).open_blocking() == (False, [])
     assert not (directory.secrets / "admin.token").exists()
 
 
@@ -174,7 +174,7 @@ def test_damaged_tokens_are_set_aside_and_none_of_them_is_valid_any_more(
     before = opened(directory)
     old = before.admin_path.read_text().strip()
     before.path.write_bytes(damage)
-    made, warnings = Tokens(directory).open_blocking()
+    made, warnings = NodeTokens(directory).open_blocking()
     assert made
     assert "corrupt" in warnings[0]
     assert [path.read_bytes() for path in directory.quarantine_area.iterdir()] == [damage]

@@ -21,7 +21,7 @@ from novacron.security.audit.checkpoints import (
 )
 from novacron.security.audit.head import AuditHead
 from novacron.security.audit.log import AuditLog
-from novacron.security.audit.verification import Verification, verify
+from novacron.security.audit.verification import AuditVerification, verify
 from tests.security.rewriting import cut, records, rewrite
 from tests.security.stand_ins import NODE_ID, prepared
 
@@ -55,12 +55,14 @@ def anchors(directory: DataDirectory, *numbers: int) -> list[AuditCheckpoint]:
     ]
 
 
-def check(directory: DataDirectory, held: list[AuditCheckpoint], **options: Any) -> Verification:
+def check(
+    directory: DataDirectory, held: list[AuditCheckpoint], **options: Any
+) -> AuditVerification:
     head = AuditHead(directory.secrets / "audit.head")
     return verify(directory.audit, head, anchors=held, **options)
 
 
-def texts(found: Verification) -> list[str]:
+def texts(found: AuditVerification) -> list[str]:
     return [str(problem) for problem in found.problems]
 
 

@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from novacron.security.audit.export import COLUMNS, Selection, header, is_csv, render, row_to_line
-from novacron.security.audit.record import GENESIS, Entry, parse, seal
+from novacron.security.audit.record import GENESIS, AuditEntry, parse, seal
 from novacron.security.audit.verification import verify
 
 TEXT = st.text(max_size=30)
@@ -31,7 +31,7 @@ def line(
     source: str = "192.0.2.7",
     details: dict[str, Any] | None = None,
 ) -> tuple[bytes, str]:
-    entry = Entry(time, action, actor, target, outcome, source, details or {})
+    entry = AuditEntry(time, action, actor, target, outcome, source, details or {})
     sealed, hash = seal(entry, seq, prev)
     return sealed.rstrip(b"\n"), hash
 

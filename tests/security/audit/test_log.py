@@ -16,7 +16,7 @@ from novacron.log.redaction import register_secret
 from novacron.security.audit import log as module
 from novacron.security.audit.log import AuditLog
 from novacron.security.audit.record import GENESIS, AuditRecordError
-from novacron.security.audit.verification import Verification
+from novacron.security.audit.verification import AuditVerification
 from novacron.security.errors import AuditUnavailableError, StorageFailedError
 from tests.security.stand_ins import prepared, verified
 
@@ -36,7 +36,7 @@ def filled(directory: DataDirectory, count: int = 5, **arguments: Any) -> AuditL
     return log
 
 
-def problems(verification: Verification) -> list[str]:
+def problems(verification: AuditVerification) -> list[str]:
     return [str(problem) for problem in verification.problems]
 
 
@@ -92,13 +92,13 @@ async def test_what_arrives_during_a_write_shares_the_next_one(
     directory = prepared(tmp_path)
     log = opened(directory)
     writes: list[int] = []
-    real = log._append
+    real = log._write_entries_durably
 
     def note(entries: list[Any]) -> None:
         writes.append(len(entries))
         real(entries)
 
-    monkeypatch.setattr(log, "_append", note)
+    monkeypatch.setattr(log, "_write_entries_durably", note)
     with trio.fail_after(DEADLINE):
         async with trio.open_nursery() as nursery:
             for number in range(100):
@@ -372,7 +372,8 @@ async def test_a_disk_that_hangs_does_not_fill_the_memory(
     monkeypatch.setattr(module, "MAX_PENDING_RECORDS", 3)
     log = opened(prepared(tmp_path))
     log._waiting.extend(
-        module._PendingRecord(log._build_entry("a", "b", "", "", "", None)) for _ in range(3)
+        module._PendingRecord(log._build_redacted_entry("a", "b", "", "", "", None))
+        for _ in range(3)
     )
     with pytest.raises(AuditUnavailableError, match="3 records"):
         await log.append("a", "me")

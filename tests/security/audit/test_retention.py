@@ -13,8 +13,8 @@ from novacron.security.audit import retention as audit_retention
 from novacron.security.audit.files import audit_files, first_seq
 from novacron.security.audit.head import AuditHead
 from novacron.security.audit.log import AuditLog
-from novacron.security.audit.record import Entry, parse, seal
-from novacron.security.audit.verification import Verification, verify
+from novacron.security.audit.record import AuditEntry, parse, seal
+from novacron.security.audit.verification import AuditVerification, verify
 from tests.security.stand_ins import prepared
 
 DAY = 86400.0
@@ -39,7 +39,7 @@ def fill(log: AuditLog, count: int = 20) -> None:
         log.append_blocking("test.action", "tester", f"thing {number}")
 
 
-def check(directory: DataDirectory) -> Verification:
+def check(directory: DataDirectory) -> AuditVerification:
     return verify(directory.audit, AuditHead(directory.secrets / "audit.head"))
 
 
@@ -133,7 +133,7 @@ def test_whoever_writes_the_first_record_left_anew_is_found(directory: DataDirec
     path = audit_files(directory.audit)[0]
     lines = path.read_bytes().splitlines()
     record = parse(lines[0])
-    entry = Entry(record["time"], "x", "x", "x", "success", "", {})
+    entry = AuditEntry(record["time"], "x", "x", "x", "success", "", {})
     lines[0] = seal(entry, record["seq"], record["prev"])[0].rstrip()
     path.write_bytes(b"\n".join(lines) + b"\n")
     assert any("hash chain" in problem for problem in problems(directory))

@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 from novacron.data_directory import DataDirectory
 from novacron.security.audit.head import AuditHead
 from novacron.security.audit.log import AuditLog
-from novacron.security.audit.record import Entry, parse, seal
-from novacron.security.audit.verification import Verification, verify
+from novacron.security.audit.record import AuditEntry, parse, seal
+from novacron.security.audit.verification import AuditVerification, verify
 from tests.security.stand_ins import prepared
 
 RECORDS = 12
@@ -31,7 +31,7 @@ def written(tmp_path_factory: pytest.TempPathFactory) -> DataDirectory:
     return directory
 
 
-def check(directory: DataDirectory) -> Verification:
+def check(directory: DataDirectory) -> AuditVerification:
     return verify(directory.audit, AuditHead(directory.secrets / "audit.head"))
 
 
@@ -91,7 +91,7 @@ def respell(lines: list[bytes]) -> list[bytes]:
 def rewrite(lines: list[bytes]) -> list[bytes]:
     """A record made anew, with a hash that fits it: only the chain can tell."""
     record = parse(lines[0].rstrip(b"\n"))
-    entry = Entry(record["time"], "forged", "a", "b", "c", "d", {})
+    entry = AuditEntry(record["time"], "forged", "a", "b", "c", "d", {})
     return [seal(entry, record["seq"], record["prev"])[0], *lines[1:]]
 
 
@@ -137,7 +137,7 @@ def test_a_last_record_made_anew_is_found_by_the_head(
     path = files(copy)[-1]
     lines = path.read_bytes().splitlines(keepends=True)
     last = parse(lines[-1].rstrip(b"\n"))
-    entry = Entry(last["time"], "forged", "a", "b", "c", "d", {})
+    entry = AuditEntry(last["time"], "forged", "a", "b", "c", "d", {})
     lines[-1] = seal(entry, last["seq"], last["prev"])[0]
     path.write_bytes(b"".join(lines))
     assert [problem.text for problem in check(copy).problems] == [
@@ -185,7 +185,7 @@ def test_a_line_of_any_bytes_is_a_record_or_a_clear_error(line: bytes) -> None:
     ),
 )
 def test_whatever_is_recorded_can_be_read_back(actor: str, details: dict[str, object]) -> None:
-    entry = Entry("2027-01-01T00:00:00.000000Z", "a", actor, "t", "o", "s", details)
+    entry = AuditEntry("2027-01-01T00:00:00.000000Z", "a", actor, "t", "o", "s", details)
     line, hash = seal(entry, 7, "0" * 64)
     assert line.count(b"\n") == 1
     record = parse(line.rstrip(b"\n"))

@@ -180,7 +180,7 @@ def test_a_master_rotation_that_is_cut_short_is_finished_or_forgotten(
         raise Killed
 
     if cut == "before the keyring":
-        monkeypatch.setattr(ring, "_write", die)
+        monkeypatch.setattr(ring, "_write_keyring_file", die)
     else:
         monkeypatch.setattr(ring._source, "promote_next", die)
     with pytest.raises(Killed):

@@ -17,7 +17,7 @@ from bench.servers.softhsm import SoftHsm
 from novacron import documents
 from novacron.security.errors import KeyModuleUnavailableError, KeyringError
 from novacron.security.keys.keyring import Keyring
-from novacron.security.keys.master import ModuleOptions
+from novacron.security.keys.master import Pkcs11Options
 from novacron.security.keys.master_source import KeyReference
 from tests.sampling import share, stride
 from tests.security.keyring_version_1 import write_version_1
@@ -27,11 +27,11 @@ REPOSITORY = Path(__file__).resolve().parents[3]
 
 
 @contextmanager
-def token(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[SoftHsm, ModuleOptions]]:
+def token(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[SoftHsm, Pkcs11Options]]:
     with SoftHsm() as hsm:
         for name, value in hsm.environment.items():
             monkeypatch.setenv(name, value)
-        options = ModuleOptions(hsm.settings["pkcs11_module"], hsm.settings["pkcs11_pin"], 20.0)
+        options = Pkcs11Options(hsm.settings["pkcs11_module"], hsm.settings["pkcs11_pin"], 20.0)
         KeyReference(hsm.reference, options).create()
         yield hsm, options
 
@@ -42,7 +42,7 @@ def key_file(path: Path) -> str:
     return f"file:{path}"
 
 
-def opened(root: Path, reference: str = "file:", options: ModuleOptions | None = None) -> Keyring:
+def opened(root: Path, reference: str = "file:", options: Pkcs11Options | None = None) -> Keyring:
     ring = Keyring(prepared(root), reference, options=options)
     ring.open()
     return ring
@@ -128,7 +128,7 @@ def test_the_old_master_key_and_an_old_copy_of_the_file_open_nothing_new(tmp_pat
     ring.rotate()
     for key in ring._keys.values():
         with pytest.raises(ValueError, match="cannot unwrap"):
-            stolen.unwrap(key.wrapped, key.context())
+            stolen.unwrap(key.wrapped, key.associated_data())
 
 
 def test_a_rotation_nobody_took_over_is_replaced_by_the_next(tmp_path: Path) -> None:

@@ -175,7 +175,7 @@ def test_a_missing_pin_is_reported(scene: Bench) -> None:
 
 def test_without_a_configured_pin_the_key_to_set_is_named(scene: Bench) -> None:
     options = scene.options()._replace(pin=None)
-    key = key_module.KeyModule(scene.key().uri, options, scene.environ)
+    key = key_module.Pkcs11Client(scene.key().uri, options, scene.environ)
     with pytest.raises(KeyModuleError, match="requires a PIN") as caught:
         key.describe()
     assert caught.value.key == "security.pkcs11_pin"
@@ -282,15 +282,15 @@ def test_a_process_whose_starter_is_gone_ends_by_itself(scene: Bench) -> None:
     program = (
         "import sys, os, json\n"
         "from novacron.security.keys import pkcs11\n"
-        "from tests.security.modules import parse, ModuleOptions\n"
-        f"o = ModuleOptions({scene.module!r}, {scene.pin!r}, 1.0)\n"
+        "from tests.security.modules import parse, Pkcs11Options\n"
+        f"o = Pkcs11Options({scene.module!r}, {scene.pin!r}, 1.0)\n"
         "real = pkcs11.subprocess.Popen\n"
         "def popen(*a, **n):\n"
         "    p = real(*a, **n)\n"
         "    print(p.pid, flush=True)\n"
         "    return p\n"
         "pkcs11.subprocess.Popen = popen\n"
-        f"pkcs11.KeyModule(parse({scene.hsm.reference!r}), o).describe()\n"
+        f"pkcs11.Pkcs11Client(parse({scene.hsm.reference!r}), o).describe()\n"
     )
     node = subprocess.Popen(
         [sys.executable, "-c", program], env=scene.environ, stdout=subprocess.PIPE, text=True

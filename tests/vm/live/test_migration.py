@@ -6,7 +6,7 @@ from novacron.vm.errors import VmUnavailableError
 from novacron.vm.live.migration import (
     MAX_FULL_THROTTLE_ROUNDS,
     MAX_THROTTLED_ROUNDS,
-    Convergence,
+    ConvergencePolicy,
     RamProgress,
     RoundCounter,
 )
@@ -29,13 +29,13 @@ def changes(policy, remaining, step=25):
 
 
 def test_rounds_that_win_need_nothing():
-    policy = Convergence(0.4)
+    policy = ConvergencePolicy(0.4)
     assert changes(policy, [1000, 500, 250, 125, 60]) == [""] * 5
     assert policy.downtime == pytest.approx(0.1)
 
 
 def test_a_guest_that_writes_as_fast_as_the_link_is_given_more_time_then_slowed_then_left():
-    policy = Convergence(0.3)
+    policy = ConvergencePolicy(0.3)
     said = changes(policy, [1000] + [400] * 30)
     assert said[:2] == ["", ""]
     assert policy.downtime == 0.3
@@ -46,19 +46,19 @@ def test_a_guest_that_writes_as_fast_as_the_link_is_given_more_time_then_slowed_
 
 
 def test_it_ends_where_qemu_slows_nothing_down():
-    said = changes(Convergence(0.3), [1000] + [400] * 50, step=0)
+    said = changes(ConvergencePolicy(0.3), [1000] + [400] * 50, step=0)
     assert said.index("give up") == said.index("slow") + MAX_THROTTLED_ROUNDS
 
 
 def test_one_that_gains_when_it_is_slowed_down_is_waited_for():
-    policy = Convergence(0.001)
+    policy = ConvergencePolicy(0.001)
     said = changes(policy, [1000, 400, 400, 400, 400, 400, 400, 300, 200, 100, 50, 20])
     assert "slow" in said
     assert "give up" not in said
 
 
 def test_short_rounds_say_nothing_of_the_link():
-    policy = Convergence(0.3)
+    policy = ConvergencePolicy(0.3)
     assert changes(policy, [1000] + [400] * 9)[-1] == ""
     # 200 bytes go in 0.2 s, as the first rounds showed; QEMU believes in 20 s.
     said = [policy.decide(rounds(number, 200, 99, rate=10.0)) for number in range(11, 18)]
@@ -68,7 +68,7 @@ def test_short_rounds_say_nothing_of_the_link():
 
 
 def test_a_round_counts_once():
-    policy = Convergence(0.3)
+    policy = ConvergencePolicy(0.3)
     assert [policy.decide(rounds(4, 400)) for _ in range(20)] == [""] * 20
 
 
@@ -79,7 +79,7 @@ def ram(syncs, sent_mib, remaining_mib):
 
 
 def test_syncs_by_the_timer_of_qemu_10_do_not_end_a_long_round():
-    counter, policy = RoundCounter(), Convergence(0.3)
+    counter, policy = RoundCounter(), ConvergencePolicy(0.3)
     first, second = 64 * 1024, 24 * 1024
     assert counter.count(ram(1, 0, first)) == 1
     # 1 Gbit/s, a sync every 5 s, and a guest that writes no more.
@@ -94,7 +94,7 @@ def test_syncs_by_the_timer_of_qemu_10_do_not_end_a_long_round():
 def test_a_guest_that_writes_as_fast_as_the_link_is_given_up_however_often_qemu_syncs(
     syncs_per_round,
 ):
-    counter, policy = RoundCounter(), Convergence(0.3)
+    counter, policy = RoundCounter(), ConvergencePolicy(0.3)
     said = []
     for step in range(20 * syncs_per_round):
         memory = ram(2 + step, 4096 + step * 800 // syncs_per_round, 800)

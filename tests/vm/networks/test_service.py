@@ -15,7 +15,7 @@ import pytest
 from novacron import __version__
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.networks import client, messages
-from novacron.vm.networks.client import NetworkService
+from novacron.vm.networks.client import NetworkServiceClient
 from tests.integration.node_process import DEADLINE
 from tests.vm.networks.links import add_bridge, service, taps
 
@@ -27,7 +27,7 @@ BR0 = ("--set", "vm.bridges=[br0]")
 @pytest.fixture
 def path(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """For the socket, where other users can reach it."""
-    monkeypatch.setattr(client, "RESTART_SECONDS", DEADLINE)
+    monkeypatch.setattr(client, "RESTART_WAIT_SECONDS", DEADLINE)
     with tempfile.TemporaryDirectory() as directory:
         os.chmod(directory, 0o755)
         yield Path(directory) / "socket"
@@ -44,7 +44,7 @@ def as_user(name: str) -> Iterator[None]:
 
 async def test_a_tap_belongs_to_who_asked_for_it_and_outlives_the_service(path: Path) -> None:
     add_bridge("br0")
-    network = NetworkService(path)
+    network = NetworkServiceClient(path)
     with service(path, *BR0):
         first = await network.open_tap("br0")
     with service(path, *BR0):
@@ -58,7 +58,7 @@ async def test_a_tap_belongs_to_who_asked_for_it_and_outlives_the_service(path: 
 
 async def test_only_the_nodes_user_is_served(path: Path) -> None:
     add_bridge("br0")
-    network = NetworkService(path)
+    network = NetworkServiceClient(path)
     with service(path, *BR0):
         await network.ping()
         with as_user("daemon"):
@@ -71,7 +71,7 @@ async def test_only_the_nodes_user_is_served(path: Path) -> None:
 async def test_the_service_goes_by_the_configuration_as_it_is_now(path: Path) -> None:
     add_bridge("br0")
     add_bridge("private0")
-    network, file = NetworkService(path), path.with_name("novacron.yaml")
+    network, file = NetworkServiceClient(path), path.with_name("novacron.yaml")
     file.write_text("vm: {bridges: [br0]}")
     with service(path, "--log-level", "debug", "--last-known-good", "--config", str(file)):
         with pytest.raises(VmInvalidError) as refused:
@@ -94,12 +94,12 @@ async def test_the_service_goes_by_the_configuration_as_it_is_now(path: Path) ->
 
 async def test_the_environment_names_bridges_as_it_does_for_the_node(path: Path) -> None:
     with service(path, NOVACRON_VM__BRIDGES="br0,br1"):
-        assert (await NetworkService(path).ping()).bridges == ["br0", "br1"]
+        assert (await NetworkServiceClient(path).ping()).bridges == ["br0", "br1"]
 
 
 async def test_a_request_that_is_not_understood_is_refused_and_changes_nothing(path: Path) -> None:
     add_bridge("br0")
-    network = NetworkService(path)
+    network = NetworkServiceClient(path)
     with service(path, *BR0):
         await network.ping()
         for packet in (
@@ -127,8 +127,8 @@ async def test_a_request_that_is_not_understood_is_refused_and_changes_nothing(p
 async def test_a_service_that_does_not_run_is_named(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client, "RESTART_SECONDS", 0)
+    monkeypatch.setattr(client, "RESTART_WAIT_SECONDS", 0)
     with pytest.raises(VmUnavailableError) as caught:
-        await NetworkService(path).ping()
+        await NetworkServiceClient(path).ping()
     assert caught.value.key == "vm.network_service"
     assert messages.UNIT in caught.value.remedy

@@ -21,7 +21,7 @@ from novacron.vm.qemu.command_line import memory_bytes
 from novacron.vm.qemu.installation import QemuLocator
 from novacron.vm.qemu.launcher import PROGRAM, Launch, Launcher
 from novacron.vm.qemu.processes import wait_for_exit
-from novacron.vm.qemu.qmp import Monitor
+from novacron.vm.qemu.qmp import QmpMonitor
 from novacron.vm.spec import Disk, Nic, Publish, Vm
 from novacron.vm.storage.qemu_img import create
 from tests.vm.devices.lines import line
@@ -163,12 +163,12 @@ def test_a_data_directory_in_a_closed_place_keeps_its_guests_with_the_node(tmp_p
 
 
 @asynccontextmanager
-async def monitor(place: Path) -> AsyncIterator[Monitor]:
+async def monitor(place: Path) -> AsyncIterator[QmpMonitor]:
     with trio.fail_after(60):
         while not (place / "qmp").exists():
             await trio.sleep(0.01)
     async with trio.open_nursery() as nursery:
-        opened = await Monitor.open(place / "qmp", lambda *_: None, within=60)
+        opened = await QmpMonitor.open(place / "qmp", lambda *_: None, timeout_seconds=60)
         nursery.start_soon(opened.listen)
         yield opened
         opened.close()

@@ -7,7 +7,7 @@ import trio
 
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 from novacron.vm.qemu import freeze
-from novacron.vm.qemu.freeze import Freezer
+from novacron.vm.qemu.freeze import FilesystemFreezer
 
 
 class Agent:
@@ -35,7 +35,7 @@ class Agent:
 async def test_a_cancelled_block_thaws(tmp_path):
     agent = Agent()
     with trio.CancelScope() as scope:
-        async with Freezer(agent, tmp_path, "web").frozen() as frozen:
+        async with FilesystemFreezer(agent, tmp_path, "web").frozen() as frozen:
             assert (frozen, agent.status) == (True, "frozen")
             scope.cancel()
             await trio.sleep_forever()
@@ -44,14 +44,14 @@ async def test_a_cancelled_block_thaws(tmp_path):
 
 async def test_a_freeze_that_times_out_is_thawed_too(tmp_path):
     agent = Agent(lost={"freeze"})
-    async with Freezer(agent, tmp_path, "web").frozen() as frozen:
+    async with FilesystemFreezer(agent, tmp_path, "web").frozen() as frozen:
         assert not frozen
     assert agent.status == "thawed"
 
 
 async def test_the_operators_own_freeze_stays(tmp_path):
     agent = Agent("frozen")
-    async with Freezer(agent, tmp_path, "web").frozen() as frozen:
+    async with FilesystemFreezer(agent, tmp_path, "web").frozen() as frozen:
         assert frozen
     assert agent.status == "frozen"
 
@@ -60,7 +60,7 @@ async def test_the_operators_own_freeze_stays(tmp_path):
 async def test_a_failed_thaw_is_retried(tmp_path, monkeypatch, node_restarts):
     monkeypatch.setattr(freeze, "RETRY_INTERVAL_SECONDS", 0.01)
     agent = Agent()
-    freezer = Freezer(agent, tmp_path, "web")
+    freezer = FilesystemFreezer(agent, tmp_path, "web")
     async with trio.open_nursery() as nursery:
         if not node_restarts:
             nursery.start_soon(freezer.run)
@@ -69,7 +69,7 @@ async def test_a_failed_thaw_is_retried(tmp_path, monkeypatch, node_restarts):
         with pytest.raises(VmConflictError):
             await freezer.check_thawed()
         if node_restarts:
-            nursery.start_soon(Freezer(agent, tmp_path, "web").run)
+            nursery.start_soon(FilesystemFreezer(agent, tmp_path, "web").run)
         agent.reachable = True
         with trio.fail_after(120):
             while True:

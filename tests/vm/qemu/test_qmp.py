@@ -8,12 +8,12 @@ import pytest
 import trio
 
 from novacron.vm.errors import VmUnresponsiveError
-from novacron.vm.qemu.qmp import UNSOLICITED_PER_SECOND, Monitor
+from novacron.vm.qemu.qmp import UNSOLICITED_PER_SECOND, QmpMonitor
 
 
 def connected():
     near, far = socket.socketpair()
-    return Monitor(trio.SocketStream(trio.socket.from_stdlib_socket(near)), print), far
+    return QmpMonitor(trio.SocketStream(trio.socket.from_stdlib_socket(near)), print), far
 
 
 async def test_a_descriptor_comes_with_its_whole_command():
@@ -54,6 +54,6 @@ async def test_a_flood_of_events_is_read_at_a_bounded_rate(autojump_clock):
     stream = trio.SocketStream(trio.socket.from_stdlib_socket(near))
     with qemu:
         qemu.sendall(b'{"event":"STOP"}\n' * 3 * UNSOLICITED_PER_SECOND)
-    await Monitor(stream, lambda name, data: times.append(trio.current_time())).listen()
+    await QmpMonitor(stream, lambda name, data: times.append(trio.current_time())).listen()
     assert len(times) == 3 * UNSOLICITED_PER_SECOND
     assert times.count(times[0]) <= UNSOLICITED_PER_SECOND

@@ -70,7 +70,7 @@ async def test_one_that_keeps_writing_outlasts_its_deadline(program: Path) -> No
 async def test_the_cpu_limit_blames_the_image_and_a_kill_does_not(program: Path) -> None:
     _script(program, "while :; do :; done")
     with pytest.raises(VmInvalidError):
-        await qemu_img.run("info", "x", what="look", bounds=qemu_img.ResourceLimits(2**30, 1))
+        await qemu_img.run("info", "x", what="look", limits=qemu_img.ResourceLimits(2**30, 1))
     _script(program, "kill -9 $$")
     with pytest.raises(VmUnavailableError):
         await qemu_img.find_corruption(Path("x"), what="check")
@@ -80,7 +80,7 @@ async def test_a_strangers_file_cannot_take_all_memory(program: Path) -> None:
     _script(program, "ulimit -v; ulimit -t; ulimit -c")
     while True:  # the bounds come right after the start, and a shell is quick
         said = await qemu_img.run(
-            "info", "x", what="look", bounds=qemu_img.ResourceLimits(2**30, 7)
+            "info", "x", what="look", limits=qemu_img.ResourceLimits(2**30, 7)
         )
         if "unlimited" not in said:
             break
@@ -103,7 +103,7 @@ def in_use(tmp_path: Path) -> Iterator[Path]:
 
 async def test_a_disk_in_use_is_left_alone(in_use: Path) -> None:
     with pytest.raises(VmConflictError, match=r"running VM\. Stop"):
-        await qemu_img.resize(in_use, 16 * MIB, format="qcow2", what="resize")
+        await qemu_img.resize_disk_file(in_use, 16 * MIB, format="qcow2", what="resize")
     assert qcow2.read_header(in_use).size_bytes == 8 * MIB
     layer = in_use.with_name("b.qcow2")
     await qemu_img.create(layer, 8 * MIB, backing=in_use.name, format="qcow2", what="snapshot")

@@ -11,7 +11,7 @@ from pathlib import Path
 import trio
 
 from novacron.units import KIB
-from novacron.vm.qemu.qmp import Monitor
+from novacron.vm.qemu.qmp import QmpMonitor
 from novacron.vm.storage.volumes import new_name
 
 VM = "0a"
@@ -85,7 +85,7 @@ class Owner:
 
     async def delete_snapshot(self, name):
         self.expected.pop(name, None)
-        await self.driver.merge_unneeded(VM, self, [name])
+        await self.driver.merge_unneeded_overlays(VM, self, [name])
 
     def content(self, name):
         with tempfile.TemporaryDirectory() as directory:
@@ -116,7 +116,9 @@ class Owner:
                     assert process.poll() is None
                     await trio.sleep(0.01)
                     with contextlib.suppress(OSError):
-                        monitor = await Monitor.open(socket, lambda *event: None, within=60)
+                        monitor = await QmpMonitor.open(
+                            socket, lambda *event: None, timeout_seconds=60
+                        )
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(monitor.listen)
                     self.guest = BareQemu(monitor, process)

@@ -53,8 +53,8 @@ def _build_settings_model(model: str, *, listed: bool) -> type[Response]:
         kind, default = one.type, one.default
         if get_origin(kind) is tuple:
             kind, default = list[get_args(kind)[0]], list(default)  # type: ignore[misc]
-        given = ... if one.setting.in_every_release else default
-        fields[name] = (kind, Field(given, description=one.setting.in_view))
+        field_default = ... if one.setting.in_every_release else default
+        fields[name] = (kind, Field(field_default, description=one.setting.in_view))
     return create_model(model, __base__=Response, **fields)
 
 

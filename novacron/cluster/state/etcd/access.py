@@ -32,12 +32,12 @@ def external_members(settings: AssSettings) -> list[Member]:
             ) from exc
         return context
 
-    async def login(member: Member) -> str:
-        def read() -> bytes:
+    async def fetch_etcd_auth_token(member: Member) -> str:
+        def read_etcd_password() -> bytes:
             assert settings.password is not None
             return read_secret(settings.password, key="dwcp.ass.password").strip()
 
-        password = await trio.to_thread.run_sync(read)
+        password = await trio.to_thread.run_sync(read_etcd_password)
         status, response = await member.connections.post(
             "/v3/auth/authenticate", {"name": settings.user, "password": password.decode()}
         )
@@ -48,7 +48,7 @@ def external_members(settings: AssSettings) -> list[Member]:
     return [
         Member(
             Address(url, make_tls_context if url.startswith("https:") else None),
-            login if settings.password is not None else None,
+            fetch_etcd_auth_token if settings.password is not None else None,
         )
         for url in settings.endpoints
     ]

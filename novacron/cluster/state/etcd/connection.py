@@ -54,7 +54,7 @@ class Address:
         return secured
 
 
-class Connection:
+class EtcdConnection:
     """An HTTP connection for sequential requests; unusable after any failure or cancellation."""
 
     def __init__(self, stream: trio.abc.Stream) -> None:
@@ -92,19 +92,19 @@ class Connection:
         self.sent = True
         await self._stream.send_all(b"".join(part for part in data if part))
         while True:
-            event = await self._next_event()
+            event = await self._next_http_event()
             if isinstance(event, h11.Response):
                 return event.status_code
 
     async def receive(self) -> bytes:
         """Return the next part of the response body, or empty bytes at its end."""
-        event = await self._next_event()
+        event = await self._next_http_event()
         return bytes(event.data) if isinstance(event, h11.Data) else b""
 
     async def aclose(self) -> None:
         await trio.aclose_forcefully(self._stream)
 
-    async def _next_event(self) -> h11.Event:
+    async def _next_http_event(self) -> h11.Event:
         while (event := self._http.next_event()) is h11.NEED_DATA:
             self._http.receive_data(bytes(await self._stream.receive_some(RECEIVE_BYTES)))
         if isinstance(event, h11.ConnectionClosed):
@@ -140,11 +140,11 @@ def parse_response(url: str, status: int, body: bytes) -> JsonObject:
     )
 
 
-class ConnectionPool:
+class EtcdConnectionPool:
     def __init__(self, address: Address, headers: Headers = ()) -> None:
         self.address = address
         self.headers = headers
-        self._idle: list[Connection] = []
+        self._idle: list[EtcdConnection] = []
 
     async def post(self, path: str, body: JsonObject) -> tuple[int, JsonObject]:
         """Post a JSON request to etcd and return the status code and parsed response.
@@ -170,11 +170,11 @@ class ConnectionPool:
             await connection.aclose()
         return status, parse_response(self.address.url, status, response)
 
-    async def dial(self) -> Connection:
+    async def dial(self) -> EtcdConnection:
         """Open a new connection to the etcd member. Raises StateUnavailableError."""
         try:
             with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
-                return Connection(await self.address.dial())
+                return EtcdConnection(await self.address.dial())
         except (*CONNECTION_ERRORS, trio.TooSlowError) as exc:
             raise StateUnavailableError(
                 self.address.url, why=str(exc) or "connection timed out"

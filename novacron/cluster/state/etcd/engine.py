@@ -16,7 +16,7 @@ from novacron.cluster.state.engine import (
 )
 from novacron.cluster.state.errors import StateCompactedError, StateUnavailableError
 from novacron.cluster.state.etcd.connection import JsonObject
-from novacron.cluster.state.etcd.member import Member, Stream
+from novacron.cluster.state.etcd.member import EtcdStream, Member
 from novacron.cluster.state.store import Change, Delete, Entry, Put, Revision
 
 KEY_PREFIX: Final = "/nc/1/"
@@ -40,7 +40,7 @@ class EtcdEngine:
         """Read the entry for *key* and the current revision from etcd."""
         found, revision = await self._read_range({"key": to_base64(KEY_PREFIX + key)}, eventual)
         rows = found.get("kvs", ())
-        return (_parse_entry(rows[0], revision.epoch) if rows else None), revision
+        return (_parse_etcd_entry(rows[0], revision.epoch) if rows else None), revision
 
     async def page(
         self, prefix: str, after: str, at: Revision | None, *, eventual: bool
@@ -60,7 +60,7 @@ class EtcdEngine:
             return None
         if at is not None and at.epoch != revision.epoch:
             return None
-        entries = tuple(_parse_entry(row, revision.epoch) for row in found.get("kvs", ()))
+        entries = tuple(_parse_etcd_entry(row, revision.epoch) for row in found.get("kvs", ()))
         return Page(entries, at or revision, bool(found.get("more", False)))
 
     async def _read_range(
@@ -75,7 +75,7 @@ class EtcdEngine:
         epoch, found = (each["response_range"] for each in response["responses"])
         return found, Revision(self._parse_epoch(epoch), int(response["header"]["revision"]))
 
-    async def has_state(self) -> bool:
+    async def has_cluster_state(self) -> bool:
         return bool((await self.member.ask("kv/range", {"key": to_base64(EPOCH_KEY)})).get("kvs"))
 
     def _parse_epoch(self, found: JsonObject) -> int:
@@ -106,7 +106,7 @@ class EtcdEngine:
                         "target": "VALUE",
                         "value": to_base64(str(epoch)),
                     },
-                    _compare_mod_revision(writer, ticket.seen.number),
+                    _etcd_revision_condition(writer, ticket.seen.number),
                 ],
                 "success": success,
                 "failure": [
@@ -145,7 +145,7 @@ class EtcdEngine:
             not commit.expected or number in marked for number, commit in enumerate(commits)
         )
 
-    async def watch(self, prefix: str, after: Revision) -> _Watch:
+    async def watch(self, prefix: str, after: Revision) -> _EtcdWatch:
         """Open an etcd watch on the keys under *prefix*, from revision *after*."""
         stream = await self.member.watch(
             {
@@ -156,12 +156,12 @@ class EtcdEngine:
             }
         )
         try:
-            watch = _Watch(stream, prefix, after)
+            watch = _EtcdWatch(stream, prefix, after)
             await watch.wait_created()
             # Check the epoch only after the watch has started: a later restore ends the watch.
             _, now = await self._read_range({"key": to_base64(EPOCH_KEY)}, eventual=True)
             if now.epoch != after.epoch:
-                raise watch.compacted_error(
+                raise watch.revision_compacted_error(
                     "the revision predates a migration or restore of the state"
                 )
         except BaseException:
@@ -175,7 +175,7 @@ async def init_state(member: Member, epoch: int = 0) -> None:
     await member.ask(
         "kv/txn",
         {
-            "compare": [_compare_mod_revision(to_base64(EPOCH_KEY), 0)],
+            "compare": [_etcd_revision_condition(to_base64(EPOCH_KEY), 0)],
             "success": [
                 {
                     "request_put": {
@@ -209,14 +209,14 @@ async def read_member_data(member: Member) -> list[tuple[str, bytes]]:
             },
         )
         rows = response.get("kvs", ())
-        found += [(_parse_key(row), b64decode(row.get("value", ""))) for row in rows]
+        found += [(_decode_etcd_key(row), b64decode(row.get("value", ""))) for row in rows]
         if not response.get("more"):
             return found
         begin, revision = f"{KEY_PREFIX}{found[-1][0]}\0", response["header"]["revision"]
 
 
-class _Watch:
-    def __init__(self, stream: Stream, prefix: str, after: Revision) -> None:
+class _EtcdWatch:
+    def __init__(self, stream: EtcdStream, prefix: str, after: Revision) -> None:
         self._stream = stream
         self._prefix = prefix
         self._position = after
@@ -230,7 +230,7 @@ class _Watch:
         found = await self._stream.next()
         self._raise_if_cancelled(found)
         epoch = self._position.epoch
-        changes = [_parse_event(row, epoch) for row in found.get("events", ())]
+        changes = [_parse_etcd_watch_event(row, epoch) for row in found.get("events", ())]
         if changes:
             self._position = changes[-1].revision
         else:
@@ -242,7 +242,7 @@ class _Watch:
     async def aclose(self) -> None:
         await self._stream.aclose()
 
-    def compacted_error(self, why: str) -> StateCompactedError:
+    def revision_compacted_error(self, why: str) -> StateCompactedError:
         after = self._position
         return StateCompactedError(
             f"cannot watch {self._prefix} from {after.epoch}.{after.number}",
@@ -253,7 +253,7 @@ class _Watch:
     def _raise_if_cancelled(self, found: JsonObject) -> None:
         """Raise StateCompactedError or StateUnavailableError if etcd has ended the watch."""
         if "compact_revision" in found:
-            raise self.compacted_error("the revision has been compacted")
+            raise self.revision_compacted_error("the revision has been compacted")
         if found.get("canceled"):
             raise StateUnavailableError(self._stream.name, why=str(found.get("cancel_reason", "")))
 
@@ -268,7 +268,7 @@ def _prefix_end(prefix: str) -> str:
     return f"{KEY_PREFIX}{prefix}\x7f"
 
 
-def _compare_mod_revision(key: str, number: int) -> JsonObject:
+def _etcd_revision_condition(key: str, number: int) -> JsonObject:
     return {"key": key, "target": "MOD", "mod_revision": str(number)}
 
 
@@ -279,7 +279,7 @@ def _conditional_txn(commit: Commit, epoch: int, mark: str, request: str) -> Jso
         number = 0 if item.revision is None else item.revision.number
         if item.revision is not None and item.revision.epoch != epoch:
             number = -1  # Matches no key.
-        compare.append(_compare_mod_revision(to_base64(KEY_PREFIX + item.key), number))
+        compare.append(_etcd_revision_condition(to_base64(KEY_PREFIX + item.key), number))
     changes = [
         *map(_to_etcd_operation, commit.changes),
         {"request_put": {"key": mark, "value": request}},
@@ -294,16 +294,16 @@ def _to_etcd_operation(change: Put | Delete) -> JsonObject:
     return {"request_delete_range": {"key": key}}
 
 
-def _parse_entry(row: dict[str, Any], epoch: int) -> Entry:
+def _parse_etcd_entry(row: dict[str, Any], epoch: int) -> Entry:
     revision = Revision(epoch, int(row["mod_revision"]))
-    return Entry(_parse_key(row), b64decode(row.get("value", "")), revision)
+    return Entry(_decode_etcd_key(row), b64decode(row.get("value", "")), revision)
 
 
-def _parse_event(event: JsonObject, epoch: int) -> Change:
+def _parse_etcd_watch_event(event: JsonObject, epoch: int) -> Change:
     row = event["kv"]
     value = None if event.get("type") == "DELETE" else b64decode(row.get("value", ""))
-    return Change(_parse_key(row), value, Revision(epoch, int(row["mod_revision"])))
+    return Change(_decode_etcd_key(row), value, Revision(epoch, int(row["mod_revision"])))
 
 
-def _parse_key(row: dict[str, Any]) -> str:
+def _decode_etcd_key(row: dict[str, Any]) -> str:
     return b64decode(row["key"]).decode().removeprefix(KEY_PREFIX)

@@ -16,8 +16,8 @@ from novacron.cluster.state.errors import (
 from novacron.cluster.state.etcd.connection import (
     CONNECTION_ERRORS,
     Address,
-    Connection,
-    ConnectionPool,
+    EtcdConnection,
+    EtcdConnectionPool,
     JsonObject,
     parse_response,
 )
@@ -57,7 +57,7 @@ class Member:
     """A client for one etcd member. Every call may raise StateError."""
 
     def __init__(self, address: Address, login: Callable[[Member], Awaitable[str]] | None = None):
-        self.connections = ConnectionPool(address)
+        self.connections = EtcdConnectionPool(address)
         self._login = login
 
     @property
@@ -78,7 +78,7 @@ class Member:
             raise error
         return response
 
-    async def watch(self, body: JsonObject) -> Stream:
+    async def watch(self, body: JsonObject) -> EtcdStream:
         """Start an etcd watch on a dedicated connection; only closing that ends the watch."""
         connection = await self.connections.dial()
         try:
@@ -92,7 +92,7 @@ class Member:
         except BaseException:
             await connection.aclose()
             raise
-        return Stream(self.name, connection, status)
+        return EtcdStream(self.name, connection, status)
 
     async def aclose(self) -> None:
         """Close the idle connections to the etcd member."""
@@ -101,9 +101,9 @@ class Member:
     async def seats(self) -> list[MemberInfo]:
         """List the etcd cluster's members, voters and learners, as this member knows them."""
         response = await self.ask("cluster/member/list", {})
-        return [_parse_member(row) for row in response.get("members", ())]
+        return [_parse_etcd_member(row) for row in response.get("members", ())]
 
-    async def get_status(self) -> MemberStatus:
+    async def get_etcd_status(self) -> MemberStatus:
         response = await self.ask("maintenance/status", {})
         header = response.get("header", {})
         return MemberStatus(
@@ -144,14 +144,14 @@ class Member:
             return await self.ask(f"cluster/member/{action}", body)
         raise StateUnknownError(self.name, why=f"etcd member {action} timed out")
 
-    async def alarms(self) -> list[Alarm]:
+    async def list_etcd_alarms(self) -> list[Alarm]:
         response = await self.ask("maintenance/alarm", {"action": "GET"})
         return [
             Alarm(int(row.get("memberID", 0)), str(row.get("alarm", "NONE")))
             for row in response.get("alarms", ())
         ]
 
-    async def disarm_alarm(self, alarm: Alarm) -> None:
+    async def disarm_etcd_alarm(self, alarm: Alarm) -> None:
         body = {"action": "DEACTIVATE", "memberID": str(alarm.member), "alarm": alarm.kind}
         await self.ask("maintenance/alarm", body)
 
@@ -164,10 +164,10 @@ class Member:
         await self.ask("maintenance/defragment", {})
 
 
-class Stream:
+class EtcdStream:
     """A streaming etcd response, with one JSON object per line."""
 
-    def __init__(self, name: str, connection: Connection, status: int) -> None:
+    def __init__(self, name: str, connection: EtcdConnection, status: int) -> None:
         self.name = name
         self._status = status
         self._connection = connection
@@ -205,7 +205,7 @@ class Stream:
         await self._connection.aclose()
 
 
-def _parse_member(row: JsonObject) -> MemberInfo:
+def _parse_etcd_member(row: JsonObject) -> MemberInfo:
     return MemberInfo(
         int(row["ID"]),
         str(row.get("name", "")),

@@ -76,7 +76,7 @@ class Members:
         self.ordered = sorted(self.ids)
 
 
-class _Records:
+class _OwnerRecords:
     __slots__ = ("collected", "rows", "size_bytes", "tombstones", "version")
 
     def __init__(self) -> None:
@@ -87,22 +87,22 @@ class _Records:
         self.tombstones: dict[str, int] = {}
         self.size_bytes = 0
 
-    def set(self, key: str, row: Row | None) -> None:
+    def replace_or_drop_row(self, key: str, row: Row | None) -> None:
         if (old := self.rows.pop(key, None)) is not None:
-            self.size_bytes -= _record_bytes(key, old.value)
+            self.size_bytes -= _record_size_bytes(key, old.value)
             self.tombstones.pop(key, None)
         if row is not None:
             self.rows[key] = row
-            self.size_bytes += _record_bytes(key, row.value)
+            self.size_bytes += _record_size_bytes(key, row.value)
             if row.value is None:
                 self.tombstones[key] = row.number
 
-    def rows_after(self, number: int) -> list[Row]:
+    def rows_newer_than(self, number: int) -> list[Row]:
         newer = takewhile(lambda row: row.number > number, reversed(self.rows.values()))
         return list(newer)[::-1]
 
 
-class Replica:
+class GossipReplica:
     """One node's replica of all gossiped records; calls *changed* with an owner's changes.
 
     *epoch* is unique to this run of the node, whose records replace those of earlier runs.
@@ -116,7 +116,7 @@ class Replica:
         self._epoch = epoch
         self._random = random
         self._changed = changed
-        self._own = _Records()
+        self._own = _OwnerRecords()
         self._owners = {node: self._own}
         self._digest = 0
         self._unpushed: dict[str, Revision] = {}
@@ -126,10 +126,10 @@ class Replica:
         self._acked: dict[str, Revision] = {}
         """The version of this node's records that each peer has."""
 
-    def versions(self) -> dict[str, Revision]:
+    def versions_by_owner(self) -> dict[str, Revision]:
         return {id: one.version for id, one in self._owners.items() if one.version != ZERO_VERSION}
 
-    def rows(self, owner: str) -> Collection[Row]:
+    def rows_of_owner(self, owner: str) -> Collection[Row]:
         return self._owners[owner].rows.values() if owner in self._owners else ()
 
     def set_members(self, members: Members) -> None:
@@ -145,8 +145,8 @@ class Replica:
         """Change this node's own records; raise StateFullError if they would exceed the quota."""
         size, rows = self._own.size_bytes, self._own.rows
         for key, value in changes.items():
-            size += _record_bytes(key, value) - (
-                _record_bytes(key, rows[key].value) if key in rows else 0
+            size += _record_size_bytes(key, value) - (
+                _record_size_bytes(key, rows[key].value) if key in rows else 0
             )
         if size > QUOTA_BYTES:
             raise StateFullError(
@@ -154,7 +154,7 @@ class Replica:
                 why=f"its records would take {size} bytes; the limit is {QUOTA_BYTES}",
                 remedy="delete unused VMs or images",
             )
-        self._apply_own_changes(changes, self._own.collected)
+        self._apply_local_writes(changes, self._own.collected)
 
     def collect_tombstones(self) -> None:
         """Drop the tombstones that all members have seen."""
@@ -166,18 +166,18 @@ class Replica:
             seen = min(others, default=self._own.version)
             numbers = [number for number in numbers if Revision(self._epoch, number) <= seen]
         if numbers:
-            self._apply_own_changes({}, max(numbers))
+            self._apply_local_writes({}, max(numbers))
 
-    def _apply_own_changes(self, changes: Changes, collected: int) -> None:
+    def _apply_local_writes(self, changes: Changes, collected: int) -> None:
         last = self._own.version.number
         rows = [Row(key, value, last + 1) for key, value in changes.items()]
         self._apply_delta(Delta(self.node, Revision(self._epoch, last + 1), last, collected, rows))
 
     def choose_partners(self) -> list[str]:
         """Choose the peers for a gossip round: some at random, plus the least recently contacted."""
-        found = self._sample_peers(RANDOM_PARTNERS)
+        found = self._pick_random_peers(RANDOM_PARTNERS)
         for id in found:
-            self._mark_contacted(id)
+            self._mark_peer_contacted(id)
         ids = self.members.ordered
         start = self._random.randrange(len(ids))
         turned = (ids[start - step] for step in range(len(ids)))
@@ -185,7 +185,7 @@ class Replica:
         longest = next(unmet, None) or next(iter(self._contacted), None)
         if longest is not None and longest not in found:
             # Even if it does not respond, or a dead node would hold this slot forever.
-            self._mark_contacted(longest)
+            self._mark_peer_contacted(longest)
             found.append(longest)
         return found
 
@@ -197,19 +197,21 @@ class Replica:
         if not news:
             return [], Message()
         fanout = OWNER_FANOUT if self.node in news else FANOUT
-        return self._sample_peers(fanout), Message(deltas=self._deltas_since(news, news))
+        return self._pick_random_peers(fanout), Message(
+            deltas=self._deltas_since_versions(news, news)
+        )
 
-    def _sample_peers(self, count: int) -> list[str]:
+    def _pick_random_peers(self, count: int) -> list[str]:
         ids = self.members.ordered
         drawn = self._random.sample(ids, min(count + 1, len(ids)))
         return [id for id in drawn if id != self.node][:count]
 
-    def _mark_contacted(self, peer: str) -> None:
+    def _mark_peer_contacted(self, peer: str) -> None:
         self._contacted.pop(peer, None)
         if peer in self.members.ids:
             self._contacted[peer] = None
 
-    def digest_message(self) -> Message:
+    def build_digest_message(self) -> Message:
         return Message(self._digest.to_bytes(16))
 
     def handle_request(self, peer: str, request: Message) -> Message:
@@ -217,14 +219,16 @@ class Replica:
         lacking = self._merge_message(peer, request)
         if request.digest is None:
             return Message(deltas=lacking)
-        self._mark_contacted(peer)
-        own = self.digest_message()
-        return own if own.digest == request.digest else Message(versions=self.versions())
+        self._mark_peer_contacted(peer)
+        own = self.build_digest_message()
+        return own if own.digest == request.digest else Message(versions=self.versions_by_owner())
 
     def handle_response(self, peer: str, response: Message) -> Message | None:
         """Apply a peer's gossip response and return the next request, if any."""
         lacking = self._merge_message(peer, response)
-        return None if response.versions is None else Message(None, self.versions(), lacking)
+        return (
+            None if response.versions is None else Message(None, self.versions_by_owner(), lacking)
+        )
 
     def _merge_message(self, peer: str, message: Message) -> list[Delta]:
         """Apply a message's deltas; return those that *peer* lacks, if it sent its versions."""
@@ -232,17 +236,21 @@ class Replica:
             if self._is_applicable(delta):
                 self._apply_delta(delta)
         if message.versions is None:
-            if message.digest == self.digest_message().digest:
+            if message.digest == self.build_digest_message().digest:
                 self._acked[peer] = self._own.version
             return []
         seen = self._acked[peer] = message.versions.get(self.node, ZERO_VERSION)
         if seen > self._own.version:
             # From an earlier run, perhaps with a fast clock. Randomise to keep epochs unique.
             self._epoch = max(self._epoch, seen.epoch + self._random.randrange(1, 1 << 32))
-            self._apply_own_changes({}, self._own.collected)
-        return self._deltas_since((id for id in self._owners if id != peer), message.versions)
+            self._apply_local_writes({}, self._own.collected)
+        return self._deltas_since_versions(
+            (id for id in self._owners if id != peer), message.versions
+        )
 
-    def _deltas_since(self, owners: Iterable[str], known: Mapping[str, Revision]) -> list[Delta]:
+    def _deltas_since_versions(
+        self, owners: Iterable[str], known: Mapping[str, Revision]
+    ) -> list[Delta]:
         found = []
         size = 0
         for owner in owners:
@@ -251,7 +259,7 @@ class Replica:
                 continue
             follows = has.epoch == records.version.epoch and has.number >= records.collected
             after = has.number if follows else 0
-            rows = records.rows_after(after)
+            rows = records.rows_newer_than(after)
             found.append(Delta(owner, records.version, after, records.collected, rows))
             size += sum(len(row.key) + len(row.value or b"") for row in rows)
             if size >= MAX_MESSAGE_BYTES:
@@ -268,29 +276,31 @@ class Replica:
 
     def _apply_delta(self, delta: Delta) -> None:
         owner = delta.owner
-        records = self._owners.setdefault(owner, _Records())
+        records = self._owners.setdefault(owner, _OwnerRecords())
         rows = {row.key: row for row in sorted(delta.rows, key=lambda row: row.number)}
-        gone = [] if delta.after else [key for key in records.rows if key not in rows]
+        removed = [] if delta.after else [key for key in records.rows if key not in rows]
         changes: dict[str, bytes | None] = {}
-        for key in (*gone, *rows):
+        for key in (*removed, *rows):
             old, new = records.rows.get(key), rows.get(key)
             value = None if new is None else new.value
             if new != old and (value is not None or (old is not None and old.value is not None)):
                 changes[key] = value
-            records.set(key, new)
+            records.replace_or_drop_row(key, new)
         for key in [key for key, number in records.tombstones.items() if number <= delta.collected]:
-            records.set(key, None)
+            records.replace_or_drop_row(key, None)
         self._unpushed.setdefault(owner, records.version)
-        self._digest ^= _hash_version(owner, records.version) ^ _hash_version(owner, delta.version)
+        self._digest ^= _hash_owner_version(owner, records.version) ^ _hash_owner_version(
+            owner, delta.version
+        )
         records.version, records.collected = delta.version, delta.collected
         self._changed(owner, changes)
 
 
-def _record_bytes(key: str, value: bytes | None) -> int:
+def _record_size_bytes(key: str, value: bytes | None) -> int:
     return 0 if value is None else len(key) + len(value)
 
 
-def _hash_version(owner: str, version: Revision) -> int:
+def _hash_owner_version(owner: str, version: Revision) -> int:
     if version == ZERO_VERSION:
         return 0
     text = f"{owner} {version.epoch} {version.number}"

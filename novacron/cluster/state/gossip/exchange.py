@@ -15,9 +15,9 @@ from novacron.cluster.state.gossip.core import (
     GOSSIP_INTERVAL_SECONDS,
     PUSH_INTERVAL_SECONDS,
     Changes,
+    GossipReplica,
     Members,
     Message,
-    Replica,
 )
 from novacron.cluster.state.messages import GOSSIP, REST
 from novacron.errors import NovaCronError
@@ -47,21 +47,21 @@ class _Peer:
         self.pause = self.not_before = 0.0
 
 
-class Exchange:
+class GossipExchange:
     """Runs the gossip protocol with this node's peers; *changed* is passed to the replica."""
 
     def __init__(
         self, node: str, network: Network, changed: Callable[[str, Changes], None]
     ) -> None:
         self.epoch = time.time_ns() // 1000
-        self.replica = Replica(node, self.epoch, Random(), self._on_change)
+        self.replica = GossipReplica(node, self.epoch, Random(), self._on_replica_change)
         self._network = network
         self._changed = changed
         self._fragments = Fragments(REST)
         self._peers: dict[str, _Peer] = {}
         self._has_changes = trio.Event()
         self.handlers: Mapping[str, RequestHandler] = {
-            GOSSIP: self._handle_request,
+            GOSSIP: self._handle_gossip_request,
             REST: self._fragments.serve_fragment,
         }
 
@@ -80,33 +80,33 @@ class Exchange:
     async def run(self) -> None:
         """Run a gossip round with a few peers every second, and push changes as they occur."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._push_loop, nursery)
+            nursery.start_soon(self._push_changes_to_peers, nursery)
             while True:
                 self.refresh_peers()
                 self.replica.collect_tombstones()
                 self._start_exchanges(
-                    nursery, self.replica.choose_partners(), self.replica.digest_message()
+                    nursery, self.replica.choose_partners(), self.replica.build_digest_message()
                 )
                 await trio.sleep(GOSSIP_INTERVAL_SECONDS)
 
-    async def sync_with(self, peers: Iterable[str], within: float) -> dict[str, str]:
+    async def sync_with(self, peers: Iterable[str], timeout_seconds: float) -> dict[str, str]:
         """Fetch the latest records from *peers*; return an error message for each that failed."""
-        failures = dict.fromkeys(peers, f"timed out after {within:g} s")
+        failures = dict.fromkeys(peers, f"timed out after {timeout_seconds:g} s")
 
-        async def sync_peer(peer: str) -> None:
-            failures[peer] = await self._exchange(peer, self.replica.digest_message())
+        async def gossip_with_peer(peer: str) -> None:
+            failures[peer] = await self._exchange(peer, self.replica.build_digest_message())
 
-        with trio.move_on_after(within):
+        with trio.move_on_after(timeout_seconds):
             async with trio.open_nursery() as nursery:
                 for peer in failures:
-                    nursery.start_soon(sync_peer, peer)
+                    nursery.start_soon(gossip_with_peer, peer)
         return {peer: why for peer, why in failures.items() if why}
 
-    def _on_change(self, owner: str, changes: Changes) -> None:
+    def _on_replica_change(self, owner: str, changes: Changes) -> None:
         self._has_changes.set()
         self._changed(owner, changes)
 
-    async def _push_loop(self, nursery: trio.Nursery) -> None:
+    async def _push_changes_to_peers(self, nursery: trio.Nursery) -> None:
         while True:
             await self._has_changes.wait()
             self._has_changes = trio.Event()
@@ -134,8 +134,8 @@ class Exchange:
         """Run one gossip exchange with *peer*; return an error message, or "" on success."""
         try:
             session = self._network.session(peer) or await self._network.reach(peer)
-            if (second := await self._send_request(session, message)) is not None:
-                await self._send_request(session, second)
+            if (second := await self._send_gossip_message(session, message)) is not None:
+                await self._send_gossip_message(session, second)
         except NovaCronError as exc:
             logger.debug("gossip with node %s failed: %s", peer, exc)
             _EXCHANGES.inc("failed")
@@ -143,7 +143,7 @@ class Exchange:
         _EXCHANGES.inc("answered")
         return ""
 
-    async def _send_request(self, session: PeerSession, message: Message) -> Message | None:
+    async def _send_gossip_message(self, session: PeerSession, message: Message) -> Message | None:
         body = self._fragments.split(session, wire.encode(message))
         first = await session.request(GOSSIP, body, within=REQUEST_TIMEOUT_SECONDS)
         response = wire.decode(
@@ -151,7 +151,7 @@ class Exchange:
         )
         return self.replica.handle_response(session.node_id, response)
 
-    async def _handle_request(self, session: PeerSession, body: bytes) -> bytes:
+    async def _handle_gossip_request(self, session: PeerSession, body: bytes) -> bytes:
         request = wire.decode(
             await self._fragments.reassemble(session, body, REQUEST_TIMEOUT_SECONDS)
         )

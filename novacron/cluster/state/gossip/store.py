@@ -16,7 +16,7 @@ import trio
 
 from novacron.cluster.state.errors import StateInvalidError, StateUnavailableError
 from novacron.cluster.state.gossip.core import Changes
-from novacron.cluster.state.gossip.exchange import Exchange
+from novacron.cluster.state.gossip.exchange import GossipExchange
 from novacron.cluster.state.store import (
     DEFAULT_TIMEOUT_SECONDS,
     Change,
@@ -30,7 +30,7 @@ from novacron.cluster.state.store import (
     StateStore,
     check_commit,
     check_key,
-    compacted_error,
+    revision_compacted_error,
 )
 from novacron.network import Network
 
@@ -44,14 +44,14 @@ def prefix_of(node: str) -> str:
     return f"{PREFIX}{node}/"
 
 
-def owner_of(key: str) -> str:
+def owner_of_gossip_key(key: str) -> str:
     return key.removeprefix(PREFIX).partition("/")[0]
 
 
 class GossipStore(StateStore):
     def __init__(self, node: str, network: Network) -> None:
         self.own_prefix = prefix_of(node)
-        self.exchange = Exchange(node, network, self._apply_changes)
+        self.exchange = GossipExchange(node, network, self._apply_gossiped_changes)
         self._revision = Revision(self.exchange.epoch, 0)
         self._entries: dict[str, dict[str, Entry]] = {}
         self._history: deque[Sequence[Change]] = deque(maxlen=MAX_RETAINED_COMMITS)
@@ -63,7 +63,7 @@ class GossipStore(StateStore):
         """Read one gossiped key, syncing with its owner first unless the read is eventual."""
         check_key(key)
         await self._sync_with_owners(key, reads, within)
-        return self._entry(key)
+        return self._lookup_local_entry(key)
 
     async def list(
         self, prefix: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
@@ -73,7 +73,7 @@ class GossipStore(StateStore):
         entries = (
             entry
             for owner, owned in self._entries.items()
-            if _prefix_overlaps_owner(prefix, owner)
+            if _prefix_overlaps_owner_keys(prefix, owner)
             for key, entry in owned.items()
             if key.startswith(prefix)
         )
@@ -96,7 +96,7 @@ class GossipStore(StateStore):
                 )
         await trio.lowlevel.checkpoint()
         for key, revision in expected:
-            entry = self._entry(key)
+            entry = self._lookup_local_entry(key)
             if revision != (None if entry is None else entry.revision):
                 return None
         self.exchange.replica.write(
@@ -109,30 +109,32 @@ class GossipStore(StateStore):
         )
         return self._revision
 
-    def watch(self, prefix: str, after: Revision) -> _Watch:
+    def watch(self, prefix: str, after: Revision) -> _GossipWatch:
         """Watch the gossiped keys under *prefix* for changes after revision *after*."""
-        return _Watch(self, prefix, after)
+        return _GossipWatch(self, prefix, after)
 
     async def changes(self, prefix: str, after: Revision) -> tuple[Sequence[Change], Revision]:
         """Wait for a revision after *after* and return the changes up to it, possibly none."""
         await trio.lowlevel.checkpoint()
         while after == self._revision:
             await self._watchers.park()
-        kept, behind = len(self._history), self._revision.number - after.number
-        if after.epoch != self._revision.epoch or not 0 < behind <= kept:
-            raise compacted_error(prefix, after)
-        commits = islice(self._history, kept - behind, None)
+        retained, behind = len(self._history), self._revision.number - after.number
+        if after.epoch != self._revision.epoch or not 0 < behind <= retained:
+            raise revision_compacted_error(prefix, after)
+        commits = islice(self._history, retained - behind, None)
         found = [change for commit in commits for change in commit if change.key.startswith(prefix)]
         return found, self._revision
 
-    def _entry(self, key: str) -> Entry | None:
-        return self._entries.get(owner_of(key), {}).get(key)
+    def _lookup_local_entry(self, key: str) -> Entry | None:
+        return self._entries.get(owner_of_gossip_key(key), {}).get(key)
 
     async def _sync_with_owners(self, prefix: str, reads: Reads, within: float) -> None:
         await trio.lowlevel.checkpoint()
         if reads == "eventual":
             return
-        owners = [id for id in self.exchange.refresh_peers() if _prefix_overlaps_owner(prefix, id)]
+        owners = [
+            id for id in self.exchange.refresh_peers() if _prefix_overlaps_owner_keys(prefix, id)
+        ]
         if failures := await self.exchange.sync_with(owners, within):
             owner, why = min(failures.items())
             raise StateUnavailableError(
@@ -141,26 +143,28 @@ class GossipStore(StateStore):
                 remedy="run `novacron nodes` to see which peers can reach that node",
             )
 
-    def _apply_changes(self, owner: str, changes: Changes) -> None:
+    def _apply_gossiped_changes(self, owner: str, changes: Changes) -> None:
         revision = self._revision = Revision(self._revision.epoch, self._revision.number + 1)
-        made = [Change(prefix_of(owner) + key, value, revision) for key, value in changes.items()]
+        applied = [
+            Change(prefix_of(owner) + key, value, revision) for key, value in changes.items()
+        ]
         entries = self._entries.setdefault(owner, {})
-        for key, value, _ in made:
+        for key, value, _ in applied:
             if value is None:
                 del entries[key]
             else:
                 entries[key] = Entry(key, value, revision)
         if not entries:
             del self._entries[owner]
-        self._history.append(made)
+        self._history.append(applied)
         self._watchers.unpark_all()
 
 
-def _prefix_overlaps_owner(prefix: str, owner: str) -> bool:
+def _prefix_overlaps_owner_keys(prefix: str, owner: str) -> bool:
     return prefix.startswith(prefix_of(owner)) or prefix_of(owner).startswith(prefix)
 
 
-class _Watch:
+class _GossipWatch:
     def __init__(self, store: GossipStore, prefix: str, after: Revision) -> None:
         self.position = after
         self._store = store

@@ -26,38 +26,38 @@ def decode(body: bytes) -> Message:
         digest, versions = found["digest"], found["versions"]
         if versions is not None:
             versions = {
-                _expect_type(str, id): _parse_version(*one)
+                _expect_type(str, id): _parse_gossip_version(*one)
                 for id, one in _expect_type(dict, versions).items()
             }
-        deltas = [_parse_delta(*delta[:5]) for delta in found["deltas"]]
+        deltas = [_parse_gossip_delta(*delta[:5]) for delta in found["deltas"]]
         return Message(None if digest is None else _expect_type(bytes, digest), versions, deltas)
     except (KeyError, TypeError, ValueError, msgpack.UnpackException) as exc:
         raise StateInvalidError("a peer sent an invalid gossip message", why=str(exc)) from exc
 
 
-def _parse_delta(owner: Any, version: Any, after: Any, collected: Any, rows: Any) -> Delta:
+def _parse_gossip_delta(owner: Any, version: Any, after: Any, collected: Any, rows: Any) -> Delta:
     read = [
         Row(
             _expect_type(str, key),
             None if value is None else _expect_type(bytes, value),
-            _parse_number(number),
+            _parse_unsigned_int(number),
         )
         for key, value, number, *_ in rows
     ]
     return Delta(
         _expect_type(str, owner),
-        _parse_version(*version),
-        _parse_number(after),
-        _parse_number(collected),
+        _parse_gossip_version(*version),
+        _parse_unsigned_int(after),
+        _parse_unsigned_int(collected),
         read,
     )
 
 
-def _parse_version(epoch: Any, number: Any) -> Revision:
-    return Revision(_parse_number(epoch), _parse_number(number))
+def _parse_gossip_version(epoch: Any, number: Any) -> Revision:
+    return Revision(_parse_unsigned_int(epoch), _parse_unsigned_int(number))
 
 
-def _parse_number(value: Any) -> int:
+def _parse_unsigned_int(value: Any) -> int:
     if not 0 <= _expect_type(int, value) < 1 << 62:
         raise ValueError("a number is out of range")
     return int(value)

@@ -48,7 +48,7 @@ class MemberState(Record):
     """Its node was removed from the cluster and is unreachable."""
 
     @property
-    def up(self) -> bool:
+    def is_up(self) -> bool:
         return self.down_seconds == 0 and not self.gone
 
 
@@ -73,14 +73,14 @@ def next_step(
     *even_seconds* is how long the number of voters has been even.
     """
     if not members:
-        return _plan_first_member(own, nodes, max_voters)
+        return _plan_first_etcd_member(own, nodes, max_voters)
     member_ids = {member.node for member in members}
     voters = [member for member in members if not member.learner]
     if not has_quorum(members):
-        return _no_step("cannot reach a quorum")
+        return _no_membership_change("cannot reach a quorum")
     eligible = [node.id for node in nodes if not node.why_not and not node.down_seconds]
     spare = [node for node in eligible if node not in member_ids]
-    removal = _plan_removal(own, voters, spare, members, even_seconds)
+    removal = _plan_member_removal(own, voters, spare, members, even_seconds)
     if removal is not None:
         return removal
     if len(voters) > max_voters:
@@ -93,34 +93,34 @@ def next_step(
     goal = _target_voter_count(len(reliable) + len(spare) + _count_learners_up(members), max_voters)
     for member in members:
         if member.learner:
-            return _plan_for_learner(member, len(voters), goal, spare)
+            return _plan_learner_promotion(member, len(voters), goal, spare)
     if len(voters) < goal and spare:
         return Step("add", spare[0], f"the cluster should have {goal} voters")
     if len(voters) % 2 == 0:
-        return _plan_odd_voter_count(own, voters, even_seconds)
+        return _plan_return_to_odd_voters(own, voters, even_seconds)
     if len(voters) == 1 and spare and max_voters > 1:
         return Step("add", spare[0], "the cluster state should have a replica on a second node")
-    return _no_step(_why_no_more_voters(nodes, member_ids, len(voters), max_voters))
+    return _no_membership_change(_why_no_more_voters(nodes, member_ids, len(voters), max_voters))
 
 
 def has_quorum(members: Sequence[MemberState]) -> bool:
     """Return whether a majority of the voters is up."""
-    voters = [member.up for member in members if not member.learner]
+    voters = [member.is_up for member in members if not member.learner]
     return 2 * sum(voters) > len(voters)
 
 
-def _plan_first_member(own: str, nodes: Sequence[Node], max_voters: int) -> Step:
+def _plan_first_etcd_member(own: str, nodes: Sequence[Node], max_voters: int) -> Step:
     if max_voters == 1:
-        return _no_step("dwcp.ass.voters is 1")
+        return _no_membership_change("dwcp.ass.voters is 1")
     for node in nodes:
         if node.id == own and node.why_not:
-            return _no_step(f"{node.name} cannot vote: {node.why_not}")
+            return _no_membership_change(f"{node.name} cannot vote: {node.why_not}")
     if any(node.id != own and not node.down_seconds and not node.why_not for node in nodes):
         return Step("found", own, "a second node can replicate the cluster state")
-    return _no_step(_why_no_more_voters(nodes, {own}, 1, 3))
+    return _no_membership_change(_why_no_more_voters(nodes, {own}, 1, 3))
 
 
-def _plan_removal(
+def _plan_member_removal(
     own: str,
     voters: Sequence[MemberState],
     spare: Sequence[str],
@@ -162,25 +162,31 @@ def _target_voter_count(eligible: int, max_voters: int) -> int:
 
 
 def _count_learners_up(members: Sequence[MemberState]) -> int:
-    return sum(member.learner and member.up for member in members)
+    return sum(member.learner and member.is_up for member in members)
 
 
-def _plan_for_learner(member: MemberState, voters: int, goal: int, spare: Sequence[str]) -> Step:
-    if not member.up:
-        return _no_step("the learner is unreachable")
+def _plan_learner_promotion(
+    member: MemberState, voters: int, goal: int, spare: Sequence[str]
+) -> Step:
+    if not member.is_up:
+        return _no_membership_change("the learner is unreachable")
     if not member.started:
         return Step("start", member.node, "the member was added but has not started")
     if voters >= goal:
-        return _no_step("")
+        return _no_membership_change("")
     # An even number is only transitional, so the following voter must already be available.
     if (voters + 1) % 2 == 0 and not spare:
-        return _no_step("waiting for another eligible node, to keep the number of voters odd")
+        return _no_membership_change(
+            "waiting for another eligible node, to keep the number of voters odd"
+        )
     return Step("promote", member.node, f"the cluster should have {goal} voters")
 
 
-def _plan_odd_voter_count(own: str, voters: Sequence[MemberState], even_seconds: float) -> Step:
+def _plan_return_to_odd_voters(
+    own: str, voters: Sequence[MemberState], even_seconds: float
+) -> Step:
     if even_seconds < MAX_EVEN_SECONDS:
-        return _no_step(f"{len(voters)} voters; waiting for one more")
+        return _no_membership_change(f"{len(voters)} voters; waiting for one more")
     why = f"{len(voters)} voters tolerate no more failures than one fewer"
     return Step("remove", _voter_to_remove(own, voters), why)
 
@@ -200,7 +206,7 @@ def _why_no_more_voters(
     return "; ".join(cannot)
 
 
-def _no_step(why: str) -> Step:
+def _no_membership_change(why: str) -> Step:
     return Step("none", "", why)
 
 
@@ -209,24 +215,26 @@ def describe_fault_tolerance(
 ) -> str:
     """Describe, for the operator, what losing a node would do to the quorum."""
 
-    def display_name(member: MemberState) -> str:
+    def member_display_name(member: MemberState) -> str:
         return names.get(member.node) or member.node[:8]
 
     voters = [member for member in members if not member.learner]
-    up = [member for member in voters if member.up]
+    up = [member for member in voters if member.is_up]
     spare = len(up) - (len(voters) // 2 + 1)
     if not voters:
         return "no node is known to have the cluster state"
     if spare < 0:
         return (
             f"no quorum: {len(up)} of {len(voters)} voters are up. Bring back one of "
-            + ", ".join(display_name(member) for member in voters if not member.up)
+            + ", ".join(member_display_name(member) for member in voters if not member.is_up)
             + "; if they are permanently lost: novacron cluster recover"
         )
     if len(voters) == 1:
         (only,) = voters
-        text = f"losing {display_name(only)} loses the quorum until it returns"
-        copies = [display_name(member) for member in members if member.learner and member.up]
+        text = f"losing {member_display_name(only)} loses the quorum until it returns"
+        copies = [
+            member_display_name(member) for member in members if member.learner and member.is_up
+        ]
         if copies:
             text += f"; {copies[0]} has a replica of the cluster state"
         elif non_members:

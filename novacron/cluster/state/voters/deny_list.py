@@ -28,7 +28,7 @@ REMEMBER_SECONDS: Final = 825 * 86400.0
 MAX_REMEMBERED_SERIALS: Final = 20_000
 
 
-class DenyList:
+class EtcdDenyList:
     """Maintains the CRL file in etcd's *directory*."""
 
     def __init__(self, directory: Path, data: DataDirectory, security: Security) -> None:
@@ -48,7 +48,7 @@ class DenyList:
         Blocks. Raises OSError.
         """
         with self._mutex:
-            owners = self._remember_serials(known) | self._read_ledger()
+            owners = self._remember_serials(known) | self._read_issued_serials()
             denied = {serial for serial, node in owners.items() if node not in allowed}
             denied |= self._security.certificates.revocations.current.entries.keys()
             if denied != self._written or not self.path.exists():
@@ -73,7 +73,7 @@ class DenyList:
             write_atomically(self._seen_path, json.dumps(rows).encode())
         return {serial: node for serial, (node, _) in self._seen.items()}
 
-    def _read_ledger(self) -> dict[str, str]:
+    def _read_issued_serials(self) -> dict[str, str]:
         stamp = documents.file_stamp(self._ledger.path)
         if stamp != self._ledger_stamp:
             self._ledger_stamp = stamp

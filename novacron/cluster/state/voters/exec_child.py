@@ -14,7 +14,7 @@ import sys
 PR_SET_PDEATHSIG = 1
 
 
-def main(parent_pid: int, argv: list[str]) -> None:
+def exec_with_parent_death_signal(parent_pid: int, argv: list[str]) -> None:
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.prctl(PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGTERM)) != 0:
         sys.exit(f"cannot set the parent-death signal: {os.strerror(ctypes.get_errno())}")
@@ -30,4 +30,4 @@ def main(parent_pid: int, argv: list[str]) -> None:
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]), sys.argv[2:])
+    exec_with_parent_death_signal(int(sys.argv[1]), sys.argv[2:])

@@ -34,7 +34,7 @@ def exit_reason(output: str) -> str:
     """
     fatal, plain, errors = "", "", ""
     for line in filter(None, map(str.strip, output.splitlines())):
-        record = _parse_log_line(line)
+        record = _parse_json_log_line(line)
         if record is None:
             # A line of JSON may have lost its beginning.
             if not plain and not line.endswith("}"):
@@ -48,7 +48,7 @@ def exit_reason(output: str) -> str:
     return " ".join((fatal or plain or errors).split())[:MAX_REASON_CHARACTERS]
 
 
-def _parse_log_line(line: str) -> dict[str, Any] | None:
+def _parse_json_log_line(line: str) -> dict[str, Any] | None:
     try:
         record = json.loads(line)
     except ValueError:

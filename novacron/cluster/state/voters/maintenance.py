@@ -10,7 +10,7 @@ import trio
 
 from novacron.cluster.state.errors import StateCompactedError
 from novacron.cluster.state.etcd.member import Member, MemberStatus
-from novacron.cluster.state.voters.process import Voter
+from novacron.cluster.state.voters.process import EtcdProcess
 
 logger = logging.getLogger("novacron.state")
 
@@ -18,7 +18,7 @@ RESTART_STAGGER_SECONDS: Final = 6.0
 """Long enough for a member to restart and catch up."""
 
 
-async def run_maintenance(voter: Voter, status: MemberStatus) -> None:
+async def run_maintenance(voter: EtcdProcess, status: MemberStatus) -> None:
     """Reclaim the local etcd's space and rotate its log, if needed. Raises StateError."""
     voter.mark_started()
     if not status.learner:
@@ -26,7 +26,7 @@ async def run_maintenance(voter: Voter, status: MemberStatus) -> None:
     await trio.to_thread.run_sync(voter.trim_log)
 
 
-async def restart_if_outdated(voter: Voter, position: int) -> None:
+async def restart_if_outdated(voter: EtcdProcess, position: int) -> None:
     """Restart etcd if its CA bundle or proxy changed, staggered by the voter's *position*.
 
     Does not query etcd, which cannot respond while it distrusts the new CA.
@@ -40,11 +40,11 @@ async def restart_if_outdated(voter: Voter, position: int) -> None:
 
 async def reclaim_space(member: Member, status: MemberStatus) -> None:
     """Compact and defragment etcd after a NOSPACE alarm, so that it accepts writes again."""
-    for alarm in await member.alarms():
+    for alarm in await member.list_etcd_alarms():
         if alarm.kind == "NOSPACE" and alarm.member == status.id:
             logger.warning("etcd is out of space; compacting and defragmenting")
             # Watchers of older revisions will list again.
             with contextlib.suppress(StateCompactedError):
                 await member.compact(status.revision)
             await member.defragment()
-            await member.disarm_alarm(alarm)
+            await member.disarm_etcd_alarm(alarm)

@@ -24,8 +24,8 @@ import trio
 from novacron.cluster.state.errors import StateError, VoterError
 from novacron.cluster.state.etcd.connection import Address
 from novacron.cluster.state.etcd.member import Member
-from novacron.cluster.state.messages import Seating
-from novacron.cluster.state.voters.deny_list import DenyList
+from novacron.cluster.state.messages import MemberConfig
+from novacron.cluster.state.voters.deny_list import EtcdDenyList
 from novacron.cluster.state.voters.exit_reason import describe_exit
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory, write_durably
@@ -69,7 +69,7 @@ class TlsFiles(Record):
     proxy: Proxy | None
 
 
-class Voter:
+class EtcdProcess:
     """Supervises the local etcd. *update_deny_list* runs in a thread before each start."""
 
     def __init__(
@@ -80,7 +80,7 @@ class Voter:
         update_deny_list: Callable[[], None],
     ) -> None:
         self.directory = directory = data.state / "etcd"
-        self.deny_list = DenyList(directory, data, security)
+        self.deny_list = EtcdDenyList(directory, data, security)
         self.proxy: Proxy | None = None
         """Takes effect at the next start."""
         self._update_deny_list = update_deny_list
@@ -100,10 +100,10 @@ class Voter:
         self._started_at = 0.0
 
     @property
-    def member_config(self) -> Seating | None:
+    def member_config(self) -> MemberConfig | None:
         """This node's etcd member settings, or None if it is not a member. Blocks briefly."""
         try:
-            return Seating._read(json.loads(self._config_path.read_bytes()))
+            return MemberConfig._read(json.loads(self._config_path.read_bytes()))
         except FileNotFoundError:
             return None
         except (OSError, ValueError, TypeError) as exc:
@@ -122,7 +122,7 @@ class Voter:
     @property
     def has_lost_data(self) -> bool:
         """Whether etcd's data is gone; restarting empty would lose acknowledged writes."""
-        return self._started_marker.exists() and not self.has_data
+        return self._started_marker_path.exists() and not self.has_data
 
     @property
     def has_data(self) -> bool:
@@ -134,13 +134,13 @@ class Voter:
 
     def mark_started(self) -> None:
         """Record that etcd has served, so that its data must exist from now on. Blocks briefly."""
-        if not self._started_marker.exists():
-            self._started_marker.touch()
+        if not self._started_marker_path.exists():
+            self._started_marker_path.touch()
 
-    async def init_member(self, seating: Seating) -> None:
+    async def init_member(self, config: MemberConfig) -> None:
         """Stop etcd, delete its data and configure it as a new member."""
         await self.stop()
-        await trio.to_thread.run_sync(self._reset_directory, seating)
+        await trio.to_thread.run_sync(self._recreate_member_directory, config)
 
     async def remove_member(self) -> None:
         """Stop etcd and delete its data. Idempotent."""
@@ -196,28 +196,28 @@ class Voter:
         self._woken.set()
         with trio.CancelScope(shield=True):
             with trio.move_on_after(STOP_TIMEOUT_SECONDS):
-                self._signal(signal.SIGTERM)
+                self._send_signal(signal.SIGTERM)
                 await self._ended.wait()
                 return
-            self._signal(signal.SIGKILL)
+            self._send_signal(signal.SIGKILL)
             await self._ended.wait()
 
-    async def save_config(self, seating: Seating) -> None:
+    async def save_config(self, config: MemberConfig) -> None:
         """Save the member settings for etcd's next start, keeping its data."""
-        await trio.to_thread.run_sync(self._write_config, seating)
+        await trio.to_thread.run_sync(self._write_member_config, config)
 
     def restart(self) -> None:
         """Restart etcd so that it picks up changed files."""
         self._restart_requested = self.running
         self._woken.set()
-        self._signal(signal.SIGTERM)
+        self._send_signal(signal.SIGTERM)
 
     async def wait_started(self) -> None:
         """Wait until the local etcd responds; raise VoterError on a timeout."""
         with trio.move_on_after(START_TIMEOUT_SECONDS):
             while True:
                 with contextlib.suppress(StateError):
-                    if (await self.member.get_status()).id:
+                    if (await self.member.get_etcd_status()).id:
                         return
                 await trio.sleep(0.02)
         raise VoterError(
@@ -255,21 +255,21 @@ class Voter:
                 os.truncate(self._log, 0)
 
     @property
-    def _started_marker(self) -> Path:
+    def _started_marker_path(self) -> Path:
         return self.directory / "begun"
 
     @property
     def _config_path(self) -> Path:
         return self.directory / "member.json"
 
-    def _reset_directory(self, seating: Seating) -> None:
+    def _recreate_member_directory(self, config: MemberConfig) -> None:
         shutil.rmtree(self.directory, ignore_errors=True)
         make_directory(self.directory.parent)
         make_directory(self.directory)
-        self._write_config(seating)
+        self._write_member_config(config)
 
-    def _write_config(self, seating: Seating) -> None:
-        write_durably(self._config_path, json.dumps(seating._asdict()).encode())
+    def _write_member_config(self, config: MemberConfig) -> None:
+        write_durably(self._config_path, json.dumps(config._asdict()).encode())
 
     def _discard_data(self) -> None:
         """Delete etcd's data, so that the leader replaces this member."""
@@ -282,8 +282,8 @@ class Voter:
 
         The kernel terminates etcd when this thread ends, and so however the node ends.
         """
-        seating = self.member_config
-        if seating is None:
+        config = self.member_config
+        if config is None:
             return "this node is no longer an etcd member"
         if self.has_lost_data:
             raise VoterError(
@@ -305,7 +305,7 @@ class Voter:
             authorities += files.proxy.authority
         (self.directory / "ca.pem").write_bytes(authorities)
         self._update_deny_list()
-        argv = [os.path.abspath(program), *self._arguments(seating, files)]
+        argv = [os.path.abspath(program), *self._command_line_flags(config, files)]
         if alone:
             argv.append("--force-new-cluster")
         argv = with_parent_death_signal(argv)
@@ -329,16 +329,16 @@ class Voter:
             self._pid = None
         return describe_exit(status, self._log, log_offset)
 
-    def _arguments(self, seating: Seating, files: TlsFiles) -> list[str]:
+    def _command_line_flags(self, config: MemberConfig, files: TlsFiles) -> list[str]:
         found = {
             "name": self._node_id,
             "data-dir": "data",
             "listen-client-urls": f"unix://{_SOCKET}",
             "advertise-client-urls": f"unix://{_SOCKET}",
-            "listen-peer-urls": seating.url,
-            "initial-advertise-peer-urls": seating.url,
-            "initial-cluster": seating.cluster,
-            "initial-cluster-state": "new" if seating.new else "existing",
+            "listen-peer-urls": config.url,
+            "initial-advertise-peer-urls": config.url,
+            "initial-cluster": config.cluster,
+            "initial-cluster-state": "new" if config.new else "existing",
             "peer-cert-file": files.certificate,
             "peer-key-file": files.private_key,
             "peer-trusted-ca-file": "ca.pem",
@@ -363,7 +363,7 @@ class Voter:
             self.proxy,
         )
 
-    def _signal(self, number: int) -> None:
+    def _send_signal(self, number: int) -> None:
         # The waiting thread has not returned, so the PID has not been reused.
         if self._pid is not None:
             with contextlib.suppress(ProcessLookupError):

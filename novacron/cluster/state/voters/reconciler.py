@@ -17,7 +17,14 @@ from novacron.address import host_of
 from novacron.cluster.state.errors import VoterRefusedError
 from novacron.cluster.state.etcd.member import Member
 from novacron.cluster.state.etcd.member import MemberInfo as EtcdSeat
-from novacron.cluster.state.messages import SEAT, About, Seating, pack, raise_for_error, unpack
+from novacron.cluster.state.messages import (
+    ASSIGN_MEMBER_METHOD,
+    MemberConfig,
+    VoterReport,
+    encode_message_body,
+    raise_for_error,
+    unpack,
+)
 from novacron.cluster.state.store import StateStore
 from novacron.cluster.state.voter_list import VoterList
 from novacron.cluster.state.voters.core import (
@@ -63,7 +70,7 @@ class LocalEtcd(Protocol):
     def hosts_cluster_file(self) -> bool:
         """Whether this node's file holds the cluster's state rather than a standalone one."""
 
-    def status_report(self) -> About:
+    def status_report(self) -> VoterReport:
         """Return this node's report on its etcd member and its ability to vote."""
 
     async def admit_learner(self, node_id: str) -> None:
@@ -122,7 +129,7 @@ class MembershipReconciler:
             if not self._local.is_etcd_running:
                 self.is_leader = False
                 return False
-            status = await member.get_status()
+            status = await member.get_etcd_status()
             self.is_leader = status.leader != 0 and status.leader == status.id
             if not self.is_leader:
                 self._last_seen.clear()
@@ -134,12 +141,12 @@ class MembershipReconciler:
         else:
             self.is_leader = True
         reports = await self._collect_reports(rows)
-        members = [self._member_state(row, reports) for row in rows]
+        members = [self._member_state_from_reports(row, reports) for row in rows]
         if member is not None:
             await self._publish_voter_list(members)
         step = next_step(
             self._own,
-            self._node_states(reports),
+            self._node_states_from_reports(reports),
             members,
             max_voters=self._max_voters,
             even_seconds=self._seconds_with_even_voters(members),
@@ -147,99 +154,112 @@ class MembershipReconciler:
         if step[:2] != self.last_step[:2] and step.kind != "none":
             logger.info("etcd membership change: %s %s: %s", step.kind, step.node, step.why)
         self.last_step = step
-        self.pending_change = self._describe_step(step)
+        self.pending_change = self._describe_membership_step(step)
         if step.kind == "none":
             return False
         try:
-            await self._execute_step(step, member, rows, reports)
+            await self._apply_membership_step(step, member, rows, reports)
         except VoterRefusedError as exc:
             # The learner is behind or the last change is too recent; etcd accepts it shortly.
-            self.pending_change = f"{self._describe_step(step)}; deferred by etcd: {exc.why}"
+            self.pending_change = (
+                f"{self._describe_membership_step(step)}; deferred by etcd: {exc.why}"
+            )
             await trio.sleep(RETRY_SECONDS)
         return True
 
-    def _describe_step(self, step: Step) -> str:
+    def _describe_membership_step(self, step: Step) -> str:
         if step.kind == "none":
             return step.why
         name = self._network.members.name_of(step.node)
         return f"{_STEP_DESCRIPTIONS[step.kind].format(name)}: {step.why}"
 
-    async def _collect_reports(self, rows: list[EtcdSeat]) -> dict[str, About]:
+    async def _collect_reports(self, rows: list[EtcdSeat]) -> dict[str, VoterReport]:
         """Fetch status reports from the members and some candidate nodes."""
         reports = {self._own: self._local.status_report()}
         member_nodes = [row.name for row in rows if row.name]
         others = [row["node_id"] for row in self._network.nodes()[1:]]
         spare = [node for node in others if node not in member_nodes][:MAX_CANDIDATES]
 
-        async def query_node(node: str) -> None:
+        async def fetch_voter_report(node: str) -> None:
             if self._network.session(node) is None:
                 try:
                     with trio.move_on_after(1.0):
                         await self._network.reach(node)
                 except NovaCronError:
                     return
-            about = await self._voter_list.fetch_report(node)
-            if about is not None:
-                reports[node] = about
+            report = await self._voter_list.fetch_report(node)
+            if report is not None:
+                reports[node] = report
 
         async with trio.open_nursery() as nursery:
             for node in {*member_nodes, *spare} - {self._own}:
-                nursery.start_soon(query_node, node)
+                nursery.start_soon(fetch_voter_report, node)
         now = trio.current_time()
         # A node that has joined again is no longer expelled.
         self.expelled -= reports.keys()
-        for node, about in reports.items():
+        for node, report in reports.items():
             self._last_seen[node] = now
-            if about.state == "serves":
+            if report.state == "serves":
                 self._last_seen[f"{node}/etcd"] = now
         return reports
 
-    def _down_seconds(self, name: str) -> float:
+    def _seconds_since_last_seen(self, name: str) -> float:
         now = trio.current_time()
         return now - self._last_seen.setdefault(name, now - 0.001)
 
-    def _node_states(self, reports: dict[str, About]) -> list[Node]:
+    def _node_states_from_reports(self, reports: dict[str, VoterReport]) -> list[Node]:
         newest = max(
-            (_parse_minor_version(about.version) for about in reports.values()), default=(0, 0)
+            (_parse_major_minor_version(report.version) for report in reports.values()),
+            default=(0, 0),
         )
         found = []
         for row in self._network.nodes():
             node, name = row["node_id"], row["name"] or row["node_id"][:8]
-            about = reports.get(node)
-            if about is None:
-                found.append(Node(node, name, self._down_seconds(node), "the node is unreachable"))
+            report = reports.get(node)
+            if report is None:
+                found.append(
+                    Node(node, name, self._seconds_since_last_seen(node), "the node is unreachable")
+                )
                 continue
-            why = about.why_not
-            if not why and _parse_minor_version(about.version) < newest:
-                why = f"etcd {about.version} is older than on the other nodes"
+            why = report.why_not
+            if not why and _parse_major_minor_version(report.version) < newest:
+                why = f"etcd {report.version} is older than on the other nodes"
             found.append(Node(node, name, 0.0, why))
         return found
 
-    def _member_state(self, row: EtcdSeat, reports: dict[str, About]) -> MemberState:
+    def _member_state_from_reports(
+        self, row: EtcdSeat, reports: dict[str, VoterReport]
+    ) -> MemberState:
         node = row.name or next(
-            (node for node, about in reports.items() if about.url == row.peer_url), ""
+            (node for node, report in reports.items() if report.url == row.peer_url), ""
         )
-        about = reports.get(node)
-        started = about is not None and about.member == row.id
-        gone = node in self.expelled or (about is not None and bool(row.name) and not started)
+        report = reports.get(node)
+        started = report is not None and report.member == row.id
+        gone = node in self.expelled or (report is not None and bool(row.name) and not started)
         if node == self._own:
-            away, started, gone = 0.0, True, False
+            down_seconds, started, gone = 0.0, True, False
         elif row.learner:
             # A learner does not serve until it has caught up, which it does by itself.
-            away = 0.0 if about is not None else self._down_seconds(node)
+            down_seconds = 0.0 if report is not None else self._seconds_since_last_seen(node)
         else:
-            away = 0.0 if about and about.state == "serves" else self._down_seconds(f"{node}/etcd")
+            down_seconds = (
+                0.0
+                if report and report.state == "serves"
+                else self._seconds_since_last_seen(f"{node}/etcd")
+            )
         removed = (
-            about is None
+            report is None
             and node in self._network.members.removed
             # Any peer can claim a removal, and must not gain a vote by that.
             and (
-                away >= REPLACE_AFTER_SECONDS
+                down_seconds >= REPLACE_AFTER_SECONDS
                 or self._is_removal_confirmed(node)
                 or self._is_address_reused(row)
             )
         )
-        return MemberState(node, row.learner, started or bool(row.name), away, gone, removed)
+        return MemberState(
+            node, row.learner, started or bool(row.name), down_seconds, gone, removed
+        )
 
     def _is_address_reused(self, row: EtcdSeat) -> bool:
         """Return whether another node connects from the member's IP, as after a reinstall."""
@@ -250,7 +270,7 @@ class MembershipReconciler:
         )
 
     def _seconds_with_even_voters(self, members: list[MemberState]) -> float:
-        voters = sum(not seat.learner for seat in members)
+        voters = sum(not member.learner for member in members)
         now = trio.current_time()
         if voters % 2 or not voters:
             self._even_since = now
@@ -258,8 +278,12 @@ class MembershipReconciler:
 
     async def _publish_voter_list(self, members: list[MemberState]) -> None:
         """Store the voter list if it has changed, and announce it to all nodes."""
-        nodes = tuple(sorted(seat.node for seat in members if seat.started and not seat.learner))
-        copies = tuple(sorted(seat.node for seat in members if seat.started and seat.learner))
+        nodes = tuple(
+            sorted(member.node for member in members if member.started and not member.learner)
+        )
+        copies = tuple(
+            sorted(member.node for member in members if member.started and member.learner)
+        )
         value = json.dumps([nodes, copies]).encode()
         entry = await self._store.get(VOTER_LIST_KEY)
         if entry is not None and entry.value == value:
@@ -268,8 +292,12 @@ class MembershipReconciler:
             revision = await self._store.put(VOTER_LIST_KEY, value)
         await self._voter_list.announce(revision, nodes, copies)
 
-    async def _execute_step(
-        self, step: Step, member: Member | None, rows: list[EtcdSeat], reports: dict[str, About]
+    async def _apply_membership_step(
+        self,
+        step: Step,
+        member: Member | None,
+        rows: list[EtcdSeat],
+        reports: dict[str, VoterReport],
     ) -> None:
         if step.kind == "found":
             await self._local.migrate_to_etcd()
@@ -281,11 +309,15 @@ class MembershipReconciler:
             cluster = ",".join(f"{row.name or step.node}={row.peer_url}" for row in rows)
             (row,) = (row for row in rows if not row.name)
             await self._local.admit_learner(step.node)
-            await self._send_member_request(
-                step.node, Seating(row.peer_url, cluster, False, row.id)
+            await self._ask_node_to_start_or_leave(
+                step.node, MemberConfig(row.peer_url, cluster, False, row.id)
             )
         else:
-            row = next(row for row in rows if self._member_state(row, reports).node == step.node)
+            row = next(
+                row
+                for row in rows
+                if self._member_state_from_reports(row, reports).node == step.node
+            )
             if step.kind == "promote":
                 await member.promote(row.id)
             else:
@@ -294,19 +326,23 @@ class MembershipReconciler:
                     # Dialling a dead node would delay its successor; it finds out if it returns.
                     return
                 try:
-                    await self._send_member_request(step.node, None)
+                    await self._ask_node_to_start_or_leave(step.node, None)
                 except NovaCronError as exc:
                     # The node learns it from the voter list instead.
                     logger.info(
                         "cannot notify node %s of its removal from etcd: %s", step.node, exc
                     )
 
-    async def _send_member_request(self, node: str, seating: Seating | None) -> None:
+    async def _ask_node_to_start_or_leave(self, node: str, config: MemberConfig | None) -> None:
         session = self._network.session(node) or await self._network.reach(node)
-        body = pack({"seating": None if seating is None else seating._asdict()})
-        raise_for_error(unpack(await session.request(SEAT, body, within=REQUEST_TIMEOUT_SECONDS)))
+        body = encode_message_body({"seating": None if config is None else config._asdict()})
+        raise_for_error(
+            unpack(
+                await session.request(ASSIGN_MEMBER_METHOD, body, within=REQUEST_TIMEOUT_SECONDS)
+            )
+        )
 
 
-def _parse_minor_version(version: str) -> tuple[int, int]:
+def _parse_major_minor_version(version: str) -> tuple[int, int]:
     parts = [int(part) for part in version.split(".")[:2] if part.isdecimal()]
     return (parts[0], parts[1]) if len(parts) == 2 else (0, 0)

@@ -14,34 +14,34 @@ from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.engine import next_epoch
 from novacron.cluster.state.errors import StateError, VoterRefusedError
 from novacron.cluster.state.etcd.engine import EtcdEngine, read_member_data, set_epoch
-from novacron.cluster.state.messages import Keepers
+from novacron.cluster.state.messages import VoterSet
 from novacron.cluster.state.mode import PROBE_KEY
 from novacron.cluster.state.succession import recovered_list
 
 if TYPE_CHECKING:
-    from novacron.cluster.state.service import Service
+    from novacron.cluster.state.service import ClusterStateService
 
 logger = logging.getLogger("novacron.state")
 
 STATUS_TIMEOUT_SECONDS: Final = 3.0
 
 
-async def recover(service: Service, *, others_stay_off: bool) -> None:
+async def recover(service: ClusterStateService, *, others_stay_off: bool) -> None:
     """Make this node the only voter; the others then rejoin as they would a new cluster.
 
     Raises:
       VoterRefusedError: recovery is unsafe or unnecessary.
       VoterError: etcd does not start.
     """
-    keepers = service.voter_list.current
-    if keepers is None or keepers.engine != "etcd" or service.voter.member_config is None:
+    voter_set = service.voter_list.current
+    if voter_set is None or voter_set.engine != "etcd" or service.voter.member_config is None:
         raise VoterRefusedError(
             "cannot recover the cluster on this node",
             why="it has no copy of the cluster state",
             remedy="run this on a node that `novacron cluster status` lists as voter or copy; if no node has the state, add --start-over",
         )
-    others = [node for node in (*keepers.nodes, *keepers.copies) if node != service.node_id]
-    await _check_voters_down(service, [node for node in others if node in keepers.nodes])
+    others = [node for node in (*voter_set.nodes, *voter_set.copies) if node != service.node_id]
+    await _refuse_if_voters_running(service, [node for node in others if node in voter_set.nodes])
     if not others_stay_off:
         names = ", ".join(service.display_name(node) for node in others)
         raise VoterRefusedError(
@@ -50,17 +50,17 @@ async def recover(service: Service, *, others_stay_off: bool) -> None:
             remedy="make sure that they are off, then add --others-stay-off",
         )
     logger.warning("recovering the cluster from this node's copy of the state")
-    if service.node_id in keepers.nodes:
+    if service.node_id in voter_set.nodes:
         # As the new leader it would publish a list that does not replace the old state.
         async with service.reconciler_paused():
-            await _force_new_cluster(service, keepers)
+            await _force_new_cluster(service, voter_set)
     else:
-        await _recover_from_learner(service, keepers)
+        await _recover_from_learner(service, voter_set)
 
 
-async def _check_voters_down(service: Service, voters: list[str]) -> None:
-    for node, about in (await service.voter_list.collect_reports(voters)).items():
-        if about.state != "down":
+async def _refuse_if_voters_running(service: ClusterStateService, voters: list[str]) -> None:
+    for node, report in (await service.voter_list.collect_reports(voters)).items():
+        if report.state != "down":
             raise VoterRefusedError(
                 "refusing to recover the cluster",
                 why=f"the voter on {service.display_name(node)} is still running",
@@ -68,22 +68,22 @@ async def _check_voters_down(service: Service, voters: list[str]) -> None:
             )
 
 
-async def _force_new_cluster(service: Service, keepers: Keepers) -> None:
+async def _force_new_cluster(service: ClusterStateService, voter_set: VoterSet) -> None:
     """Restart etcd as a one-member cluster from its own data, in a new epoch."""
     voter = service.voter
     await service.restart_voter(alone=True)
     _, stored = await EtcdEngine(voter.member).get(PROBE_KEY, eventual=True)
-    epoch = next_epoch(max(keepers.epoch, keepers.origin, stored.epoch))
+    epoch = next_epoch(max(voter_set.epoch, voter_set.origin, stored.epoch))
     await set_epoch(voter.member, epoch)
     await service.voter_list.adopt(recovered_list(epoch, "etcd", service.node_id))
     await service.restart_voter(alone=False)
 
 
-async def _recover_from_learner(service: Service, keepers: Keepers) -> None:
+async def _recover_from_learner(service: ClusterStateService, voter_set: VoterSet) -> None:
     """Copy a learner's data into a new local state file, since a learner cannot lead."""
     try:
         with trio.fail_after(STATUS_TIMEOUT_SECONDS):
-            await service.voter.member.get_status()
+            await service.voter.member.get_etcd_status()
     except (StateError, trio.TooSlowError):
         raise VoterRefusedError(
             "cannot recover the cluster on this node",
@@ -93,6 +93,6 @@ async def _recover_from_learner(service: Service, keepers: Keepers) -> None:
     entries = await read_member_data(service.voter.member)
     embedded = EmbeddedState(service.state_file, service.directory)
     await embedded.open()
-    epoch = next_epoch(max(keepers.epoch, keepers.origin))
+    epoch = next_epoch(max(voter_set.epoch, voter_set.origin))
     await embedded.reset(epoch, entries)
     await service.adopt_file(embedded, recovered_list(epoch, "embedded", service.node_id))

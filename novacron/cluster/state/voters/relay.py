@@ -37,7 +37,7 @@ CONNECT_SECONDS: Final = 10.0
 _CONNECTION_ERRORS: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 
-class Relay:
+class EtcdRelay:
     """An HTTPS proxy for the local etcd. Only the node's user may be able to read *directory*."""
 
     def __init__(self, security: Security, node_id: str, directory: Path) -> None:
@@ -46,7 +46,7 @@ class Relay:
         self._security = security
         self._node_id = node_id
         self._directory = directory
-        self._key = inspection.new_key()
+        self._key = inspection.generate_p256_key()
         self.authority = self._issue_certificate(self._key, None)
         """PEM, for etcd to trust."""
         self._contexts: dict[tuple[str, str], tuple[ssl.SSLContext, ssl.SSLContext]] = {}
@@ -57,19 +57,19 @@ class Relay:
         """Serve until cancelled, reporting the proxy's URL through *task_status*."""
         listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
         task_status.started(f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}")
-        await trio.serve_listeners(self._serve, listeners)
+        await trio.serve_listeners(self._accept_within_limit, listeners)
 
-    async def _serve(self, stream: trio.SocketStream) -> None:
+    async def _accept_within_limit(self, stream: trio.SocketStream) -> None:
         self._connections += 1
         try:
             if self._connections <= MAX_CONNECTIONS:
-                await self._relay(stream)
+                await self._forward_to_member(stream)
         except (*_CONNECTION_ERRORS, trio.TooSlowError, NovaCronError, ValueError) as exc:
             logger.debug("cannot relay an etcd connection: %r", exc)
         finally:
             self._connections -= 1
 
-    async def _relay(self, stream: trio.SocketStream) -> None:
+    async def _forward_to_member(self, stream: trio.SocketStream) -> None:
         with trio.fail_after(CONNECT_SECONDS):
             target = await _read_target(stream)
             if target not in self.routes:
@@ -89,8 +89,8 @@ class Relay:
                 return
             member = trio.SSLStream(connection, client, server_hostname=host, https_compatible=True)
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_copy_stream, local, member, nursery.cancel_scope)
-                nursery.start_soon(_copy_stream, member, local, nursery.cancel_scope)
+                nursery.start_soon(_copy_stream_until_closed, local, member, nursery.cancel_scope)
+                nursery.start_soon(_copy_stream_until_closed, member, local, nursery.cancel_scope)
 
     async def _tls_contexts(self, host: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         """Return the cached TLS contexts for the local etcd and for the remote member."""
@@ -105,12 +105,12 @@ class Relay:
 
     def _server_context(self, host: str) -> ssl.SSLContext:
         """Build a TLS server context that stands in for the member at *host*. Blocks."""
-        key = inspection.new_key()
+        key = inspection.generate_p256_key()
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_REQUIRED
         context.load_verify_locations(self._security.certificates.material.authority)
         with tempfile.NamedTemporaryFile(dir=self._directory) as file:
-            file.write(inspection.private_bytes(key) + self._issue_certificate(key, host))
+            file.write(inspection.serialize_private_key(key) + self._issue_certificate(key, host))
             file.flush()
             context.load_cert_chain(file.name)
         return context
@@ -120,8 +120,8 @@ class Relay:
         now = datetime.now(UTC)
         builder = (
             x509.CertificateBuilder()
-            .issuer_name(_x509_name("NovaCron etcd relay"))
-            .subject_name(_x509_name(host or "NovaCron etcd relay"))
+            .issuer_name(_x509_common_name("NovaCron etcd relay"))
+            .subject_name(_x509_common_name(host or "NovaCron etcd relay"))
             .public_key(key.public_key())
             .serial_number(x509.random_serial_number())
             .not_valid_before(now - timedelta(days=1))
@@ -144,7 +144,7 @@ def member_context(security: Security) -> ssl.SSLContext:
     return context
 
 
-def _x509_name(text: str) -> x509.Name:
+def _x509_common_name(text: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, text)])
 
 
@@ -162,7 +162,7 @@ async def _read_target(stream: trio.SocketStream) -> str:
     return target
 
 
-async def _copy_stream(
+async def _copy_stream_until_closed(
     source: trio.abc.Stream, target: trio.abc.Stream, both: trio.CancelScope
 ) -> None:
     with contextlib.suppress(*_CONNECTION_ERRORS):

@@ -44,7 +44,7 @@ class AddressBook:
                 if isinstance(node, str) and isinstance(address, str)
             }
 
-    def find(self, node_id: str) -> str | None:
+    def address_of(self, node_id: str) -> str | None:
         return self._addresses.get(node_id)
 
     def record(self, node_id: str, address: str) -> bool:

@@ -22,7 +22,7 @@ PERMITTED_TTL_SECONDS: Final = 60.0
 """How long the permitted algorithms are cached; modules and sysctls can change."""
 
 
-class Choice(Record):
+class CongestionChoice(Record):
     wanted: str
     got: str
     why: str
@@ -31,7 +31,7 @@ class Choice(Record):
     """The class of its path."""
 
 
-class Congestion:
+class CongestionControl:
     """Sets congestion control on data sockets and records the last choice for ``status``.
 
     Without the C extension, connections keep the kernel default.
@@ -58,7 +58,7 @@ class Congestion:
         self._permitted: frozenset[str] = frozenset()
         self._permitted_until = float("-inf")
         self._warned = ""
-        self.last: Choice | None = None
+        self.last: CongestionChoice | None = None
 
     def rate(self, peer: str) -> int:
         """Return the recent delivery rate to *peer* in bytes per second, or 0 if unknown."""
@@ -67,35 +67,37 @@ class Congestion:
 
     def classify(self, peer: str, host: str) -> PathClass:
         """Classify the path to *peer* (a node id, or empty) at address *host*."""
-        return algorithms.choose_for_path(self._path(peer), is_loopback(host), self._policy(peer))
+        return algorithms.choose_for_path(
+            self._path(peer), is_loopback(host), self._algorithm_policy(peer)
+        )
 
-    def apply(self, fd: int, host: str, peer: str = "") -> Choice:
+    def apply(self, fd: int, host: str, peer: str = "") -> CongestionChoice:
         """Set a socket's congestion control before ``connect``; on failure, keep the default."""
         path = self.classify(peer, host)
-        return self._record_choice(self._set_algorithm(fd, path.congestion, path))
+        return self._record_chosen_algorithm(self._set_algorithm(fd, path.congestion, path))
 
-    def confirm(self, fd: int, choice: Choice, peer: str) -> Choice:
+    def confirm(self, fd: int, choice: CongestionChoice, peer: str) -> CongestionChoice:
         """Switch a newly connected socket away from DCTCP if the connection is unfit for it."""
         if not choice.got.startswith(DCTCP):
             return choice
-        wanted, why = self._check_dctcp(fd, peer)
+        wanted, why = self._dctcp_or_fallback(fd, peer)
         if not why:
             return choice
         path = PathClass(choice.path, wanted, why)
-        return self._record_choice(
+        return self._record_chosen_algorithm(
             self._set_algorithm(fd, wanted, path)._replace(wanted=choice.wanted, why=why)
         )
 
-    def accept(self, fd: int, host: str, peer: str, requested: str) -> Choice:
+    def accept(self, fd: int, host: str, peer: str, requested: str) -> CongestionChoice:
         """Set an accepted socket's congestion control, given the peer's (empty if unknown)."""
         path = self.classify(peer, host)
         wanted, why = self.negotiate(requested, peer, host)
         got = wanted
         if wanted == DCTCP:
-            got, unfit = self._check_dctcp(fd, peer)
+            got, unfit = self._dctcp_or_fallback(fd, peer)
             why = unfit or why
         choice = self._set_algorithm(fd, got, path)
-        return self._record_choice(
+        return self._record_chosen_algorithm(
             choice._replace(
                 wanted=requested if requested in CHOICES else wanted, why=choice.why or why
             )
@@ -105,7 +107,7 @@ class Congestion:
         """Return the algorithm for accepted connections, and why it is not the requested one."""
         short = algorithms.is_short_and_clean(self._path(peer))
         return algorithms.choose_for_accepted(
-            requested, self.classify(peer, host), short, self._policy(peer)
+            requested, self.classify(peer, host), short, self._algorithm_policy(peer)
         )
 
     def prepare_listener(self, fd: int) -> str:
@@ -113,14 +115,14 @@ class Congestion:
 
         The kernel negotiates ECN with DCTCP clients only if the listener uses DCTCP too.
         """
-        policy = self._policy("")
+        policy = self._algorithm_policy("")
         if policy.setting != "auto" or not policy.dctcp:
             return "dwcp.acp.dctcp is off" if policy.setting == "auto" else ""
         if DCTCP not in policy.permitted:
             return "this process may not use dctcp"
         return self._set_algorithm(fd, DCTCP, PathClass("", DCTCP, "")).why
 
-    def _check_dctcp(self, fd: int, peer: str) -> tuple[str, str]:
+    def _dctcp_or_fallback(self, fd: int, peer: str) -> tuple[str, str]:
         try:
             found = tcp.info(fd)
         except NativeError as exc:
@@ -128,16 +130,16 @@ class Congestion:
         rtt = found.min_rtt_us if found.rtt_us else 0
         measured = bool(algorithms.is_short_and_clean(self._path(peer)))
         return algorithms.confirm_algorithm(
-            DCTCP, ecn=found.ecn, rtt_us=rtt, measured=measured, policy=self._policy(peer)
+            DCTCP, ecn=found.ecn, rtt_us=rtt, measured=measured, policy=self._algorithm_policy(peer)
         )
 
-    def _policy(self, peer: str) -> Policy:
+    def _algorithm_policy(self, peer: str) -> Policy:
         if self._setting == "auto" and trio.current_time() >= self._permitted_until:
             self._permitted_until = trio.current_time() + PERMITTED_TTL_SECONDS
-            self._permitted = _permitted_algorithms()
+            self._permitted = _permitted_congestion_controls()
         return Policy(self._setting, self._dctcp, self._mode_of(peer), self._permitted)
 
-    def _set_algorithm(self, fd: int, wanted: str, path: PathClass) -> Choice:
+    def _set_algorithm(self, fd: int, wanted: str, path: PathClass) -> CongestionChoice:
         why = ""
         try:
             if wanted:
@@ -148,9 +150,9 @@ class Congestion:
             got = tcp.get_algorithm(fd)
         except NativeError:
             got = ""
-        return Choice(wanted or got, got, why, path.name)
+        return CongestionChoice(wanted or got, got, why, path.name)
 
-    def _record_choice(self, choice: Choice) -> Choice:
+    def _record_chosen_algorithm(self, choice: CongestionChoice) -> CongestionChoice:
         if choice.why and self._setting != "auto" and choice.wanted != self._warned:
             self._warned = choice.wanted
             logger.warning(
@@ -163,7 +165,7 @@ class Congestion:
         return choice
 
 
-def _permitted_algorithms() -> frozenset[str]:
+def _permitted_congestion_controls() -> frozenset[str]:
     try:
         return frozenset(name for name in CHOICES if tcp.is_permitted(name))
     except NativeError:

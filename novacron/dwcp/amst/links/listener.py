@@ -31,7 +31,7 @@ ACCEPT_RETRY_SECONDS: Final = 0.1
 
 
 class AcceptingLink(Protocol):
-    def add_accepted(self, sock: socket.socket, hello: bytes) -> None: ...
+    def add_accepted_socket(self, sock: socket.socket, hello: bytes) -> None: ...
 
 
 FindLink = Callable[[bytes], AcceptingLink | None]
@@ -49,14 +49,14 @@ class _HandshakeLimiter:
     def __init__(self) -> None:
         self._hosts: dict[str, int] = {}
         self._total = 0
-        self._left = trio.lowlevel.ParkingLot()
+        self._slot_freed = trio.lowlevel.ParkingLot()
 
     async def wait(self) -> None:
         """Wait for a free handshake slot; new connections stay in the listen backlog."""
         while self._total >= MAX_HANDSHAKES:
-            await self._left.park()
+            await self._slot_freed.park()
 
-    def try_acquire(self, host: str) -> bool:
+    def try_acquire_slot(self, host: str) -> bool:
         count = self._hosts.get(host, 0)
         if count >= MAX_HANDSHAKES_PER_HOST:
             return False
@@ -64,12 +64,12 @@ class _HandshakeLimiter:
         self._total += 1
         return True
 
-    def release(self, host: str) -> None:
+    def release_slot(self, host: str) -> None:
         self._total -= 1
         self._hosts[host] -= 1
         if not self._hosts[host]:
             del self._hosts[host]
-        self._left.unpark()
+        self._slot_freed.unpark()
 
 
 class DataListener:
@@ -108,11 +108,13 @@ class DataListener:
                     logger.warning("cannot accept data connections: %s", exc.strerror)
                     await trio.sleep(ACCEPT_RETRY_SECONDS)
                     continue
-                if not pending.try_acquire(address[0]):
+                if not pending.try_acquire_slot(address[0]):
                     connection.close()
                     CONNECTIONS_REFUSED.inc("per_address")
                     continue
-                nursery.start_soon(_dispatch_connection, connection, address, *callbacks, pending)
+                nursery.start_soon(
+                    _route_accepted_connection, connection, address, *callbacks, pending
+                )
 
     @property
     def filenos(self) -> list[int]:
@@ -122,7 +124,7 @@ class DataListener:
         self._listening.close()
 
 
-async def _dispatch_connection(
+async def _route_accepted_connection(
     connection: trio.socket.SocketType,
     address: Any,
     find_link: FindLink,
@@ -143,7 +145,7 @@ async def _dispatch_connection(
     except OSError:
         refused = "lost"
     finally:
-        pending.release(address[0])
+        pending.release_slot(address[0])
         if refused or connection.fileno() < 0:
             connection.close()
     if refused:
@@ -172,7 +174,7 @@ async def _join_link(
         return "unknown_link"
     prepare(connection.fileno(), address[0], link_id, stream)
     try:
-        link.add_accepted(socket.socket(fileno=connection.detach()), hello)
+        link.add_accepted_socket(socket.socket(fileno=connection.detach()), hello)
     except StreamDeniedError:
         return "bad_proof"
     except Exception:
@@ -189,5 +191,7 @@ async def open_data_listener(host: str, port: int, *, preferred_port: int = 0) -
       PortTakenError, PortDeniedError: about *port*; the key is dwcp.amst.port.
       AddressUnavailableError, AddressInvalidError: about *host*.
     """
-    asked = Listener("dwcp.amst", host, port)
-    return DataListener(await open_listening(asked, previous_port=preferred_port, dual_stack=True))
+    listener = Listener("dwcp.amst", host, port)
+    return DataListener(
+        await open_listening(listener, previous_port=preferred_port, dual_stack=True)
+    )

@@ -15,10 +15,10 @@ import trio
 
 from novacron._native.ffi import NativeNotFoundError, Pointer, native, struct_to_record
 from novacron._native.hde import CODECS
-from novacron._native.rdma import Channel
+from novacron._native.rdma import RdmaChannel
 from novacron.dwcp.amst.links.native_objects import (
+    EngineFailure,
     EventDispatcher,
-    Failure,
     NativeTransmission,
     source_fields,
     storage_fields,
@@ -69,12 +69,12 @@ class NativeEngine:
 
     def __init__(self, options: dict[str, int]) -> None:
         self._c = c = native()
-        wanted = c.ffi.new("struct nc_amst_options *", options)
+        c_options = c.ffi.new("struct nc_amst_options *", options)
         self._pointer = c.result(
-            "struct nc_amst *", "cannot start the AMST engine", c.lib.nc_amst_open, wanted
+            "struct nc_amst *", "cannot start the AMST engine", c.lib.nc_amst_open, c_options
         )
         self._polled = c.ffi.new("struct nc_amst_event[]", MAX_EVENTS_PER_POLL)
-        self._events = EventDispatcher(c.lib.nc_amst_event_fd(self._pointer), self._poll)
+        self._events = EventDispatcher(c.lib.nc_amst_event_fd(self._pointer), self._poll_events)
         self._links: dict[int, NativeLink] = {}
         self._dispatching = trio.CancelScope()
         self._closed = False
@@ -94,10 +94,10 @@ class NativeEngine:
         hundredths = max(1, round(encode_cpu * 100)) if encode_cpu else 0
         options = {"threads": threads, "limit_bps": limit_bps, "encode_cpu": hundredths}
         self = await trio.to_thread.run_sync(cls, options)
-        await nursery.start(self._dispatch)
+        await nursery.start(self._dispatch_events)
         return self
 
-    def limit(self, bytes_per_second: int) -> None:
+    def set_rate_limit(self, bytes_per_second: int) -> None:
         if not self._closed:
             self._c.lib.nc_amst_limit(self._pointer, bytes_per_second)
 
@@ -150,7 +150,7 @@ class NativeEngine:
         finally:
             c.lib.nc_crypto_wipe(options.secret, 32)
         link = NativeLink(self, pointer, options, peer, tuple(codecs))
-        self._events.handlers[tag] = link._handle_event
+        self._events.handlers[tag] = link._handle_engine_event
         self._links[tag] = link
         return link
 
@@ -166,12 +166,12 @@ class NativeEngine:
             pointer, self._pointer = self._pointer, None
             await trio.to_thread.run_sync(self._c.lib.nc_amst_close, pointer)
 
-    async def _dispatch(self, *, task_status: trio.TaskStatus[None]) -> None:
+    async def _dispatch_events(self, *, task_status: trio.TaskStatus[None]) -> None:
         with self._dispatching:
             task_status.started()
             await self._events.dispatch_until(trio.Event())
 
-    def _poll(self) -> Pointer:
+    def _poll_events(self) -> Pointer:
         if not self._pointer:  # the task was woken just before it was cancelled
             return ()
         count = self._c.lib.nc_amst_poll(self._pointer, self._polled, MAX_EVENTS_PER_POLL)
@@ -230,7 +230,7 @@ class NativeLink:
         if why := self._adopt_connection(self._c.lib.nc_amst_link_dialled, sock, stream_id):
             raise LinkLostError("cannot add a connection to the link", why=why)
 
-    def add_accepted(self, sock: socket.socket, hello: bytes) -> None:
+    def add_accepted_socket(self, sock: socket.socket, hello: bytes) -> None:
         """Take ownership of an accepted socket, even on failure, and verify its *hello*.
 
         Raises:
@@ -241,7 +241,7 @@ class NativeLink:
         ):
             raise StreamDeniedError("data connection refused", why=why)
 
-    def add_rdma(self, channel: Channel, stream_id: int) -> None:
+    def add_rdma(self, channel: RdmaChannel, stream_id: int) -> None:
         """Take ownership of a connected RDMA channel, even on failure, and add it as a stream.
 
         Raises:
@@ -251,12 +251,12 @@ class NativeLink:
             raise LinkLostError("cannot add an RDMA channel to the link", why=why)
 
     def _adopt_connection(
-        self, function: Pointer, connection: socket.socket | Channel, *more: Any
+        self, function: Pointer, connection: socket.socket | RdmaChannel, *more: Any
     ) -> str:
         """Hand *connection* to the engine; return the refusal reason, or "" on success."""
         if self._closing:
             connection.close()
-            raise self._lost_error()
+            raise self._link_lost_error()
         try:
             self._c.call("cannot add a stream", function, self._pointer, connection.detach(), *more)
         except NativeError as exc:
@@ -311,7 +311,7 @@ class NativeLink:
         fields = source_fields(source, have)
         fields.update(number=number, generation=generation, chunk=chunk_bytes)
         fields.update(priority=priority, limit_bps=limit_bps)
-        return self._start_object(self._c.lib.nc_amst_send, fields, sending=True)
+        return self._start_object_transfer(self._c.lib.nc_amst_send, fields, sending=True)
 
     def receive_object(
         self,
@@ -324,7 +324,7 @@ class NativeLink:
     ) -> NativeTransmission:
         fields = storage_fields(target, have)
         fields.update(number=number, generation=generation, chunk=chunk_bytes)
-        return self._start_object(self._c.lib.nc_amst_receive, fields, sending=False)
+        return self._start_object_transfer(self._c.lib.nc_amst_receive, fields, sending=False)
 
     def send_pipe(
         self, number: int, fd: int, *, chunk_bytes: int, priority: int = 0, window_bytes: int
@@ -370,8 +370,8 @@ class NativeLink:
         try:
             c.call(what, c.lib.nc_amst_link_congestion, self._pointer, stream_id, name.encode())
         except NativeError as exc:
-            gone = isinstance(exc, NativeNotFoundError) and not self._has_stream(stream_id)
-            return "" if gone else exc.why or exc.what
+            stream_closed = isinstance(exc, NativeNotFoundError) and not self._has_stream(stream_id)
+            return "" if stream_closed else exc.why or exc.what
         return ""
 
     def _has_stream(self, stream_id: int) -> bool:
@@ -413,11 +413,11 @@ class NativeLink:
         del self._engine._links[self._tag], self._events.handlers[self._tag]
         self._event_sender.close()
 
-    def _lost_error(self) -> LinkLostError:
+    def _link_lost_error(self) -> LinkLostError:
         why = str(self._reason) if self._reason is not None else ""
         return LinkLostError("the link ended", why=why)
 
-    def _start_object(
+    def _start_object_transfer(
         self, function: Pointer, fields: dict[str, Any], *, sending: bool
     ) -> NativeTransmission:
         tag = fields["tag"] = next(self._events.tags)
@@ -439,7 +439,7 @@ class NativeLink:
         pinned: object = None,
     ) -> NativeTransmission:
         if self._reason is not None:
-            raise self._lost_error()
+            raise self._link_lost_error()
         what = "cannot transfer the object" if pinned else "cannot open the byte stream"
         try:
             pointer = self._c.result(
@@ -450,16 +450,16 @@ class NativeLink:
         transmission = NativeTransmission(
             self, tag, pointer, sending=sending, chunks=chunks, pinned=pinned
         )
-        self._events.handlers[tag] = transmission._handle_event
+        self._events.handlers[tag] = transmission._handle_engine_event
         self._objects.add(transmission)
         return transmission
 
-    def _handle_event(self, event: Pointer) -> None:
+    def _handle_engine_event(self, event: Pointer) -> None:
         if event.kind == self._c.lib.NC_AMST_LINK_ENDED:
             self._stopped.set()
             return
         kind = _STREAM_CHANGES[event.kind]
-        reason = Failure.from_event(event).reason(_LOSS_REASONS) if kind == "lost" else ""
+        reason = EngineFailure.from_event(event).reason(_LOSS_REASONS) if kind == "lost" else ""
         with contextlib.suppress(
             trio.WouldBlock, trio.BrokenResourceError, trio.ClosedResourceError
         ):

@@ -25,8 +25,8 @@ from novacron.dwcp.hde.report import (
     CODEC_LEVELS,
     EMPTY_REPORT,
     REASONS,
-    Coded,
-    CodingReport,
+    CodecTotals,
+    CompressionReport,
     Decision,
     StageSeconds,
 )
@@ -38,7 +38,7 @@ _POLICIES: Final = ("off", "adaptive", "fixed")
 """In the order of ``enum nc_amst_policy``."""
 
 
-class Failure(Record):
+class EngineFailure(Record):
     """The error in a ``struct nc_amst_event``, copied before the next event overwrites it."""
 
     code: str
@@ -48,7 +48,7 @@ class Failure(Record):
     why: str = ""
 
     @classmethod
-    def from_event(cls, event: Pointer) -> Failure:
+    def from_event(cls, event: Pointer) -> EngineFailure:
         c = native()
         return struct_to_record(
             cls, event, code=c.text(c.lib.nc_err_name(event.code)), why=c.text(event.why)
@@ -100,7 +100,7 @@ class ObjectOwner(Protocol):
     _events: EventDispatcher
     _objects: set[NativeTransmission]
 
-    def _lost_error(self) -> LinkLostError: ...
+    def _link_lost_error(self) -> LinkLostError: ...
 
 
 class NativeTransmission:
@@ -127,7 +127,7 @@ class NativeTransmission:
         self._finished = trio.Event()
         self._ended = trio.Event()
         self._closing = False
-        self._failure: Failure | None = None
+        self._failure: EngineFailure | None = None
         # Cached results, returned after the object is freed.
         self._progress = Progress(0, 0, 0, 0, 0, chunks)
         self._coding_report = EMPTY_REPORT
@@ -142,7 +142,7 @@ class NativeTransmission:
         """Wait until the transmission finishes; raise its error if it failed."""
         await self._finished.wait()
         if self._failure is not None:
-            raise self._to_error(self._failure)
+            raise self._failure_to_exception(self._failure)
 
     def progress(self) -> Progress:
         if self._pointer:
@@ -151,12 +151,12 @@ class NativeTransmission:
             self._progress = struct_to_record(Progress, info)
         return self._progress
 
-    def coding(self) -> CodingReport:
+    def coding(self) -> CompressionReport:
         """Return the transmission's compression statistics."""
         if self._pointer:
             info = self._c.ffi.new("struct nc_amst_coding_info *")
             self._c.lib.nc_amst_object_coding(self._pointer, info)
-            self._coding_report = _coding_report(info)
+            self._coding_report = _read_compression_report(info)
         return self._coding_report
 
     def pause(self, paused: bool) -> None:
@@ -209,25 +209,25 @@ class NativeTransmission:
         self._link._objects.discard(self)
         del self._link._events.handlers[self._tag]
         if not self._finished.is_set():
-            self._failure = Failure("CLOSED")
+            self._failure = EngineFailure("CLOSED")
             self._finished.set()
 
-    def _handle_event(self, event: Pointer) -> None:
+    def _handle_engine_event(self, event: Pointer) -> None:
         if event.kind == self._c.lib.NC_AMST_OBJECT_ENDED:
             self._ended.set()
             return
         if event.kind == self._c.lib.NC_AMST_OBJECT_FAILED:
-            self._failure = Failure.from_event(event)
+            self._failure = EngineFailure.from_event(event)
         self._finished.set()
 
-    def _to_error(self, failure: Failure) -> DwcpError:
+    def _failure_to_exception(self, failure: EngineFailure) -> DwcpError:
         if failure.refused and failure.code == "CLOSED":
             # The peer refuses objects with CLOSED when it ends the link, so this is retryable.
             return LinkLostError("the link ended", why="the peer closed the link")
         if failure.refused:
             return ObjectRefusedError("the peer refused the object", why=failure.reason(REFUSALS))
         if failure.code == "CLOSED":
-            return self._link._lost_error()
+            return self._link._link_lost_error()
         if self._sending:
             return source_read_error(failure.reason({"LIMIT": SOURCE_TRUNCATED}))
         return target_write_error(failure.reason(REFUSALS), failure.os_errno)
@@ -262,19 +262,19 @@ def source_fields(source: Source, have: Have | None) -> dict[str, Any]:
     return fields
 
 
-def _coding_report(info: Pointer) -> CodingReport:
-    raw, lz4, zstd = map(Coded, info.chunks, info.bytes, info.wire_bytes)
+def _read_compression_report(info: Pointer) -> CompressionReport:
+    raw, lz4, zstd = map(CodecTotals, info.chunks, info.bytes, info.wire_bytes)
     epoch = time.time() - time.monotonic()
     ring = len(info.changes)
     changes = [info.changes[number % ring] for number in range(info.change_count)[-ring:]]
     return struct_to_record(
-        CodingReport,
+        CompressionReport,
         info,
-        zero=Coded(info.zero_chunks, info.zero_bytes, 0),
+        zero=CodecTotals(info.zero_chunks, info.zero_bytes, 0),
         raw=raw,
         lz4=lz4,
         zstd=zstd,
-        delta=Coded(info.delta_chunks, info.delta_bytes, info.delta_wire_bytes),
+        delta=CodecTotals(info.delta_chunks, info.delta_bytes, info.delta_wire_bytes),
         cpu_seconds=StageSeconds(*(ns / 1e9 for ns in info.cpu_ns)),
         decisions=tuple(
             struct_to_record(

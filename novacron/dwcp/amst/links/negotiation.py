@@ -65,7 +65,7 @@ class RdmaOffer(Message):
     lid: int
 
 
-class LinkAsk(Message):
+class LinkRequest(Message):
     """``amst.link`` request: the initiator's capabilities and preferences."""
 
     checks: ClassVar[Mapping[str, Check]] = {
@@ -95,7 +95,7 @@ class LinkAsk(Message):
     """The initiator's TCP congestion control; empty for the kernel default."""
 
 
-class LinkAnswer(Message):
+class LinkResponse(Message):
     """``amst.link`` response: the negotiated parameters and the acceptor's receive window."""
 
     checks: ClassVar[Mapping[str, Check]] = {
@@ -135,7 +135,7 @@ class LinkClose(Message):
     why: str
 
 
-class RdmaAsk(Message):
+class RdmaRequest(Message):
     """``amst.rdma``: a queue pair of the link's initiator; answered with an :class:`RdmaOffer`."""
 
     checks: ClassVar[Mapping[str, Check]] = {
@@ -163,7 +163,7 @@ class Capabilities(Record):
     """The TCP congestion control for this link."""
 
 
-class Agreement(Record):
+class LinkParameters(Record):
     """The negotiated parameters of a link, as seen from one end."""
 
     link_id: bytes
@@ -180,9 +180,9 @@ class Agreement(Record):
     why: str
 
 
-def build_request(capabilities: Capabilities) -> LinkAsk:
+def build_request(capabilities: Capabilities) -> LinkRequest:
     """Build a link request with a fresh link id and nonce."""
-    return LinkAsk(
+    return LinkRequest(
         versions=list(capabilities.versions),
         link=secrets.token_bytes(16),
         random=secrets.token_bytes(32),
@@ -197,7 +197,7 @@ def build_request(capabilities: Capabilities) -> LinkAsk:
     )
 
 
-def build_response(request: LinkAsk, capabilities: Capabilities, *, port: int) -> LinkAnswer:
+def build_response(request: LinkRequest, capabilities: Capabilities, *, port: int) -> LinkResponse:
     """Negotiate a link request; raise LinkRefusedError if no version or codec is shared."""
     version = next((v for v in capabilities.versions if v in request.versions), None)
     if version is None:
@@ -216,7 +216,7 @@ def build_response(request: LinkAsk, capabilities: Capabilities, *, port: int) -
     encryption = _should_encrypt(
         request.encryption, request.mode, capabilities.encryption, capabilities.mode
     )
-    return LinkAnswer(
+    return LinkResponse(
         version=version,
         random=secrets.token_bytes(32),
         encryption=encryption,
@@ -232,7 +232,7 @@ def build_response(request: LinkAsk, capabilities: Capabilities, *, port: int) -
 
 
 def _describe_downgrades(
-    request: LinkAsk, capabilities: Capabilities, version: int, encryption: bool
+    request: LinkRequest, capabilities: Capabilities, version: int, encryption: bool
 ) -> Iterator[str]:
     """Yield a description of each negotiated downgrade, worded for display on both nodes."""
     if version < max(request.versions):
@@ -251,16 +251,16 @@ def _describe_downgrades(
             yield f"no {transport}: unavailable on the acceptor"
         elif transport not in request.movers:
             yield f"no {transport}: unavailable on the initiator"
-    for what, asks, answers in (
+    for what, initiator_limit, acceptor_limit in (
         ("streams", request.max_streams, capabilities.max_streams),
         ("bytes per chunk", request.chunk_bytes, capabilities.chunk_bytes),
     ):
-        if asks != answers:
-            side = "initiator" if asks < answers else "acceptor"
-            yield f"at most {min(asks, answers)} {what}: the {side}'s limit"
+        if initiator_limit != acceptor_limit:
+            side = "initiator" if initiator_limit < acceptor_limit else "acceptor"
+            yield f"at most {min(initiator_limit, acceptor_limit)} {what}: the {side}'s limit"
 
 
-def initiator_agreement(request: LinkAsk, response: LinkAnswer) -> Agreement:
+def initiator_agreement(request: LinkRequest, response: LinkResponse) -> LinkParameters:
     """Validate a link response against its request; raise LinkRefusedError on a mismatch."""
     fault = ""
     if response.version not in request.versions:
@@ -275,22 +275,26 @@ def initiator_agreement(request: LinkAsk, response: LinkAnswer) -> Agreement:
         fault = "the peer chose a transport that was not offered"
     if fault:
         raise LinkRefusedError("the peer's link response does not match the request", why=fault)
-    return _build_agreement(
+    return _build_link_parameters(
         request, response, response.window_bytes, request.window_bytes, response.congestion
     )
 
 
-def acceptor_agreement(request: LinkAsk, response: LinkAnswer) -> Agreement:
+def acceptor_agreement(request: LinkRequest, response: LinkResponse) -> LinkParameters:
     """Return the negotiated link parameters as seen by the accepting node."""
-    return _build_agreement(
+    return _build_link_parameters(
         request, response, request.window_bytes, response.window_bytes, request.congestion
     )
 
 
-def _build_agreement(
-    request: LinkAsk, response: LinkAnswer, send_window: int, receive_window: int, congestion: str
-) -> Agreement:
-    return Agreement(
+def _build_link_parameters(
+    request: LinkRequest,
+    response: LinkResponse,
+    send_window: int,
+    receive_window: int,
+    congestion: str,
+) -> LinkParameters:
+    return LinkParameters(
         link_id=request.link,
         version=response.version,
         encryption=response.encryption,
@@ -326,7 +330,7 @@ def _format_versions(versions: Any) -> str:
     return ", ".join(map(str, versions))
 
 
-def link_secret(request: LinkAsk, response: LinkAnswer) -> bytearray:
+def link_secret(request: LinkRequest, response: LinkResponse) -> bytearray:
     """Derive the link's 32-byte secret, which the caller must :func:`wipe`.
 
     HKDF-Extract (RFC 5869) of both nonces, salted with a hash of the request and response.

@@ -8,9 +8,9 @@ from typing import Final
 import trio
 
 from novacron._native import rdma as native
-from novacron._native.rdma import Channel, Device, Peer
+from novacron._native.rdma import OpenRdmaDevice, Peer, RdmaChannel
 from novacron.dwcp.amst.links.native import NativeLink
-from novacron.dwcp.amst.links.negotiation import RdmaAsk, RdmaOffer
+from novacron.dwcp.amst.links.negotiation import RdmaOffer, RdmaRequest
 from novacron.dwcp.amst.links.wire import CHECKSUM_BYTES, HEADER_BYTES, TAG_BYTES
 from novacron.dwcp.errors import DwcpUnavailableError
 from novacron.dwcp.messages import pack, unpack
@@ -31,13 +31,13 @@ POLL_INTERVAL_SECONDS: Final = 1.0
 REOPEN_INTERVAL_SECONDS: Final = 10.0
 
 
-class Rdma:
+class RdmaDevice:
     """The node's RDMA device. :meth:`run` never fails; :attr:`why` explains unavailability."""
 
     def __init__(self, *, enabled: bool, device: str | None) -> None:
         self._enabled = enabled
         self._device_name = device
-        self._device: Device | None = None
+        self._device: OpenRdmaDevice | None = None
         self._opening = 0
         self._running = trio.CancelScope()
         self.why = "RDMA has not been probed yet" if enabled else "dwcp.amst.rdma is off"
@@ -47,7 +47,7 @@ class Rdma:
         return self._device is not None
 
     @property
-    def device(self) -> str:
+    def device_name(self) -> str:
         return self._device.name if self._device is not None else ""
 
     async def run(self) -> None:
@@ -57,14 +57,14 @@ class Rdma:
         :meth:`aclose`.
         """
         with self._running:
-            await self._open()
+            await self._open_device_at_startup()
             while (device := self._device) is not None:
-                await self._wait_for_removal(device)
+                await self._close_device_on_removal(device)
                 while not self.usable:
                     await trio.sleep(REOPEN_INTERVAL_SECONDS)
                     await self._reopen_device()
 
-    async def _open(self) -> None:
+    async def _open_device_at_startup(self) -> None:
         if not self._enabled:
             return
         self.why = f"the RDMA device did not respond within {OPEN_TIMEOUT_SECONDS:g} s"
@@ -92,11 +92,11 @@ class Rdma:
             self.why = ""
             logger.info("RDMA device %s is available", self._device.name)
 
-    async def _open_device(self) -> Device:
+    async def _open_device(self) -> OpenRdmaDevice:
         name = self._device_name or ""
         return await trio.to_thread.run_sync(native.open_device, name, abandon_on_cancel=True)
 
-    async def _wait_for_removal(self, device: Device) -> None:
+    async def _close_device_on_removal(self, device: OpenRdmaDevice) -> None:
         while not device.lost:  # noqa: ASYNC110  # removal has no notification
             await trio.sleep(POLL_INTERVAL_SECONDS)
         self.why = f"device {device.name} was removed or failed"
@@ -112,7 +112,7 @@ class Rdma:
                 await trio.sleep(0.05)
             await trio.to_thread.run_sync(device.close)
 
-    async def open_channel(self, chunk_bytes: int) -> Channel:
+    async def open_channel(self, chunk_bytes: int) -> RdmaChannel:
         """Open an RDMA channel sized for chunks of *chunk_bytes*; the caller must close it.
 
         Raises:
@@ -135,8 +135,10 @@ class Rdma:
         """Negotiate an RDMA channel with the peer and add it to *link*, or raise NovaCronError."""
         channel = await self.open_channel(link.max_chunk_bytes)
         try:
-            ask = RdmaAsk(link=link.link_id, stream=stream_id, offer=build_offer(channel))
-            body = await session.request("amst.rdma", pack(ask), within=REQUEST_TIMEOUT_SECONDS)
+            request = RdmaRequest(
+                link=link.link_id, stream=stream_id, offer=build_rdma_offer(channel)
+            )
+            body = await session.request("amst.rdma", pack(request), within=REQUEST_TIMEOUT_SECONDS)
             await connect(channel, unpack(RdmaOffer, body))
         except BaseException:
             channel.close()
@@ -149,10 +151,10 @@ class Rdma:
         await self._close()
 
 
-async def connect(channel: Channel, offer: RdmaOffer) -> None:
+async def connect(channel: RdmaChannel, offer: RdmaOffer) -> None:
     """Connect an RDMA channel to the peer's queue pair; raise NativeError on failure."""
     await trio.to_thread.run_sync(channel.connect, Peer(**offer._asdict()))
 
 
-def build_offer(channel: Channel) -> RdmaOffer:
+def build_rdma_offer(channel: RdmaChannel) -> RdmaOffer:
     return RdmaOffer(**channel.local()._asdict())

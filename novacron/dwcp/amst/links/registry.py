@@ -17,20 +17,20 @@ from novacron.address import is_loopback
 from novacron.config.schema import AcpSettings, AmstSettings
 from novacron.dwcp.amst.links import negotiation
 from novacron.dwcp.amst.links.address_book import AddressBook, data_host, dial_address
-from novacron.dwcp.amst.links.congestion import Congestion
+from novacron.dwcp.amst.links.congestion import CongestionControl
 from novacron.dwcp.amst.links.metrics import LINKS, LINKS_ENDED, LINKS_OPENED
 from novacron.dwcp.amst.links.native import NativeEngine
 from novacron.dwcp.amst.links.negotiation import (
-    Agreement,
     Capabilities,
-    LinkAnswer,
-    LinkAsk,
     LinkClose,
-    RdmaAsk,
+    LinkParameters,
+    LinkRequest,
+    LinkResponse,
     RdmaOffer,
+    RdmaRequest,
 )
-from novacron.dwcp.amst.links.rdma import Rdma, build_offer, connect
-from novacron.dwcp.amst.links.supervisor import NativeSupervisor, Supervisor
+from novacron.dwcp.amst.links.rdma import RdmaDevice, build_rdma_offer, connect
+from novacron.dwcp.amst.links.supervisor import LinkSupervisor, NativeLinkSupervisor
 from novacron.dwcp.errors import (
     CONFLICT,
     DwcpUnavailableError,
@@ -66,14 +66,14 @@ RECONNECT_DELAY_SECONDS: Final = 2.0
 class LinkEntry(Record):
     peer: str
     boot_id: str
-    agreement: Agreement
-    supervisor: Supervisor
+    agreement: LinkParameters
+    supervisor: LinkSupervisor
     is_initiator: bool
     opened_at: float
     ended: trio.Event
 
 
-class Links:
+class LinkRegistry:
     """Opens, tracks and closes the node's links to its peers."""
 
     def __init__(
@@ -84,12 +84,12 @@ class Links:
         mode: str,
         node_id: str,
         engine: NativeEngine | None,
-        congestion: Congestion,
+        congestion: CongestionControl,
         book: AddressBook,
-        rdma: Rdma,
+        rdma: RdmaDevice,
         versions: tuple[int, ...],
         codecs: tuple[str, ...] = ("raw",),
-        open_v1: Callable[[str, Agreement, str, int, bool], Awaitable[Supervisor]],
+        open_v1: Callable[[str, LinkParameters, str, int, bool], Awaitable[LinkSupervisor]],
         mode_of: Callable[[str], str] | None = None,
         acp: AcpSettings | None = None,
     ) -> None:
@@ -138,7 +138,7 @@ class Links:
         try:
             return await self._network.reach(node)
         except PeerUnknownError as exc:
-            address = self._book.find(node)
+            address = self._book.address_of(node)
             if len(node) != NODE_ID_LENGTH:
                 raise
             if address is None:
@@ -168,12 +168,12 @@ class Links:
                 await entry.ended.wait()
                 continue
             if entry is not None and self._is_same_boot(entry, session):
-                return await entry.supervisor.ready()
+                return await entry.supervisor.wait_for_link()
             pending = self._requesting.get(peer)
             if pending is None:
                 break
             await pending.wait()
-        return await (await self._request_link(session)).supervisor.ready()
+        return await (await self._request_link(session)).supervisor.wait_for_link()
 
     def find(self, link_id: bytes) -> Link | None:
         """Return the open link with this id, or None."""
@@ -183,10 +183,10 @@ class Links:
     def accept(self, fd: int, host: str, link_id: bytes, stream_id: int) -> None:
         """Set the congestion control of a connection accepted for a link's stream."""
         entry = self._by_id.get(link_id)
-        if entry is not None and isinstance(entry.supervisor, NativeSupervisor):
+        if entry is not None and isinstance(entry.supervisor, NativeLinkSupervisor):
             entry.supervisor.accept(fd, host, stream_id)
 
-    def __iter__(self) -> Iterator[Supervisor]:
+    def __iter__(self) -> Iterator[LinkSupervisor]:
         return (entry.supervisor for entry in list(self._by_id.values()))
 
     def __len__(self) -> int:
@@ -198,7 +198,7 @@ class Links:
         self._nursery = nursery
         self._port = port
         self._network.register_handler("amst.link", self._handle_link_request)
-        self._network.register_handler("amst.close", self._handle_close)
+        self._network.register_handler("amst.close", self._handle_link_close_request)
         self._network.register_handler("amst.rdma", self._handle_rdma_request)
         nursery.start_soon(self._watch_sessions, nursery)
 
@@ -257,7 +257,7 @@ class Links:
                 if entry is not None:
                     return entry
                 raise _link_request_error(peer, exc) from exc
-            response = unpack(LinkAnswer, body)
+            response = unpack(LinkResponse, body)
             agreement = negotiation.initiator_agreement(request, response)
             entry = await self._open_link(session, request, response, agreement, initiator=True)
         finally:
@@ -292,7 +292,7 @@ class Links:
         )
 
     async def _handle_link_request(self, session: PeerSession, body: bytes) -> bytes:
-        request = unpack(LinkAsk, body)
+        request = unpack(LinkRequest, body)
         peer = session.node_id
         if self._closed:
             raise LinkRefusedError("the node is shutting down")
@@ -310,15 +310,15 @@ class Links:
         await self._open_link(session, request, response, agreement, initiator=False)
         return pack(response)
 
-    def _capabilities_for(self, session: PeerSession, asked: str | None = None) -> Capabilities:
+    def _capabilities_for(self, session: PeerSession, requested: str | None = None) -> Capabilities:
         """Return the capabilities to offer a peer; *requested* is its congestion control."""
         peer, host = session.node_id, data_host(session)
-        able = self._capabilities._replace(
+        offered = self._capabilities._replace(
             congestion=self._congestion.classify(peer, host).congestion
-            if asked is None
-            else self._congestion.negotiate(asked, peer, host)[0]
+            if requested is None
+            else self._congestion.negotiate(requested, peer, host)[0]
         )
-        return able._replace(movers=("rdma", "tcp")) if self._rdma.usable else able
+        return offered._replace(movers=("rdma", "tcp")) if self._rdma.usable else offered
 
     def _check_link_limit(self) -> None:
         if len(self._by_id) >= self._settings.max_links:
@@ -331,9 +331,9 @@ class Links:
     async def _open_link(
         self,
         session: PeerSession,
-        request: LinkAsk,
-        response: LinkAnswer,
-        agreement: Agreement,
+        request: LinkRequest,
+        response: LinkResponse,
+        agreement: LinkParameters,
         *,
         initiator: bool,
     ) -> LinkEntry:
@@ -344,7 +344,7 @@ class Links:
         if version_1:
             supervisor = await self._open_v1(peer, agreement, host, response.port, initiator)
         else:
-            supervisor = self._open_v3(
+            supervisor = self._open_native_link(
                 peer, request, response, agreement, host, initiator=initiator
             )
         boot_id = session.peer.boot_id if session.peer is not None else ""
@@ -365,7 +365,7 @@ class Links:
             "encrypted" if version_1 or agreement.encryption else "not encrypted",
             extra={"peer": peer, "why": agreement.why},
         )
-        self._nursery.start_soon(self._supervise, entry)
+        self._nursery.start_soon(self._run_link_until_closed, entry)
         self._opened.unpark_all()
         address = dial_address(session)
         if address is not None and self._book.record(peer, address):
@@ -375,26 +375,26 @@ class Links:
                 logger.warning("cannot save the address of node %s: %s", peer, exc)
         return entry
 
-    def _open_v3(
+    def _open_native_link(
         self,
         peer: str,
-        request: LinkAsk,
-        response: LinkAnswer,
-        agreement: Agreement,
+        request: LinkRequest,
+        response: LinkResponse,
+        agreement: LinkParameters,
         host: str,
         *,
         initiator: bool,
-    ) -> Supervisor:
+    ) -> LinkSupervisor:
         if self._engine is None:
             raise DwcpUnavailableError("this node supports only protocol version 1")
-        asker, answerer = (self._node_id, peer) if initiator else (peer, self._node_id)
+        initiator_id, acceptor_id = (self._node_id, peer) if initiator else (peer, self._node_id)
         secret = negotiation.link_secret(request, response)
         try:
             link = self._engine.open_link(
                 peer=peer,
                 link_id=agreement.link_id,
                 secret=secret,
-                context=negotiation.link_context(agreement.link_id, asker, answerer),
+                context=negotiation.link_context(agreement.link_id, initiator_id, acceptor_id),
                 initiator=initiator,
                 encrypt=agreement.encryption,
                 max_chunk_bytes=agreement.chunk_bytes,
@@ -411,7 +411,7 @@ class Links:
         async def dial_rdma(stream_id: int) -> None:
             await self._rdma.dial(await self.session_with(peer), link, stream_id)
 
-        return NativeSupervisor(
+        return NativeLinkSupervisor(
             link,
             host=host,
             port=response.port,
@@ -429,17 +429,17 @@ class Links:
         )
 
     async def _handle_rdma_request(self, session: PeerSession, body: bytes) -> bytes:
-        request = unpack(RdmaAsk, body)
+        request = unpack(RdmaRequest, body)
         entry = self._by_id.get(request.link)
         supervisor = (
             entry.supervisor if entry is not None and entry.peer == session.node_id else None
         )
-        if not isinstance(supervisor, NativeSupervisor):
+        if not isinstance(supervisor, NativeLinkSupervisor):
             raise LinkRefusedError("link not found")
         try:
             channel = await self._rdma.open_channel(supervisor.link.max_chunk_bytes)
             try:
-                response = pack(build_offer(channel))
+                response = pack(build_rdma_offer(channel))
                 await connect(channel, from_wire(RdmaOffer, request.offer))
             except BaseException:
                 channel.close()
@@ -451,7 +451,7 @@ class Links:
             raise
         return response
 
-    async def _supervise(self, entry: LinkEntry) -> None:
+    async def _run_link_until_closed(self, entry: LinkEntry) -> None:
         reason: DwcpError = LinkLostError("the link was closed")
         try:
             reason = await entry.supervisor.run()
@@ -465,7 +465,7 @@ class Links:
             entry.ended.set()
         LINKS_ENDED.inc(reason.code.rpartition(".")[2])
         logger.info("link with %s ended: %s", entry.peer, reason, extra={"peer": entry.peer})
-        await self._send_close(entry, str(reason))
+        await self._notify_peer_of_close(entry, str(reason))
 
     async def _watch_sessions(self, nursery: trio.Nursery) -> None:
         """End links whose peer has restarted, so that transfers need not wait for a timeout.
@@ -474,7 +474,7 @@ class Links:
         """
         reconnecting: set[str] = set()
 
-        async def reconnect(peer: str) -> None:
+        async def reconnect_to_peer(peer: str) -> None:
             try:
                 await self.session_with(peer)
             except NovaCronError:
@@ -487,7 +487,7 @@ class Links:
                 session = self._network.session(peer)
                 if session is None and peer not in reconnecting:
                     reconnecting.add(peer)
-                    nursery.start_soon(reconnect, peer)
+                    nursery.start_soon(reconnect_to_peer, peer)
                 elif session is not None and not self._is_same_boot(entry, session):
                     entry.supervisor.end(_peer_restarted_error())
 
@@ -497,7 +497,7 @@ class Links:
         if entry is not None:
             entry.supervisor.end(LinkLostError("the link was closed", why=str(error)))
 
-    async def _send_close(self, entry: LinkEntry, why: str) -> None:
+    async def _notify_peer_of_close(self, entry: LinkEntry, why: str) -> None:
         session = self._network.session(entry.peer)
         if session is None or entry.supervisor.closed_by_peer:
             return
@@ -507,7 +507,7 @@ class Links:
         except NovaCronError:
             return  # the peer will detect the close
 
-    async def _handle_close(self, session: PeerSession, body: bytes) -> bytes:
+    async def _handle_link_close_request(self, session: PeerSession, body: bytes) -> bytes:
         message = unpack(LinkClose, body)
         entry = self._by_id.get(message.link)
         if entry is not None and entry.peer == session.node_id:

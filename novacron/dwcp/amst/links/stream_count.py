@@ -15,11 +15,11 @@ from typing import Final
 
 from novacron.record import Record
 
-GROW_GAIN: Final = 0.10
+GROW_GAIN_RATIO: Final = 0.10
 """Minimum goodput gain from more streams; less is noise or comes from queueing."""
 GROW_SIGMAS: Final = 2
 """Standard deviations needed to accept growth early; other early results need only one."""
-SHRINK_LOSS: Final = 0.05
+SHRINK_LOSS_RATIO: Final = 0.05
 """Maximum total goodput loss from removing streams."""
 LINEAR_GAIN_RATIO: Final = 0.8
 """A gain this close to linear means each stream is limited on its own (policer, window, loss), so
@@ -101,7 +101,7 @@ class Decision(Record):
     why: str
 
 
-class _Measurement:
+class _GoodputMeasurement:
     """Consecutive intervals at the same stream count."""
 
     def __init__(self) -> None:
@@ -115,7 +115,7 @@ class _Measurement:
         """The number of intervals to average: the newest half, which discounts the ramp-up."""
         return max(MIN_INTERVALS, len(self.rates) // 2)
 
-    def goodput(self) -> float:
+    def mean_goodput(self) -> float:
         newest = list(self.rates)[-self.counted :]
         return sum(newest) / len(newest) if newest else 0.0
 
@@ -131,7 +131,7 @@ class _Measurement:
         return bound[-1] if len(bound) * 2 > len(newest) else ""
 
 
-class _Failure:
+class _FailedCount:
     """A stream count that must not be retried yet."""
 
     def __init__(self, until: float, goodput: float) -> None:
@@ -141,11 +141,11 @@ class _Failure:
 
 
 class _Trial:
-    def __init__(self, kind: Reason, before: int, baseline: float, counted: int) -> None:
+    def __init__(self, kind: Reason, before: int, baseline: float, baseline_intervals: int) -> None:
         self.kind = kind
         self.before = before
         self.baseline = baseline
-        self.counted = counted
+        self.baseline_intervals = baseline_intervals
 
 
 class StreamCountController:
@@ -159,10 +159,10 @@ class StreamCountController:
         self.bound_by = ""
         """The last interval's bottleneck: ``source``, ``rate``, ``pace``, ``receiver`` or ""."""
         self._now = 0.0
-        self._failed: dict[int, _Failure] = {}
-        self._failures: dict[int, int] = {}
+        self._failed: dict[int, _FailedCount] = {}
+        self._failure_streaks: dict[int, int] = {}
         self._trial: _Trial | None = None
-        self._measured = _Measurement()
+        self._measured = _GoodputMeasurement()
         self._noise = INITIAL_NOISE_RATIO
         self._linear = False
         self._anchor = 0.0
@@ -178,19 +178,19 @@ class StreamCountController:
         measured = self._measured
         measured.intervals += 1
         if sample.streams == 0 or sample.seconds < MIN_SAMPLE_SECONDS:
-            self._measured = _Measurement()  # settle again after losing all streams
+            self._measured = _GoodputMeasurement()  # settle again after losing all streams
         elif measured.intervals > SETTLE_INTERVALS and (
             sample.streams == self.target or measured.intervals > MAX_SETTLE_INTERVALS
         ):
-            self._add_sample(sample)
+            self._add_goodput_sample(sample)
             if len(measured.rates) >= MIN_INTERVALS:
                 if self._trial is not None:
-                    self._evaluate_trial(self._trial, sample)
+                    self._keep_or_revert_count(self._trial, sample)
                 else:
-                    self._plan_trial(sample)
+                    self._plan_next_count_trial(sample)
         return self.target
 
-    def _add_sample(self, sample: Sample) -> None:
+    def _add_goodput_sample(self, sample: Sample) -> None:
         measured = self._measured
         rate = sample.moved_bytes / sample.seconds
         if measured.rates and not measured.is_rising(self._noise):
@@ -204,9 +204,9 @@ class StreamCountController:
         measured.rates.append(rate)
         measured.bounds.append(self.bound_by)
 
-    def _plan_trial(self, sample: Sample) -> None:
+    def _plan_next_count_trial(self, sample: Sample) -> None:
         measured = self._measured
-        goodput = measured.goodput()
+        goodput = measured.mean_goodput()
         if measured.bottleneck() or goodput <= 0:
             return
         if measured.is_rising(self._noise) and len(measured.rates) < MAX_INTERVALS:
@@ -214,33 +214,33 @@ class StreamCountController:
         other = max(PATH_CHANGE_RATIO, 1 + PATH_CHANGE_SIGMAS * self._noise)
         if self._converged_goodput and not 1 / other < goodput / self._converged_goodput < other:
             self._failed.clear()
-            self._failures.clear()
+            self._failure_streaks.clear()
             self._anchor = self._converged_goodput = 0.0
         more = self.target if _is_congested(sample, goodput) else self._next_larger_count(goodput)
         fewer = max(self.target // 2, self.minimum)
         if more > self.target:
-            self._start_trial(Reason.GROW, more, goodput, goodput)
+            self._try_stream_count(Reason.GROW, more, goodput, goodput)
         elif fewer < self.target and not self._failed_recently(fewer, self.target - 1):
-            if goodput < self._anchor * (1 - SHRINK_LOSS):
+            if goodput < self._anchor * (1 - SHRINK_LOSS_RATIO):
                 self._anchor = 0.0  # the drop has another cause: this count passed its trial
             self._anchor = self._anchor or goodput
-            self._start_trial(Reason.SHRINK, fewer, self._anchor, goodput)
+            self._try_stream_count(Reason.SHRINK, fewer, self._anchor, goodput)
         elif not self._converged_goodput:
             self._converged_goodput = goodput
 
     def _next_larger_count(self, goodput: float) -> int:
         """Return the next larger stream count to try, or the current one if none is promising."""
-        promising = goodput * (1 + GROW_GAIN + self._noise)
+        promising = goodput * (1 + GROW_GAIN_RATIO + self._noise)
         for factor in (4, 2) if self._linear else (2,):
             more = min(self.target * factor, self.maximum)
             if not self._failed_recently(self.target + 1, more, promising):
                 return more
         return self.target
 
-    def _start_trial(self, kind: Reason, target: int, baseline: float, goodput: float) -> None:
+    def _try_stream_count(self, kind: Reason, target: int, baseline: float, goodput: float) -> None:
         self._converged_goodput = 0.0
         self._trial = _Trial(kind, self.target, baseline, self._measured.counted)
-        self._set_target(
+        self._set_target_count(
             target,
             kind,
             goodput,
@@ -249,11 +249,11 @@ class StreamCountController:
             else "testing whether fewer streams maintain goodput",
         )
 
-    def _evaluate_trial(self, trial: _Trial, sample: Sample) -> None:
-        verdict = self._trial_outcome(trial)
-        if verdict is None:
+    def _keep_or_revert_count(self, trial: _Trial, sample: Sample) -> None:
+        succeeded = self._trial_outcome(trial)
+        if succeeded is None:
             return
-        goodput = self._measured.goodput()
+        goodput = self._measured.mean_goodput()
         ratio = goodput / trial.baseline
         tried = self.target
         why = f"{tried} streams reached {ratio:.2f} times the goodput of {trial.before}"
@@ -262,34 +262,34 @@ class StreamCountController:
             why += f"; limited by the {bound}"
         self._trial = None
         if trial.kind is Reason.GROW:
-            self._linear = verdict and ratio - 1 >= LINEAR_GAIN_RATIO * (tried / trial.before - 1)
-        if verdict:
+            self._linear = succeeded and ratio - 1 >= LINEAR_GAIN_RATIO * (tried / trial.before - 1)
+        if succeeded:
             if trial.kind is Reason.GROW:
                 self._anchor = 0.0
-            self._failures.pop(tried, None)
+            self._failure_streaks.pop(tried, None)
             # The previous count is worse, so do not retry it for a while.
             sure = self._linear or trial.kind is Reason.SHRINK
             backoff = BACKOFF_SECONDS if sure else SHORT_BACKOFF_SECONDS
-            self._failed[trial.before] = _Failure(self._now + backoff, trial.baseline)
-            kept = Reason.GROW_KEPT if trial.kind is Reason.GROW else Reason.SHRINK_KEPT
-            self._record_decision(kept, goodput, why)
+            self._failed[trial.before] = _FailedCount(self._now + backoff, trial.baseline)
+            reason = Reason.GROW_KEPT if trial.kind is Reason.GROW else Reason.SHRINK_KEPT
+            self._record_decision(reason, goodput, why)
             # This measurement is the baseline of the next trial.
-            self._plan_trial(sample)
+            self._plan_next_count_trial(sample)
             return
-        self._record_failure(tried, bound, sample)
+        self._record_failed_count(tried, bound, sample)
         back = Reason.GROW_TAKEN_BACK if trial.kind is Reason.GROW else Reason.SHRINK_TAKEN_BACK
-        self._set_target(trial.before, back, goodput, why)
+        self._set_target_count(trial.before, back, goodput, why)
 
     def _trial_outcome(self, trial: _Trial) -> bool | None:
         """Return whether to keep the trial's stream count, or None if it is too early to tell."""
         measured = self._measured
-        ratio = measured.goodput() / trial.baseline
+        ratio = measured.mean_goodput() / trial.baseline
         grows = trial.kind is Reason.GROW
-        threshold = 1 + GROW_GAIN if grows else 1 - SHRINK_LOSS
+        threshold = 1 + GROW_GAIN_RATIO if grows else 1 - SHRINK_LOSS_RATIO
         if measured.bottleneck():
             # Streams are waiting, so there are enough: accept fewer, and more only if they helped.
             return not grows or ratio >= threshold
-        margin = self._noise * sqrt(1 / measured.counted + 1 / trial.counted)
+        margin = self._noise * sqrt(1 / measured.counted + 1 / trial.baseline_intervals)
         if ratio - margin * (GROW_SIGMAS if grows else 1) >= threshold:
             return True
         if len(measured.rates) >= MAX_INTERVALS:
@@ -298,15 +298,15 @@ class StreamCountController:
         settled = len(measured.rates) > MIN_INTERVALS and not measured.is_rising(self._noise)
         return False if settled and ratio + margin < threshold else None
 
-    def _record_failure(self, number: int, bound: str, sample: Sample) -> None:
+    def _record_failed_count(self, number: int, bound: str, sample: Sample) -> None:
         backoff = SHORT_BACKOFF_SECONDS
         if not bound:
-            times = self._failures.get(number, 0)
-            self._failures[number] = min(times + 1, 8)
+            times = self._failure_streaks.get(number, 0)
+            self._failure_streaks[number] = min(times + 1, 8)
             queue = sample.min_rtt > 0 and sample.smoothed_rtt > QUEUE_RATIO * sample.min_rtt
             backoff = BACKOFF_SECONDS * 2**times * (QUEUE_BACKOFF_FACTOR if queue else 1)
             backoff = min(backoff, MAX_BACKOFF_SECONDS)
-        self._failed[number] = _Failure(self._now + backoff, self._measured.goodput())
+        self._failed[number] = _FailedCount(self._now + backoff, self._measured.mean_goodput())
 
     def _failed_recently(self, first: int, last: int, promising: float = float("inf")) -> bool:
         """Return whether a stream count in this range recently failed with goodput < *promising*."""
@@ -315,9 +315,9 @@ class StreamCountController:
             for number, failure in self._failed.items()
         )
 
-    def _set_target(self, target: int, reason: Reason, goodput: float, why: str) -> None:
+    def _set_target_count(self, target: int, reason: Reason, goodput: float, why: str) -> None:
         self.target = target
-        self._measured = _Measurement()
+        self._measured = _GoodputMeasurement()
         self._record_decision(reason, goodput, why)
 
     def _record_decision(self, reason: Reason, goodput: float, why: str) -> None:

@@ -13,7 +13,7 @@ from novacron.address import join_address
 from novacron.config.schema import AcpSettings, AmstSettings
 from novacron.dwcp.acp.algorithms import DCTCP, SAME_HOST, PathClass
 from novacron.dwcp.acp.pacer import UNKNOWN_RTT_US, Pacer
-from novacron.dwcp.amst.links.congestion import Choice, Congestion
+from novacron.dwcp.amst.links.congestion import CongestionChoice, CongestionControl
 from novacron.dwcp.amst.links.metrics import (
     BAD_FRAMES,
     BYTES,
@@ -51,7 +51,7 @@ SETTING_UP: Final = "RDMA setup is in progress"
 NOT_SET_UP: Final = "the initiator has not set up RDMA"
 
 
-class Supervisor(Protocol):
+class LinkSupervisor(Protocol):
     """Keeps one link alive. The registry runs it once, then closes it."""
 
     closed_by_peer: bool
@@ -65,7 +65,7 @@ class Supervisor(Protocol):
     def has_ended(self) -> bool:
         """Whether the link has ended."""
 
-    async def ready(self) -> Link:
+    async def wait_for_link(self) -> Link:
         """Wait until the link is usable and return it; raise DwcpError if it ends first."""
 
     def end(self, reason: DwcpError) -> None:
@@ -83,7 +83,7 @@ class Supervisor(Protocol):
 class Connector:
     """Connects to a peer's data port, trying each address that its name resolves to."""
 
-    def __init__(self, host: str, port: int, congestion: Congestion, peer: str) -> None:
+    def __init__(self, host: str, port: int, congestion: CongestionControl, peer: str) -> None:
         self._host = host
         self._port = port
         self._congestion = congestion
@@ -91,7 +91,7 @@ class Connector:
         self._reached: tuple[int, Any] | None = None
         """The last address that worked; it is tried first."""
 
-    async def connect(self, seconds: float) -> tuple[socket.socket, Choice]:
+    async def connect(self, seconds: float) -> tuple[socket.socket, CongestionChoice]:
         """Connect within *seconds*, split among the addresses; raise the last OSError on failure."""
         deadline = trio.current_time() + seconds
         failure = OSError("connection timed out")
@@ -102,7 +102,7 @@ class Connector:
             for left, address in zip(range(len(addresses), 0, -1), addresses, strict=True):
                 with trio.move_on_after((deadline - trio.current_time()) / left):
                     try:
-                        connected = await self._connect_to(*address)
+                        connected = await self._connect_to_address(*address)
                     except OSError as exc:
                         failure = exc
                     else:
@@ -110,7 +110,9 @@ class Connector:
                         return connected
         raise failure
 
-    async def _connect_to(self, family: int, address: Any) -> tuple[socket.socket, Choice]:
+    async def _connect_to_address(
+        self, family: int, address: Any
+    ) -> tuple[socket.socket, CongestionChoice]:
         connection = trio.socket.socket(family, socket.SOCK_STREAM)
         try:
             choice = self._congestion.apply(connection.fileno(), str(address[0]), self._peer)
@@ -122,7 +124,7 @@ class Connector:
         return socket.socket(fileno=connection.detach()), choice
 
 
-class NativeSupervisor:
+class NativeLinkSupervisor:
     """Supervises a link of the C engine. Only the initiator dials; both ends watch the streams."""
 
     def __init__(
@@ -135,7 +137,7 @@ class NativeSupervisor:
         settings: AmstSettings,
         max_streams: int,
         start: int,
-        congestion: Congestion,
+        congestion: CongestionControl,
         acp: AcpSettings | None = None,
         peer_congestion: str = "",
         dial_rdma: Callable[[int], Awaitable[None]] | None = None,
@@ -156,7 +158,7 @@ class NativeSupervisor:
         self._settings = settings
         self._congestion = congestion
         self._peer_congestion = peer_congestion
-        self._choices: dict[int, Choice] = {}
+        self._congestion_by_stream: dict[int, CongestionChoice] = {}
         settled = acp or AcpSettings(queue="off")
         off = "the peer is on the same host" if self._classify_path().name == SAME_HOST else ""
         self._pacer = Pacer(link, settled, off=off)
@@ -171,7 +173,7 @@ class NativeSupervisor:
             maximum=min(settings.streams_max, max_streams),
             start=start,
         )
-        self._open: dict[int, float] = {}
+        self._stream_up_since: dict[int, float] = {}
         self._connecting = 0
         self._handshaking: set[int] = set()
         self._retiring: set[int] = set()
@@ -180,15 +182,15 @@ class NativeSupervisor:
         self._dial_at = 0.0
         self._last_failure = ""
         self._wake = trio.Event()
-        self._counted = LinkCounters()
+        self._reported_counters = LinkCounters()
         self._unsent = 0
-        self._shown = link.transport, 0
+        self._gauge_value = link.transport, 0
 
     @property
     def has_ended(self) -> bool:
         return self.link.has_ended
 
-    async def ready(self) -> NativeLink:
+    async def wait_for_link(self) -> NativeLink:
         return self.link  # sends are queued until the first connection is up
 
     def end(self, reason: DwcpError) -> None:
@@ -198,18 +200,18 @@ class NativeSupervisor:
     async def aclose(self) -> None:
         self._update_metrics()
         await self.link.aclose()
-        self._open.clear()
+        self._stream_up_since.clear()
         self._update_stream_gauge()
 
     async def run(self) -> DwcpError:
         """Maintain the link's streams until it ends, and return the reason."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._watch_streams)
-            nursery.start_soon(self._enforce_timeouts)
+            nursery.start_soon(self._handle_stream_events)
+            nursery.start_soon(self._end_link_on_timeout)
             nursery.start_soon(self._tune_stream_count)
             nursery.start_soon(self._run_pacer)
             if self._initiator:
-                nursery.start_soon(self._reconcile_streams)
+                nursery.start_soon(self._dial_or_retire_streams)
                 if self._dial_rdma is not None:
                     nursery.start_soon(self._try_rdma, self._dial_rdma)
             reason = await self.link.wait_ended()
@@ -249,7 +251,7 @@ class NativeSupervisor:
 
     def _describe_stream(self, stream: StreamStatistics) -> dict[str, Any]:
         """Return a stream's statistics, with the congestion control that was requested for it."""
-        choice = self._choices.get(stream.id)
+        choice = self._congestion_by_stream.get(stream.id)
         return {
             **stream._asdict(),
             "congestion_wanted": choice.wanted if choice is not None else "",
@@ -259,8 +261,8 @@ class NativeSupervisor:
     def _congestion_summary(self) -> dict[str, str]:
         """Summarise the link's congestion control, using the newest stream's choice."""
         wanted, why = self._classify_path().congestion, ""
-        if self._choices:
-            choice = self._choices[max(self._choices)]
+        if self._congestion_by_stream:
+            choice = self._congestion_by_stream[max(self._congestion_by_stream)]
             wanted, why = choice.wanted, choice.why
         used = sorted({s.congestion for s in self.link.streams() if s.congestion})
         return {"wanted": wanted, "got": ", ".join(used), "why": why}
@@ -271,9 +273,9 @@ class NativeSupervisor:
     def accept(self, fd: int, host: str, stream_id: int) -> None:
         """Set the congestion control of an accepted connection before it joins the link."""
         choice = self._congestion.accept(fd, host, self.link.peer, self._peer_congestion)
-        self._choices[stream_id] = choice
-        while len(self._choices) > MAX_CHOICES:
-            del self._choices[min(self._choices)]
+        self._congestion_by_stream[stream_id] = choice
+        while len(self._congestion_by_stream) > MAX_CHOICES:
+            del self._congestion_by_stream[min(self._congestion_by_stream)]
 
     async def _run_pacer(self) -> None:
         while True:
@@ -283,12 +285,12 @@ class NativeSupervisor:
     def _leave_dctcp(self, streams: list[StreamStatistics]) -> None:
         """Switch streams away from DCTCP if their route has changed to a wide-area path."""
         for stream in streams:
-            choice = self._choices.get(stream.id)
+            choice = self._congestion_by_stream.get(stream.id)
             far = WAN_RTT_FACTOR * NEAR_RTT_US <= stream.min_rtt_us < UNKNOWN_RTT_US
             if choice is None or stream.congestion != DCTCP or choice.why or not far:
                 continue
             why = f"dctcp is not used on a wide-area path: the RTT is {stream.min_rtt_us / 1000:.3g} ms"
-            self._choices[stream.id] = choice._replace(got=FALLBACK, why=why)
+            self._congestion_by_stream[stream.id] = choice._replace(got=FALLBACK, why=why)
             self.link.set_congestion(stream.id, FALLBACK)
 
     async def _try_rdma(self, dial: Callable[[int], Awaitable[None]]) -> None:
@@ -319,18 +321,18 @@ class NativeSupervisor:
             extra={"peer": self.link.peer},
         )
 
-    async def _watch_streams(self) -> None:
+    async def _handle_stream_events(self) -> None:
         async for event in self.link.stream_events:
             self._handshaking.discard(event.stream_id)
             rdma = event.stream_id == self._rdma_stream
             if event.kind == "up":
                 if rdma:
                     self.link.transport, self.rdma_why = "rdma", ""
-                self._open[event.stream_id] = trio.current_time()
+                self._stream_up_since[event.stream_id] = trio.current_time()
             else:
-                since = self._open.pop(event.stream_id, None)
+                since = self._stream_up_since.pop(event.stream_id, None)
                 self._retiring.discard(event.stream_id)
-                self._choices.pop(event.stream_id, None)
+                self._congestion_by_stream.pop(event.stream_id, None)
                 if event.kind == "lost":
                     STREAMS_LOST.inc()
                 if rdma:  # fall back to TCP without a back-off
@@ -349,10 +351,10 @@ class NativeSupervisor:
             self._wake.set()
 
     def _update_stream_gauge(self) -> None:
-        transport, count = self._shown
+        transport, count = self._gauge_value
         if count:
             STREAMS.add(-count, transport)
-        self._shown = transport, count = self.link.transport, len(self._open)
+        self._gauge_value = transport, count = self.link.transport, len(self._stream_up_since)
         if count:
             STREAMS.add(count, transport)
 
@@ -364,11 +366,11 @@ class NativeSupervisor:
             self._dial_at = now + self._backoff
             self._backoff = min(self._backoff * 2, MAX_BACKOFF_SECONDS)
 
-    async def _reconcile_streams(self) -> None:
+    async def _dial_or_retire_streams(self) -> None:
         async with trio.open_nursery() as nursery:
             while True:
                 self._wake = trio.Event()
-                staying = len(self._open.keys() - self._retiring)
+                staying = len(self._stream_up_since.keys() - self._retiring)
                 missing = (
                     self._target_streams() - staying - len(self._handshaking) - self._connecting
                 )
@@ -393,7 +395,7 @@ class NativeSupervisor:
             connection, choice = await self._connector.connect(DIAL_TIMEOUT_SECONDS)
             stream_id = self._next_id
             self._next_id += 1
-            self._choices[stream_id] = choice
+            self._congestion_by_stream[stream_id] = choice
             self.link.add_dialled(connection, stream_id)
             self._handshaking.add(stream_id)
         except OSError as exc:
@@ -409,18 +411,18 @@ class NativeSupervisor:
     def _retire_streams(self, count: int) -> None:
         """Retire the *count* streams that have carried the least data."""
         spared = self._retiring | {self._rdma_stream}
-        here = [s for s in self.link.streams() if s.id in self._open.keys() - spared]
+        here = [s for s in self.link.streams() if s.id in self._stream_up_since.keys() - spared]
         here.sort(key=lambda stream: stream.sent_bytes + stream.received_bytes)
         for stream in here[:count]:
             self._retiring.add(stream.id)
             self.link.retire_stream(stream.id)
 
-    async def _enforce_timeouts(self) -> None:
+    async def _end_link_on_timeout(self) -> None:
         connected_at = idle_since = trio.current_time()
         while True:
             await trio.sleep(0.5)
             now = trio.current_time()
-            if self._open:
+            if self._stream_up_since:
                 connected_at = now
             if self.link.busy:
                 idle_since = now
@@ -449,16 +451,16 @@ class NativeSupervisor:
             await trio.sleep(pause)
             self._leave_dctcp(streams)
             after, now = self.link.counters(), trio.current_time()
-            if self._initiator and self._open and self.link.transport == "tcp":
+            if self._initiator and self._stream_up_since and self.link.transport == "tcp":
                 target = self._controller.observe(
-                    self._build_sample(before, after, now - at, self.link.streams())
+                    self._build_throughput_sample(before, after, now - at, self.link.streams())
                 )
-                if target != len(self._open):
+                if target != len(self._stream_up_since):
                     self._wake.set()
             self._update_metrics()
             before, at = after, now
 
-    def _build_sample(
+    def _build_throughput_sample(
         self,
         before: LinkCounters,
         after: LinkCounters,
@@ -475,7 +477,7 @@ class NativeSupervisor:
         return Sample(
             seconds=seconds,
             moved_bytes=max(0, sent) + received,
-            streams=len(self._open.keys() - self._retiring),
+            streams=len(self._stream_up_since.keys() - self._retiring),
             starved_share=known * (after.starved_ns - before.starved_ns) / stream_ns,
             limited_share=known * (after.limited_ns - before.limited_ns) / stream_ns,
             window_share=known * (after.window_ns - before.window_ns) / stream_ns,
@@ -486,10 +488,10 @@ class NativeSupervisor:
 
     def _update_metrics(self) -> None:
         """Add the traffic since the last call to the node's metrics."""
-        now, before = self.link.counters(), self._counted
+        now, before = self.link.counters(), self._reported_counters
         if now.sent_bytes < before.sent_bytes:
             return  # the link is closed and its counters read zero
-        self._counted = now
+        self._reported_counters = now
         BYTES.inc("sent", by=now.sent_bytes - before.sent_bytes)
         BYTES.inc("received", by=now.received_bytes - before.received_bytes)
         WIRE_BYTES.inc("sent", by=now.wire_sent_bytes - before.wire_sent_bytes)

@@ -30,7 +30,7 @@ CODECS: Final = 3  # raw, lz4 and zstd
 TAG_BYTES: Final = 16
 MIN_CHUNK_BYTES: Final = 64 * 1024
 MAX_CHUNK_BYTES: Final = 4 * 1024 * 1024
-MAX_CONTROL_BYTES: Final = 4096
+MAX_CONTROL_PAYLOAD_BYTES: Final = 4096
 LINK_ID_BYTES: Final = 16
 HELLO_RANDOM_BYTES: Final = 16
 HELLO_PAYLOAD_BYTES: Final = LINK_ID_BYTES + HELLO_RANDOM_BYTES
@@ -177,27 +177,29 @@ def read_header(data: Data, seed: int | None, max_chunk: int = MAX_CHUNK_BYTES) 
     """
     header = bytes(data)
     if len(header) != HEADER_BYTES:
-        raise _frame_error(f"invalid header size {len(header)}")
+        raise _invalid_frame_error(f"invalid header size {len(header)}")
     magic, version, *fields, reserved = _HEADER.unpack_from(header)
     # Check magic and version first: another version may put the checksum elsewhere.
     if magic != MAGIC:
-        raise _frame_error(f"invalid frame magic {magic:08x}")
+        raise _invalid_frame_error(f"invalid frame magic {magic:08x}")
     if version != VERSION:
-        raise _frame_error(f"frame version is {version}, expected {VERSION}")
+        raise _invalid_frame_error(f"frame version is {version}, expected {VERSION}")
     if seed is not None:
         (check,) = _U32.unpack_from(header, _HEADER.size)
         if check != crc32(memoryview(header)[: _HEADER.size], seed):
-            raise _frame_error("header checksum mismatch (corrupt, or from another link)")
+            raise _invalid_frame_error("header checksum mismatch (corrupt, or from another link)")
     if reserved != _NO_RESERVED_8:
-        raise _frame_error("nonzero reserved bytes in frame header")
+        raise _invalid_frame_error("nonzero reserved bytes in frame header")
     frame = Frame(*fields)
     if fault := _validate_frame(frame, max_chunk):
         sizes = f"{frame.raw_size} and {frame.wire_size}"
-        raise _frame_error(f"{fault} (type {frame.type}, sizes {sizes}, offset {frame.offset})")
+        raise _invalid_frame_error(
+            f"{fault} (type {frame.type}, sizes {sizes}, offset {frame.offset})"
+        )
     return frame
 
 
-def _frame_error(why: str) -> FrameError:
+def _invalid_frame_error(why: str) -> FrameError:
     return FrameError("the peer sent an invalid frame", why=why)
 
 
@@ -212,21 +214,23 @@ def _validate_frame(frame: Frame, max_chunk: int) -> str:
         return "delta flag and base must be set together"
     match frame.type:
         case FrameType.HELLO | FrameType.HELLO_ACK:
-            return _validate_hello(frame)
+            return _validate_hello_frame(frame)
         case FrameType.DATA | FrameType.SEGMENT:
-            return _validate_content(frame, max_chunk)
+            return _validate_content_frame(frame, max_chunk)
         case FrameType.ZERO:
-            return _validate_marker(frame, ZERO_PAYLOAD_BYTES)
+            return _validate_zero_or_end_frame(frame, ZERO_PAYLOAD_BYTES)
         case FrameType.END:
-            return _validate_marker(frame, 0)
+            return _validate_zero_or_end_frame(frame, 0)
         case FrameType.ACK:
-            return _validate_control(frame, range(ACK_BYTES, MAX_ACKS * ACK_BYTES + 1, ACK_BYTES))
+            return _validate_control_frame(
+                frame, range(ACK_BYTES, MAX_ACKS * ACK_BYTES + 1, ACK_BYTES)
+            )
         case FrameType.BYE:
-            return _validate_control(frame, range(1))
+            return _validate_control_frame(frame, range(1))
     return "unknown frame type"
 
 
-def _validate_hello(frame: Frame) -> str:
+def _validate_hello_frame(frame: Frame) -> str:
     if frame.wire_size != HELLO_PAYLOAD_BYTES or frame.raw_size:
         return "invalid HELLO size"
     if frame.epoch or frame.sequence:
@@ -236,7 +240,7 @@ def _validate_hello(frame: Frame) -> str:
     return ""
 
 
-def _validate_content(frame: Frame, max_chunk: int) -> str:
+def _validate_content_frame(frame: Frame, max_chunk: int) -> str:
     if not 0 < frame.raw_size <= min(max_chunk, MAX_CHUNK_BYTES):
         return "content is empty or exceeds the negotiated size"
     max_size = frame.raw_size + CHECKSUM_BYTES
@@ -254,7 +258,7 @@ def _validate_content(frame: Frame, max_chunk: int) -> str:
     return ""
 
 
-def _validate_marker(frame: Frame, wire_size: int) -> str:
+def _validate_zero_or_end_frame(frame: Frame, wire_size: int) -> str:
     if frame.wire_size != wire_size or frame.raw_size:
         return "invalid payload size for the frame type"
     if not frame.object:
@@ -264,7 +268,7 @@ def _validate_marker(frame: Frame, wire_size: int) -> str:
     return ""
 
 
-def _validate_control(frame: Frame, wire_sizes: range) -> str:
+def _validate_control_frame(frame: Frame, wire_sizes: range) -> str:
     if frame.wire_size not in wire_sizes or frame.raw_size:
         return "invalid payload size for the frame type"
     if frame.object or frame.generation or frame.offset:
@@ -286,7 +290,7 @@ def check_content(payload: Data) -> memoryview:
     """
     view = memoryview(payload).cast("B")
     if len(view) <= CHECKSUM_BYTES:
-        raise _frame_error(f"payload of {len(view)} bytes is too short")
+        raise _invalid_frame_error(f"payload of {len(view)} bytes is too short")
     content = view[:-CHECKSUM_BYTES]
     (expected,) = _U32.unpack_from(view, len(content))
     found = crc32(content)
@@ -309,10 +313,10 @@ def read_zero_run(frame: Frame, payload: Data) -> int:
     """Decode the length of a ZERO frame's run; raise FrameError if it is out of range."""
     data = bytes(payload)
     if len(data) != ZERO_PAYLOAD_BYTES:
-        raise _frame_error(f"invalid zero run payload size {len(data)}")
+        raise _invalid_frame_error(f"invalid zero run payload size {len(data)}")
     (size,) = _U64.unpack(data)
     if not 0 < size <= MAX_FILE_BYTES - frame.offset:
-        raise _frame_error(f"invalid zero run of {size} bytes at offset {frame.offset}")
+        raise _invalid_frame_error(f"invalid zero run of {size} bytes at offset {frame.offset}")
     return int(size)
 
 
@@ -345,16 +349,16 @@ def read_acks(payload: Data) -> list[Ack]:
     """Decode the acknowledgements in an ACK payload; raise FrameError if invalid."""
     data = bytes(payload)
     if len(data) % ACK_BYTES or not 1 <= len(data) // ACK_BYTES <= MAX_ACKS:
-        raise _frame_error(f"invalid ACK payload size {len(data)}")
+        raise _invalid_frame_error(f"invalid ACK payload size {len(data)}")
     acks = []
     for kind, reserved, number, generation, reserved_too, offset, value in _ACK.iter_unpack(data):
         if not AckKind.CHUNK <= kind <= AckKind.BASE:
-            raise _frame_error(f"unknown ACK kind {kind}")
+            raise _invalid_frame_error(f"unknown ACK kind {kind}")
         if reserved != _NO_RESERVED_3 or reserved_too != _NO_RESERVED_4:
-            raise _frame_error("nonzero reserved bytes in ACK")
+            raise _invalid_frame_error("nonzero reserved bytes in ACK")
         ack = Ack(kind, number, generation, offset, value)
         if fault := _validate_ack(ack):
-            raise _frame_error(fault)
+            raise _invalid_frame_error(fault)
         acks.append(ack)
     return acks
 
@@ -389,8 +393,8 @@ def read_hello(hello: Data) -> tuple[bytes, int]:
     """
     data = bytes(hello)
     if len(data) < HEADER_BYTES + HELLO_PAYLOAD_BYTES:
-        raise _frame_error(f"truncated HELLO of {len(data)} bytes")
+        raise _invalid_frame_error(f"truncated HELLO of {len(data)} bytes")
     frame = read_header(data[:HEADER_BYTES], None, MAX_CHUNK_BYTES)
     if frame.type != FrameType.HELLO:
-        raise _frame_error(f"expected HELLO, got a frame of type {frame.type}")
+        raise _invalid_frame_error(f"expected HELLO, got a frame of type {frame.type}")
     return data[HEADER_BYTES : HEADER_BYTES + LINK_ID_BYTES], frame.stream

@@ -17,7 +17,7 @@ import trio
 
 from novacron.dwcp.amst.transfers.byte_streams import next_object_number
 from novacron.dwcp.amst.transfers.client import SYNC_TIMEOUT_SECONDS, to_exception
-from novacron.dwcp.amst.transfers.context import Slots
+from novacron.dwcp.amst.transfers.context import WeightedSemaphore
 from novacron.dwcp.amst.transfers.messages import (
     MAX_ENTRIES,
     WANTED,
@@ -26,13 +26,13 @@ from novacron.dwcp.amst.transfers.messages import (
     EntriesTaken,
     Entry,
     EntryState,
+    ErrorReport,
     Finish,
     Finished,
     FinishObject,
-    Trouble,
 )
-from novacron.dwcp.amst.transfers.outgoing_file import AttemptParams, OutgoingFile, Throttle
-from novacron.dwcp.amst.transfers.sources import SourceEntry, Sources, read_error
+from novacron.dwcp.amst.transfers.outgoing_file import AttemptParams, OutgoingFile, TransferThrottle
+from novacron.dwcp.amst.transfers.sources import SourceEntry, SourceFiles, unreadable_source_error
 from novacron.dwcp.amst.transfers.transfer import MAX_ERRORS, Transfer, format_remedy
 from novacron.dwcp.chunks import take
 from novacron.dwcp.errors import (
@@ -67,10 +67,12 @@ _COMMIT_ALONE_BYTES: Final = 64 << 20
 
 
 @asynccontextmanager
-async def open_sources(transfer: Transfer) -> AsyncIterator[Sources]:
+async def open_source_files(transfer: Transfer) -> AsyncIterator[SourceFiles]:
     record, options = transfer.record, transfer.options
     confinement = transfer.context.confinement if record.pulled or record.confined else None
-    opener = partial(Sources, options.paths, recursive=options.recursive, confinement=confinement)
+    opener = partial(
+        SourceFiles, options.paths, recursive=options.recursive, confinement=confinement
+    )
     sources = await trio.to_thread.run_sync(opener)
     try:
         yield sources
@@ -85,20 +87,24 @@ class _Commit:
     def __init__(self, entry: SourceEntry, root: bytes) -> None:
         self.entry = entry
         self.root = root
-        self.trouble: Trouble | None = None
+        self.error: ErrorReport | None = None
         self.done = trio.Event()
 
 
-class Attempt:
+class SendAttempt:
     def __init__(
-        self, transfer: Transfer, throttle: Throttle, terms: AttemptParams, sources: Sources
+        self,
+        transfer: Transfer,
+        throttle: TransferThrottle,
+        params: AttemptParams,
+        sources: SourceFiles,
     ) -> None:
         self._transfer = transfer
         self._counters = transfer.counters
         self._throttle = throttle
-        self._terms = terms
+        self._params = params
         self._sources = sources
-        self._window = Slots(WINDOW_ENTRIES)
+        self._window = WeightedSemaphore(WINDOW_ENTRIES)
         self._queue, self._queued = trio.open_memory_channel[_Commit](WINDOW_ENTRIES)
         self._collecting = trio.Lock()
         self._offered_files = self._offered_bytes = self._failed_files = 0
@@ -111,13 +117,13 @@ class Attempt:
         self._transfer.errors.clear()
         with self._scope:
             async with trio.open_nursery() as outer:
-                outer.start_soon(self._watch_link)
+                outer.start_soon(self._fail_when_link_ends)
                 if not self._counters.total_known:
-                    outer.start_soon(self._run_or_fail, self._count_totals)
+                    outer.start_soon(self._fail_attempt_on_error, self._count_totals)
                 for _ in range(_MAX_CONCURRENT_COMMITS):
-                    outer.start_soon(self._run_or_fail, self._commit_batches)
+                    outer.start_soon(self._fail_attempt_on_error, self._commit_sent_files_loop)
                 async with trio.open_nursery() as files:
-                    await self._run_or_fail(self._offer_all, files)
+                    await self._fail_attempt_on_error(self._offer_and_send_files, files)
                 outer.cancel_scope.cancel()
         if self._failure is not None:
             raise self._failure
@@ -128,7 +134,9 @@ class Attempt:
                 what, why = f"{self._failed_files} of {total} files were not sent", f"{path}: {why}"
             raise ObjectRefusedError(what, why=why, remedy=self._first_remedy)
 
-    async def _run_or_fail(self, function: Callable[..., Awaitable[None]], *args: object) -> None:
+    async def _fail_attempt_on_error(
+        self, function: Callable[..., Awaitable[None]], *args: object
+    ) -> None:
         try:
             await function(*args)
         except NovaCronError as exc:
@@ -143,12 +151,12 @@ class Attempt:
             self._failure = exc
         self._scope.cancel()
 
-    async def _watch_link(self) -> None:
-        self._fail_attempt(await self._terms.link.wait_ended())
+    async def _fail_when_link_ends(self) -> None:
+        self._fail_attempt(await self._params.link.wait_ended())
 
     async def _count_totals(self) -> None:
         """Count files and bytes in a separate walk, since the sending walk waits for the link."""
-        async with open_sources(self._transfer) as sources:
+        async with open_source_files(self._transfer) as sources:
             files = size = 0
             walk, more = sources.entries(), True
             while more:
@@ -159,14 +167,16 @@ class Attempt:
             self._counters.files_total, self._counters.bytes_total = files, size
             self._counters.total_known = True
 
-    async def _offer_all(self, nursery: trio.Nursery) -> None:
+    async def _offer_and_send_files(self, nursery: trio.Nursery) -> None:
         batch: list[SourceEntry] = []
 
-        async def flush() -> None:
+        async def offer_batch_to_receiver() -> None:
             await self._throttle.wait_unpaused()
             for entry, number, state in await self._offer_entries(batch):
                 if state.state in WANTED:
-                    nursery.start_soon(self._run_or_fail, self._send_file, entry, number, state)
+                    nursery.start_soon(
+                        self._fail_attempt_on_error, self._send_file, entry, number, state
+                    )
                 else:
                     self._window.release(_window_weight(entry))
             batch.clear()
@@ -174,7 +184,7 @@ class Attempt:
         walk = self._sources.entries()
         while found := await trio.to_thread.run_sync(take, walk, MAX_ENTRIES):
             for entry in found:
-                if fault := validate_size(entry.size, self._terms.chunk_bytes):
+                if fault := validate_size(entry.size, self._params.chunk_bytes):
                     error = SourceInvalidError(
                         f"cannot send {entry.path!r}",
                         why=fault,
@@ -183,11 +193,11 @@ class Attempt:
                     self._fail_entry(entry, error)
                     continue
                 if batch and self._window.free < _window_weight(entry):
-                    await flush()
+                    await offer_batch_to_receiver()
                 await self._window.acquire(_window_weight(entry))
                 batch.append(entry)
             if batch:
-                await flush()
+                await offer_batch_to_receiver()
         self._counters.files_skipped = self._sources.skipped_total
         self._transfer.skipped = self._sources.skipped[:MAX_ERRORS]
         for path, why in self._sources.skipped:
@@ -210,11 +220,11 @@ class Attempt:
             # A small transfer may be fully offered before counting ends.
             max(self._counters.files_total, self._offered_files),
             max(self._counters.bytes_total, self._offered_bytes),
-            [self._build_entry(entry) for entry in entries],
+            [self._build_file_offer(entry) for entry in entries],
         )
         size = sum(entry.size for entry in entries)  # the receiver may verify existing data
-        answer = await transfer.client.request(message, EntriesTaken, disk_bytes=size)
-        states = {state.entry: state for state in answer.entries}
+        response = await transfer.client.request(message, EntriesTaken, disk_bytes=size)
+        states = {state.entry: state for state in response.entries}
         found = []
         for entry, offer in zip(entries, message.entries, strict=True):
             state = states.get(entry.position)
@@ -229,18 +239,18 @@ class Attempt:
             found.append((entry, offer.number, state))
         return found
 
-    def _build_entry(self, entry: SourceEntry) -> Entry:
+    def _build_file_offer(self, entry: SourceEntry) -> Entry:
         return Entry(
             entry.position,
             next_object_number(),
-            self._terms.generation,
+            self._params.generation,
             entry.path,
             entry.kind,
             entry.size,
             entry.mode,
             entry.mtime_ns,
             entry.sparse,
-            self._terms.chunk_bytes,
+            self._params.chunk_bytes,
             entry.identity,
         )
 
@@ -249,7 +259,7 @@ class Attempt:
         if not self._failed_files:
             self._first_remedy = format_remedy(exc)
         self._failed_files += 1
-        self._transfer.add_error(entry.path, exc)
+        self._transfer.record_file_error(entry.path, exc)
         if exc.code in ("dwcp.no_space", "dwcp.target_write", "dwcp.transfer_limit"):
             raise exc
 
@@ -260,33 +270,37 @@ class Attempt:
         try:
             while state.state in WANTED:
                 try:
-                    return await self._send_version(entry, number, state)
+                    return await self._send_and_commit_file(entry, number, state)
                 except SourceChangedError:
                     if not restarts:
                         raise
                 restarts -= 1
                 self._transfer.log.info("restarting %s: the file changed", entry.path)
                 # Use a separate walk, since the first may still be running.
-                async with open_sources(self._transfer) as sources:
+                async with open_source_files(self._transfer) as sources:
                     entry = await trio.to_thread.run_sync(sources.refresh, entry)
                 [(_, number, state)] = await self._offer_entries([entry])
         except (ObjectRefusedError, IntegrityError) as exc:
             self._fail_entry(entry, exc)
         except (SourceChangedError, SourceReadError) as exc:
-            await self._drop_entry(entry, exc)
+            await self._report_unsendable_file(entry, exc)
         except NovaCronError:
             raise
         except OSError as exc:
-            await self._drop_entry(entry, read_error(entry.path, exc))
+            await self._report_unsendable_file(entry, unreadable_source_error(entry.path, exc))
         except Exception as exc:
-            await self._drop_entry(entry, to_novacron_error(exc, f"sending {entry.path!r}"))
+            await self._report_unsendable_file(
+                entry, to_novacron_error(exc, f"sending {entry.path!r}")
+            )
         finally:
             self._window.release(weight)
 
-    async def _send_version(self, entry: SourceEntry, number: int, state: EntryState) -> None:
+    async def _send_and_commit_file(
+        self, entry: SourceEntry, number: int, state: EntryState
+    ) -> None:
         with await trio.to_thread.run_sync(self._sources.open, entry) as file:
             self._transfer.current = entry.path
-            outgoing = OutgoingFile(self._transfer, self._throttle, self._terms, file)
+            outgoing = OutgoingFile(self._transfer, self._throttle, self._params, file)
             try:
                 root = await outgoing.send(number, state)
             except ObjectRefusedError:
@@ -296,9 +310,9 @@ class Attempt:
         await self._commit(entry, root)
         self._counters.count_file(entry.size)
 
-    async def _drop_entry(self, entry: SourceEntry, exc: NovaCronError) -> None:
+    async def _report_unsendable_file(self, entry: SourceEntry, exc: NovaCronError) -> None:
         await self._transfer.client.request_raw(
-            Drop(self._transfer.id, entry.position, Trouble.from_error(exc))
+            Drop(self._transfer.id, entry.position, ErrorReport.from_error(exc))
         )
         self._fail_entry(entry, exc)
 
@@ -306,36 +320,36 @@ class Attempt:
         """Have the receiver verify and commit a file; raise its error on failure."""
         commit = _Commit(entry, root)
         if entry.size >= _COMMIT_ALONE_BYTES:
-            await self._request_commit([commit])
+            await self._ask_receiver_to_commit([commit])
         else:
             self._queue.send_nowait(commit)  # the window bounds the queue
             await commit.done.wait()
-        if commit.trouble is not None:
-            raise to_exception(commit.trouble, self._transfer.peer)
+        if commit.error is not None:
+            raise to_exception(commit.error, self._transfer.peer)
 
-    async def _commit_batches(self) -> None:
+    async def _commit_sent_files_loop(self) -> None:
         while True:
             async with self._collecting:  # so that files finishing together share a request
                 batch = [await self._queued.receive()]
                 with contextlib.suppress(trio.WouldBlock):
                     while len(batch) < MAX_ENTRIES:
                         batch.append(self._queued.receive_nowait())
-            await self._request_commit(batch)
+            await self._ask_receiver_to_commit(batch)
 
-    async def _request_commit(self, batch: list[_Commit]) -> None:
+    async def _ask_receiver_to_commit(self, batch: list[_Commit]) -> None:
         objects = [FinishObject(commit.entry.position, commit.root) for commit in batch]
         size = sum(commit.entry.size for commit in batch)
-        answer = await self._transfer.client.request(
+        response = await self._transfer.client.request(
             Finish(self._transfer.id, objects),
             Finished,
-            within=SYNC_TIMEOUT_SECONDS,
+            timeout_seconds=SYNC_TIMEOUT_SECONDS,
             disk_bytes=size,
         )
-        troubles = {found.entry: found.trouble for found in answer.objects}
+        errors = {found.entry: found.trouble for found in response.objects}
         for commit in batch:
-            if commit.entry.position not in troubles:
+            if commit.entry.position not in errors:
                 raise MessageError("the receiver's commit response omits an entry")
-            commit.trouble = troubles[commit.entry.position]
+            commit.error = errors[commit.entry.position]
             commit.done.set()
 
 

@@ -18,8 +18,8 @@ from typing import Final
 
 import trio
 
-from novacron.dwcp.amst.transfers.client import Client, resolve_node
-from novacron.dwcp.amst.transfers.context import Context
+from novacron.dwcp.amst.transfers.client import TransferClient, resolve_node
+from novacron.dwcp.amst.transfers.context import TransferContext
 from novacron.dwcp.amst.transfers.messages import OpenStream, Outcome
 from novacron.dwcp.errors import (
     LinkLostError,
@@ -80,15 +80,15 @@ class ByteStream(trio.abc.HalfCloseableStream):
         except trio.BrokenResourceError:
             with trio.move_on_after(_REASON_TIMEOUT_SECONDS):
                 await self._settled.wait()
-            self._raise_failure()
+            self._raise_if_link_failed()
             raise
         if not data:
             # The socket also reports EOF when the link breaks, so check the link's outcome.
             await self._settled.wait()
-            self._raise_failure()
+            self._raise_if_link_failed()
         return data
 
-    def _raise_failure(self) -> None:
+    def _raise_if_link_failed(self) -> None:
         if self._failure is not None:
             raise trio.BrokenResourceError(str(self._failure)) from self._failure
 
@@ -112,7 +112,7 @@ StreamHandler = Callable[[ByteStream], Awaitable[None]]
 class ByteStreams:
     """Opens byte streams to other nodes, and serves those that they open."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: TransferContext) -> None:
         self._context = context
         self._handlers: dict[str, StreamHandler] = {}
         self._serving = 0
@@ -125,7 +125,7 @@ class ByteStreams:
             raise ValueError(f"service {service} already has a handler")
         self._handlers[service] = handler
 
-    def remove(self, service: str) -> None:
+    def remove_handler(self, service: str) -> None:
         self._handlers.pop(service, None)
 
     async def open(
@@ -144,7 +144,9 @@ class ByteStreams:
         link, number = await context.links.link_to(peer), next_object_number()
         id, back = secrets.token_bytes(16), _FIRST_REVERSE_NUMBER + number
         request = OpenStream(id, link.link_id, number, back, window_bytes, service)
-        return await self._attach(link, request, Client(context.network, context.bodies, peer))
+        return await self._attach(
+            link, request, TransferClient(context.network, context.bodies, peer)
+        )
 
     async def accept(self, link: Link, request: OpenStream) -> None:
         """Accept a peer's byte stream and start its handler; raise DwcpError to refuse it."""
@@ -157,9 +159,11 @@ class ByteStreams:
             raise TransferLimitError(f"too many open byte streams (limit {MAX_STREAMS})")
         stream = await self._attach(link, request, None)
         self._serving += 1
-        self._context.start(self._serve, handler, stream)
+        self._context.start(self._run_stream_handler, handler, stream)
 
-    async def _attach(self, link: Link, request: OpenStream, client: Client | None) -> ByteStream:
+    async def _attach(
+        self, link: Link, request: OpenStream, client: TransferClient | None
+    ) -> ByteStream:
         """Connect a socket pair to the link; the opener also sends *request* via *client*."""
         out, back = (request.number, request.back) if client else (request.back, request.number)
         ours, links = socket.socketpair()
@@ -168,7 +172,7 @@ class ByteStreams:
                 undo.callback(ours.close)
                 stream = ByteStream(ours, link.peer, request.service)
                 receiving = link.receive_pipe(back, links.fileno(), window_bytes=request.window)
-                undo.push_async_callback(_close_all, receiving)
+                undo.push_async_callback(_close_transmissions, receiving)
                 if client is not None:
                     await client.request(request, Outcome)
                 chunk_bytes = min(_CHUNK_BYTES, link.max_chunk_bytes)
@@ -179,7 +183,7 @@ class ByteStreams:
                 undo.pop_all()
         return stream
 
-    async def _serve(self, handler: StreamHandler, stream: ByteStream) -> None:
+    async def _run_stream_handler(self, handler: StreamHandler, stream: ByteStream) -> None:
         extra = {"peer": stream.peer, "service": stream.service}
         try:
             await handler(stream)
@@ -198,7 +202,7 @@ class ByteStreams:
     ) -> None:
         """Wait for both directions of a stream to end; a failure of one aborts the other."""
 
-        async def wait(transmission: Transmission, settle: bool) -> None:
+        async def wait_for_direction_end(transmission: Transmission, settle: bool) -> None:
             try:
                 await transmission.wait()
             except DwcpError as exc:
@@ -210,16 +214,16 @@ class ByteStreams:
 
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(wait, sending, False)
-                nursery.start_soon(wait, receiving, True)
+                nursery.start_soon(wait_for_direction_end, sending, False)
+                nursery.start_soon(wait_for_direction_end, receiving, True)
         finally:
             stream._set_outcome(
                 LinkLostError("the byte stream was aborted", why="the node is shutting down")
             )
-            await _close_all(sending, receiving)
+            await _close_transmissions(sending, receiving)
 
 
-async def _close_all(*objects: Transmission) -> None:
+async def _close_transmissions(*objects: Transmission) -> None:
     with trio.CancelScope(shield=True):
         for transmission in objects:
             await transmission.aclose()

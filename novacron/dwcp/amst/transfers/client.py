@@ -8,7 +8,7 @@ from novacron.address import is_loopback
 from novacron.dwcp import errors
 from novacron.dwcp.amst.links.address_book import data_host
 from novacron.dwcp.amst.transfers.message_compression import MessageCompressor
-from novacron.dwcp.amst.transfers.messages import REQUESTS, Trouble
+from novacron.dwcp.amst.transfers.messages import REQUESTS, ErrorReport
 from novacron.dwcp.errors import PeerUnreachableError, TransferRefusedError
 from novacron.dwcp.messages import Message, pack, unpack
 from novacron.errors import DwcpError, NetworkError, TransientError
@@ -52,7 +52,7 @@ class UnknownRequestError(PeerUnreachableError):
     """The peer runs an older release, or its DWCP component has not started yet."""
 
 
-class Client:
+class TransferClient:
     def __init__(self, network: Network, bodies: MessageCompressor, peer: str) -> None:
         self._network = network
         self._bodies = bodies
@@ -63,7 +63,7 @@ class Client:
         message: Message,
         kind: type[A],
         *,
-        within: float = REQUEST_TIMEOUT_SECONDS,
+        timeout_seconds: float = REQUEST_TIMEOUT_SECONDS,
         disk_bytes: int = 0,
     ) -> A:
         """Send a request and return the response, allowing extra time for *disk_bytes* of I/O.
@@ -74,23 +74,25 @@ class Client:
         """
         response = unpack(
             kind,
-            await self.request_raw(message, within=within + disk_bytes / DISK_BYTES_PER_SECOND),
+            await self.request_raw(
+                message, timeout_seconds=timeout_seconds + disk_bytes / DISK_BYTES_PER_SECOND
+            ),
         )
-        if (trouble := response[0]) is not None:
-            raise to_exception(trouble, self._peer)
+        if (error := response[0]) is not None:
+            raise to_exception(error, self._peer)
         return response
 
     async def request_raw(
-        self, message: Message, *, within: float = REQUEST_TIMEOUT_SECONDS
+        self, message: Message, *, timeout_seconds: float = REQUEST_TIMEOUT_SECONDS
     ) -> bytes:
         """Send a request and return the raw response without checking it for a refusal."""
         peer, (method, _) = self._peer, REQUESTS[type(message)]
         try:
             session = self._network.session(peer) or await self._network.reach(peer)
             body = self._bodies.encode(session, pack(message))
-            response = await session.request(method, body, within=within)
+            response = await session.request(method, body, within=timeout_seconds)
         except RequestFailedError as exc:
-            raise _request_error(peer, exc) from exc
+            raise _failed_request_error(peer, exc) from exc
         except NetworkError as exc:
             raise PeerUnreachableError(f"node {peer} is not responding", why=str(exc)) from exc
         return await self._bodies.decode(response)
@@ -111,7 +113,7 @@ async def resolve_node(network: Network, node: str) -> str:
         raise
 
 
-def _request_error(peer: str, exc: RequestFailedError) -> DwcpError:
+def _failed_request_error(peer: str, exc: RequestFailedError) -> DwcpError:
     if exc.status == STATUS_UNKNOWN_METHOD:
         return UnknownRequestError(
             f"node {peer} does not accept transfers",
@@ -124,11 +126,11 @@ def _request_error(peer: str, exc: RequestFailedError) -> DwcpError:
     return PeerUnreachableError(f"node {peer} failed to handle the request", why=exc.why)
 
 
-def to_exception(trouble: Trouble, peer: str) -> DwcpError:
+def to_exception(error: ErrorReport, peer: str) -> DwcpError:
     """Convert a peer's error report to an exception; unknown codes become permanent refusals."""
-    kind: type[DwcpError] = _ERRORS_BY_CODE.get(trouble.code, TransferRefusedError)
-    key = trouble.key
+    kind: type[DwcpError] = _ERRORS_BY_CODE.get(error.code, TransferRefusedError)
+    key = error.key
     # The sender reports its failures to the receiver, so the key may already name a node.
     if key and " of node " not in key:
         key += f" of node {peer}"
-    return kind(trouble.what, why=trouble.why, remedy=trouble.remedy, key=key)
+    return kind(error.what, why=error.why, remedy=error.remedy, key=key)

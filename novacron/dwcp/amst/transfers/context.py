@@ -11,7 +11,7 @@ from typing import Any, Final
 import trio
 
 from novacron.config.schema import DwcpSettings
-from novacron.dwcp.amst.links.registry import Links
+from novacron.dwcp.amst.links.registry import LinkRegistry
 from novacron.dwcp.amst.transfers.client import StoppingError
 from novacron.dwcp.amst.transfers.message_compression import MessageCompressor
 from novacron.dwcp.amst.transfers.paths import Confinement
@@ -32,7 +32,9 @@ RETRY: Final = RetryPolicy(delay=1.0, factor=2.0, max_delay=30.0, jitter=0.25)
 MAX_OPEN_FILES: Final = 1024  # received at once, regardless of the descriptor limit
 
 
-async def _run_isolated(function: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> None:
+async def _run_and_log_failure(
+    function: Callable[..., Awaitable[Any]], args: tuple[Any, ...]
+) -> None:
     try:
         await function(*args)
     except Exception as exc:
@@ -41,7 +43,7 @@ async def _run_isolated(function: Callable[..., Awaitable[Any]], args: tuple[Any
             logger.warning("transfer task failed: %s", error)
 
 
-class Slots:
+class WeightedSemaphore:
     """A semaphore whose slots can be acquired several at a time."""
 
     def __init__(self, count: int) -> None:
@@ -61,7 +63,7 @@ class Slots:
         self._freed.unpark_all()
 
 
-class Context:
+class TransferContext:
     """Services shared by all transfers; their state is stored in ``dwcp`` under *data*.
 
     Received files must leave *reserve_bytes* free on that file system.
@@ -70,7 +72,7 @@ class Context:
     def __init__(
         self,
         network: Network,
-        links: Links,
+        links: LinkRegistry,
         data: Path,
         settings: DwcpSettings,
         reserve_bytes: int,
@@ -94,18 +96,18 @@ class Context:
         soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         # Each incoming file uses three descriptors: file, directory and journal.
         limit = MAX_OPEN_FILES if soft == resource.RLIM_INFINITY else min(MAX_OPEN_FILES, soft // 6)
-        self.open_files = Slots(max(16, limit))
+        self.open_files = WeightedSemaphore(max(16, limit))
         self.verify_threads = trio.CapacityLimiter(2)  # more would only make disks seek
 
     def start(self, function: Callable[..., Awaitable[Any]], *args: Any) -> None:
         """Start a task whose failure is only logged; raise StoppingError during shutdown."""
         if self.nursery is None:
-            raise stopping_error()
+            raise node_stopping_error()
         try:
-            self.nursery.start_soon(_run_isolated, function, args)
+            self.nursery.start_soon(_run_and_log_failure, function, args)
         except RuntimeError as exc:  # the nursery is closed
-            raise stopping_error() from exc
+            raise node_stopping_error() from exc
 
 
-def stopping_error() -> StoppingError:
+def node_stopping_error() -> StoppingError:
     return StoppingError("not accepting transfers", why="the node is shutting down")

@@ -6,9 +6,9 @@ from typing import Any, Final
 
 import trio
 
-from novacron.dwcp.hde.report import CodingReport
+from novacron.dwcp.hde.report import CompressionReport
 from novacron.dwcp.link import Link, Progress, Transmission
-from novacron.dwcp.rates import Meter, eta_seconds
+from novacron.dwcp.rates import RateMeter, eta_seconds
 from novacron.observe import Counter
 from novacron.record import Record
 
@@ -40,10 +40,10 @@ class Totals(Record):
     bytes_deduplicated: int = 0
     wire_bytes: int = 0
     coding: dict[str, Any] = {}  # noqa: RUF012  never changed
-    """:meth:`~novacron.dwcp.hde.report.CodingReport.as_json`, over all attempts."""
+    """:meth:`~novacron.dwcp.hde.report.CompressionReport.as_json`, over all attempts."""
 
 
-class Counters:
+class TransferCounters:
     """A transfer's live progress, resumed from *stored*; *direction* is ``sent`` or ``received``."""
 
     def __init__(self, stored: Totals, direction: str) -> None:
@@ -61,9 +61,9 @@ class Counters:
         self._resent, self._wire_bytes = stored.bytes_resent, float(stored.wire_bytes)
         self._exported = stored.bytes_moved
         self._parts = 0
-        self._coded = CodingReport.from_json(stored.coding)
+        self._coded = CompressionReport.from_json(stored.coding)
         self._wire: WireShare | None = None
-        self._rate, self._wire_rate, self._advance = Meter(), Meter(), Meter()
+        self._rate, self._wire_rate, self._advance = RateMeter(), RateMeter(), RateMeter()
 
     def progress(self) -> Progress:
         done, moved, zero, resent = self._done, self._moved, self._zero, self._resent
@@ -83,7 +83,7 @@ class Counters:
             max(self.progress().done_bytes, min(size, self.bytes_total)),
         )
 
-    def coding(self) -> CodingReport:
+    def compression_report(self) -> CompressionReport:
         found = self._coded
         for transmission in self.active:
             found = found.plus(transmission.coding())
@@ -103,7 +103,7 @@ class Counters:
             bytes_resent=progress.resent_bytes,
             bytes_deduplicated=self.deduplicated,
             wire_bytes=int(self._wire_bytes),
-            coding=self.coding().as_json(),
+            coding=self.compression_report().as_json(),
         )
 
     def rates(self) -> tuple[float, float, float | None]:
@@ -115,21 +115,21 @@ class Counters:
     def sample(self) -> None:
         """Update the rate meters and the byte metric; called twice a second."""
         now, found = trio.current_time(), self.progress()
-        self._rate.record(now, found.moved_bytes)
-        self._advance.record(now, found.moved_bytes + found.zero_bytes)
+        self._rate.add_sample(now, found.moved_bytes)
+        self._advance.add_sample(now, found.moved_bytes + found.zero_bytes)
         if (moved := found.moved_bytes - self._parts) > self._exported:
             TRANSFER_BYTES.inc(self._direction, by=moved - self._exported)
             self._exported = moved
         if self._wire is not None:
             self._wire_bytes += self._wire.advance(found.moved_bytes)
-            self._wire_rate.record(now, int(self._wire_bytes))
+            self._wire_rate.add_sample(now, int(self._wire_bytes))
 
     def begin_attempt(self, link: Link) -> None:
         """Reset the per-attempt counters, since each attempt offers all files again."""
         self._highest = self.completed()
         self.files_done = self._done = 0
         self._wire = WireShare(link, self._direction, self.progress().moved_bytes)
-        self._rate, self._wire_rate, self._advance = Meter(), Meter(), Meter()
+        self._rate, self._wire_rate, self._advance = RateMeter(), RateMeter(), RateMeter()
         self.sample()
 
     def end_attempt(self) -> None:
@@ -173,10 +173,10 @@ class WireShare:
         self._link = link
         self._direction = direction
         self._moved = moved
-        self._wire, self._content = self._read()
+        self._wire, self._content = self._read_link_byte_counts()
         self._share = 0.0
 
-    def _read(self) -> tuple[int, int]:
+    def _read_link_byte_counts(self) -> tuple[int, int]:
         counters = self._link.statistics().counters
         if self._direction == "sent":
             return counters.wire_sent_bytes, counters.sent_bytes
@@ -187,7 +187,7 @@ class WireShare:
 
         Uses totals: per-interval deltas would miss bytes between reading *moved* and the link.
         """
-        wire, content = self._read()
+        wire, content = self._read_link_byte_counts()
         wire, content, own = wire - self._wire, content - self._content, moved - self._moved
         share = wire * min(1.0, own / content) if content > 0 else float(own and wire)
         # A closed link's counters read zero; the share must not shrink.

@@ -18,21 +18,21 @@ from typing import Final
 import trio
 
 from novacron.dwcp import runs
-from novacron.dwcp.amst.transfers.context import Context
+from novacron.dwcp.amst.transfers.context import TransferContext
 from novacron.dwcp.amst.transfers.incoming_file import CHECKPOINT_BYTES, IncomingFile
 from novacron.dwcp.amst.transfers.messages import NO_SCHEME, AskDedup, Blocks, Dedup
 from novacron.dwcp.amst.transfers.options import TransferOptions
 from novacron.dwcp.chunks import Descriptor, open_regular, read_exactly
 from novacron.dwcp.errors import LinkLostError, MessageError
 from novacron.dwcp.hde.blocks import ownership
-from novacron.dwcp.hde.blocks.chunking import Checksums
+from novacron.dwcp.hde.blocks.chunking import ChunkChecksums
 from novacron.dwcp.hde.blocks.core import (
     SCHEME,
     Block,
     Chunk,
     Coverage,
+    FileStamp,
     Location,
-    Stamp,
     split_by_chunk,
     unpack_blocks,
 )
@@ -47,7 +47,7 @@ _MAX_OPEN_FILES: Final = 16
 class Deduplication:
     """The deduplication settings of one attempt; off, with the default tenant, until negotiated."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: TransferContext) -> None:
         self.library = context.blocks
         self.tenant = context.blocks.settings.tenant
         self._context = context
@@ -63,12 +63,12 @@ class Deduplication:
         self._agreed = library.usable and policy != "never" and message.scheme == SCHEME.number
         self._min_bytes = max(1, message.min_bytes, library.settings.dedup_min_bytes)
         if self._agreed:
-            await trio.to_thread.run_sync(self._check_index, limiter=library.threads)
+            await trio.to_thread.run_sync(self._check_index_has_blocks, limiter=library.threads)
         return Dedup(None, policy, SCHEME.number if self._agreed else NO_SCHEME)
 
-    def _check_index(self) -> None:
+    def _check_index_has_blocks(self) -> None:
         with self.library.tenant_index(self.tenant) as index:
-            self._has_blocks = index is not None and not index.empty
+            self._has_blocks = index is not None and not index.is_empty
 
     def label_tenant(self, descriptor: int) -> None:
         """Label a file with its tenant, in case another tenant overwrites it later. Blocks."""
@@ -82,7 +82,7 @@ class Deduplication:
 
     async def copier_for(self, file: IncomingFile, *, partial: bool) -> BlockCopier | None:
         """Return a block copier for *file*, or None if deduplication is not worthwhile."""
-        left = file.entry.size - file.held_chunks * file.entry.chunk_bytes
+        left = file.entry.size - file.journalled_chunk_count * file.entry.chunk_bytes
         if not self._agreed or left < self._min_bytes:
             return None
         old = await trio.to_thread.run_sync(self._open_basis, file, limiter=self.library.threads)
@@ -104,7 +104,7 @@ class Deduplication:
             return None
         with contextlib.suppress(OSError):
             file.real_path = file.part.real_path()
-            stamp = Stamp.from_stat(os.fstat(old.descriptor))
+            stamp = FileStamp.from_stat(os.fstat(old.descriptor))
             with self.library.tenant_index(self.tenant) as index:
                 indexed = index is not None and index.is_indexed(os.fsencode(file.real_path), stamp)
             if self.may_read(old.descriptor, indexed=indexed):
@@ -130,7 +130,7 @@ class BlockCopier:
         self._partial = partial
         self._journalled = file.bits
         """Chunks from an earlier attempt; never looked up or overwritten."""
-        self._whole = Checksums(size, chunk_bytes)
+        self._whole = ChunkChecksums(size, chunk_bytes)
         self._unrecorded = 0
         self._coverage = Coverage(size, chunk_bytes)
         self._buffer = memoryview(bytearray(chunk_bytes))
@@ -160,7 +160,7 @@ class BlockCopier:
     async def copy_page(self, page: Blocks) -> bytes:
         """Copy the blocks of *page* that this node has; returns their bitmap."""
         begin, end, size = page.begin, page.end, self._file.entry.size
-        self._check_running()
+        self._raise_if_interrupted()
         if begin != self._next_page or not begin <= end <= size:
             why = f"{begin} to {end} of {size} bytes"
             raise MessageError("the peer offered blocks out of order", why=why)
@@ -180,7 +180,7 @@ class BlockCopier:
         self._next_page = None if page.last else end
         return held
 
-    def _check_running(self) -> None:
+    def _raise_if_interrupted(self) -> None:
         if self.interrupted:
             raise LinkLostError(
                 f"cannot receive {self._file.path}", why="the transfer was interrupted"
@@ -202,8 +202,8 @@ class BlockCopier:
                 locations = index.find([digest for _, _, digest in blocks])
         with contextlib.closing(_BlockReader(self._dedup)) as reader:
             for number, block in enumerate(blocks):
-                self._check_running()
-                if self._copy_block(block, reader, locations[number]):
+                self._raise_if_interrupted()
+                if self._copy_block_if_local(block, reader, locations[number]):
                     runs.set_run(held, number, 1)
         if last:
             self._write_chunk(self._coverage.finish(end))
@@ -215,7 +215,9 @@ class BlockCopier:
             self._unrecorded = 0
         return bytes(held)
 
-    def _copy_block(self, block: Block, reader: _BlockReader, locations: list[Location]) -> bool:
+    def _copy_block_if_local(
+        self, block: Block, reader: _BlockReader, locations: list[Location]
+    ) -> bool:
         offset, size, digest = block
         chunk_bytes = self._file.entry.chunk_bytes
         every = split_by_chunk(offset, size, chunk_bytes)
@@ -277,7 +279,7 @@ class _BlockReader:
         file = self._open.pop(location.file, None)
         if file is None:
             file = open_regular(location.path)
-            same = Stamp.from_stat(os.fstat(file.descriptor)) == location.stamp
+            same = FileStamp.from_stat(os.fstat(file.descriptor)) == location.stamp
             if not same or not self._dedup.may_read(file.descriptor, indexed=True):
                 file.close()
                 raise OSError(errno.ESTALE, "the file changed since it was indexed")

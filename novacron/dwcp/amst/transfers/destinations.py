@@ -10,7 +10,7 @@ from novacron.dwcp.amst.transfers.deduplication import Deduplication
 from novacron.dwcp.amst.transfers.incoming_file import IncomingFile
 from novacron.dwcp.amst.transfers.messages import Entry
 from novacron.dwcp.amst.transfers.paths import PathHandle, validate_path
-from novacron.dwcp.amst.transfers.store import Ledger, file_version, saving_state
+from novacron.dwcp.amst.transfers.store import TransferLedger, file_version, saving_state
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.errors import (
     MessageError,
@@ -25,17 +25,17 @@ MAX_DIRECTORIES: Final = 1_000_000
 """Per transfer; their modes and times stay in memory until the end."""
 
 
-class Destinations:
+class DestinationFiles:
     """The destination files of one attempt, below *place*. All methods block."""
 
     def __init__(
-        self, transfer: Transfer, place: PathHandle, ledger: Ledger, dedup: Deduplication
+        self, transfer: Transfer, place: PathHandle, ledger: TransferLedger, dedup: Deduplication
     ) -> None:
         self._transfer = transfer
         self._place = place
         self._ledger = ledger
         self._dedup = dedup
-        self._directory = transfer.context.incoming.directory(transfer.record.id)
+        self._directory = transfer.context.incoming.state_directory(transfer.record.id)
         self._created: dict[str, tuple[int, int]] = {}
         """Mode and mtime of the directories that this transfer created, by path."""
 
@@ -53,12 +53,12 @@ class Destinations:
         found: list[IncomingFile | NovaCronError | None] = []
         fresh = []
         for entry in entries:
-            file, path = None, self._local_path(entry.path)
+            file, path = None, self._destination_path_of(entry.path)
             try:
                 with self._place.open_below(path) as below:
                     if entry.kind == "dir":
                         self._create_directory(entry, path, below)
-                    elif file := self._prepare_file(entry, path, below, pending):
+                    elif file := self._skip_resume_or_create_file(entry, path, below, pending):
                         pending += file.pending_bytes
                         if file.journal is None:
                             fresh.append((path, file.subject.identity))
@@ -70,7 +70,7 @@ class Destinations:
                 self._ledger.record_opened(fresh)
         return found
 
-    def _local_path(self, path: str) -> str:
+    def _destination_path_of(self, path: str) -> str:
         if not self._place.name or validate_path(path):  # `open_below` refuses a bad path
             return path
         return "/".join((self._place.name, *path.split("/")[1:]))
@@ -82,10 +82,10 @@ class Destinations:
             with saving_state(self._directory):
                 self._ledger.record_created(path)
         targets.create_directory(place)
-        if self._ledger.has_created(path):  # leave existing directories unchanged
+        if self._ledger.has_created_directory(path):  # leave existing directories unchanged
             self._created[path] = entry.mode, entry.mtime_ns
 
-    def _prepare_file(
+    def _skip_resume_or_create_file(
         self, entry: Entry, path: str, place: PathHandle, pending: int
     ) -> IncomingFile | None:
         if fault := validate_size(entry.size, entry.chunk_bytes):
@@ -96,8 +96,8 @@ class Destinations:
         is_same = existing == (entry.size, entry.mtime_ns)
         # A transfer may always overwrite a file that it wrote itself, unless that has changed since.
         own = existing is not None and (
-            ledger.has_finished(path, file_version(*existing))
-            or (is_same and ledger.has_finished(path, entry.identity))  # first-release format
+            ledger.has_finished_file(path, file_version(*existing))
+            or (is_same and ledger.has_finished_file(path, entry.identity))  # first-release format
         )
         if is_same and (own or self._is_unchanged(entry, place)):
             targets.remove_partial_file(place, transfer.id)

@@ -14,20 +14,20 @@ import trio
 
 from novacron.dwcp.amst.transfers.byte_streams import ByteStreams
 from novacron.dwcp.amst.transfers.client import BusyError, StoppingError
-from novacron.dwcp.amst.transfers.context import Context, stopping_error
-from novacron.dwcp.amst.transfers.incoming import Incoming, Pulled
+from novacron.dwcp.amst.transfers.context import TransferContext, node_stopping_error
+from novacron.dwcp.amst.transfers.incoming import IncomingTransfer, PulledTransfer
 from novacron.dwcp.amst.transfers.message_compression import DICTIONARIES
 from novacron.dwcp.amst.transfers.messages import (
     REQUESTS,
     Begin,
     Control,
+    ErrorReport,
     OpenStream,
     Pull,
-    Trouble,
 )
 from novacron.dwcp.amst.transfers.options import TransferOptions, priority_at
-from novacron.dwcp.amst.transfers.outgoing import Outgoing
-from novacron.dwcp.amst.transfers.registry import Registry
+from novacron.dwcp.amst.transfers.outgoing import OutgoingTransfer
+from novacron.dwcp.amst.transfers.registry import TransferRegistry
 from novacron.dwcp.amst.transfers.store import TransferRecord
 from novacron.dwcp.errors import LinkLostError, TransferRefusedError, to_novacron_error
 from novacron.dwcp.link import Link
@@ -38,61 +38,70 @@ MAX_INTERRUPTED: Final = 1000
 """Transfers waiting for their sender to resume; each holds a state directory."""
 
 
-class Handlers:
-    def __init__(self, context: Context, registry: Registry, streams: ByteStreams) -> None:
+class TransferRequestHandlers:
+    def __init__(
+        self, context: TransferContext, registry: TransferRegistry, streams: ByteStreams
+    ) -> None:
         self._context = context
         self._registry = registry
         self._streams = streams
 
     def methods(self) -> dict[str, RequestHandler]:
         """Return the request handlers of the transfer protocol, by method name."""
-        found = {method: partial(self._handle, kind) for kind, (method, _) in REQUESTS.items()}
+        found = {
+            method: partial(self._decode_and_serve_request, kind)
+            for kind, (method, _) in REQUESTS.items()
+        }
         return {**found, DICTIONARIES: self._context.bodies.handle_negotiation}
 
-    async def _handle(self, kind: type[Message], session: PeerSession, body: bytes) -> bytes:
+    async def _decode_and_serve_request(
+        self, kind: type[Message], session: PeerSession, body: bytes
+    ) -> bytes:
         message = unpack(kind, await self._context.bodies.decode(body))
         _, blank = REQUESTS[kind]
         response: Message | None = None
         done = trio.Event()
 
-        async def serve() -> None:
+        async def compute_response() -> None:
             nonlocal response
             try:
                 response = await self._route_request(session.node_id, message) or blank(None)
             except Exception as exc:
                 response = blank(
-                    Trouble.from_error(to_novacron_error(exc, f"handling {kind.__name__}"))
+                    ErrorReport.from_error(to_novacron_error(exc, f"handling {kind.__name__}"))
                 )
             finally:
                 done.set()
 
         # Use a separate task: this one is cancelled with the session, leaving files half open.
         with contextlib.suppress(StoppingError):
-            self._context.start(serve)
+            self._context.start(compute_response)
             await done.wait()
         return self._context.bodies.encode(
-            session, pack(response or blank(Trouble.from_error(stopping_error())))
+            session, pack(response or blank(ErrorReport.from_error(node_stopping_error())))
         )
 
     async def _route_request(self, peer: str, message: Any) -> Message | None:
         match message:
             case Begin():
-                return await self._handle_begin(self._require_link(peer, message.link), message)
+                return await self._begin_incoming_transfer(
+                    self._require_link_to_peer(peer, message.link), message
+                )
             case Pull():
-                await self._handle_pull(peer, message)
+                await self._start_requested_send(peer, message)
             case OpenStream():
-                await self._streams.accept(self._require_link(peer, message.link), message)
+                await self._streams.accept(self._require_link_to_peer(peer, message.link), message)
             case Control():
-                outgoing = self._registry.get_for_peer(Outgoing, peer, message.transfer)
+                outgoing = self._registry.get_for_peer(OutgoingTransfer, peer, message.transfer)
                 # Not awaited: it ends with a request to the node waiting for this response.
                 self._context.start(outgoing.control, message.action, message.limit_bps)
             case _:
-                return await self._registry.get_for_peer(Incoming, peer, message.transfer).serve(
-                    message
-                )
+                return await self._registry.get_for_peer(
+                    IncomingTransfer, peer, message.transfer
+                ).serve(message)
         return None
 
-    def _require_link(self, peer: str, id: bytes) -> Link:
+    def _require_link_to_peer(self, peer: str, id: bytes) -> Link:
         link = self._context.links.find(id)
         if link is None or link.peer != peer:
             raise LinkLostError(
@@ -100,12 +109,12 @@ class Handlers:
             )
         return link
 
-    async def _handle_begin(self, link: Link, message: Begin) -> Message:
+    async def _begin_incoming_transfer(self, link: Link, message: Begin) -> Message:
         incoming = self._admit_transfer(link.peer, message)
         try:
             return await incoming.begin(link, message)
         except Exception as exc:
-            if not incoming.resumed and not isinstance(incoming, Pulled):
+            if not incoming.resumed and not isinstance(incoming, PulledTransfer):
                 self._registry.remove(incoming)
                 with contextlib.suppress(OSError):
                     await trio.to_thread.run_sync(self._context.incoming.remove, incoming.record.id)
@@ -113,13 +122,13 @@ class Handlers:
                 incoming.set_state("waiting", str(exc))
             raise
 
-    def _admit_transfer(self, peer: str, message: Begin) -> Incoming:
-        found = self._registry.claim(Incoming, peer, message.transfer)
+    def _admit_transfer(self, peer: str, message: Begin) -> IncomingTransfer:
+        found = self._registry.claim(IncomingTransfer, peer, message.transfer)
         if message.expected is not None:
-            if not isinstance(found, Pulled) or message.expected != message.transfer:
+            if not isinstance(found, PulledTransfer) or message.expected != message.transfer:
                 raise TransferRefusedError("the receiver did not request this transfer")
             return found
-        if isinstance(found, Pulled):
+        if isinstance(found, PulledTransfer):
             raise TransferRefusedError("the transfer id is in use by a pull at the receiver")
         if found is not None and found.state != "failed":
             return found
@@ -132,13 +141,15 @@ class Handlers:
         )
         if found is not None:
             record = record._replace(prefix=found.record.prefix, again=True)
-        incoming = Incoming(self._context, record)
+        incoming = IncomingTransfer(self._context, record)
         self._registry.add(incoming)
         incoming.set_state("connecting")  # it counts as running from now on
         return incoming
 
     def _check_transfer_limit(self) -> None:
-        incoming = [each for each in self._registry.all(Incoming) if not each.ended]
+        incoming = [
+            each for each in self._registry.list_by_type(IncomingTransfer) if not each.ended
+        ]
         running = sum(each.state != "waiting" for each in incoming)
         if running >= self._context.settings.max_transfers:
             raise BusyError(
@@ -153,11 +164,11 @@ class Handlers:
                 remedy="cancel abandoned transfers at the receiver",
             )
 
-    async def _handle_pull(self, peer: str, message: Pull) -> None:
-        found = self._registry.claim(Outgoing, peer, message.transfer)
+    async def _start_requested_send(self, peer: str, message: Pull) -> None:
+        found = self._registry.claim(OutgoingTransfer, peer, message.transfer)
         if found is not None:
             if found.ending:
-                await found.over.wait()
+                await found.ended_event.wait()
             if not found.ended:
                 return
             if not message.again:
@@ -174,4 +185,4 @@ class Handlers:
             deadline_at=now + message.deadline_ms / 1000 if message.deadline_ms else None,
         )
         record = TransferRecord(message.transfer.hex(), peer, now, options, pulled=True)
-        await self._registry.launch(Outgoing, self._context, record)
+        await self._registry.launch(OutgoingTransfer, self._context, record)

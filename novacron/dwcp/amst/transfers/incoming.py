@@ -12,7 +12,7 @@ import trio
 
 from novacron.dwcp.amst.transfers import targets
 from novacron.dwcp.amst.transfers.client import END_TIMEOUT_SECONDS, to_exception
-from novacron.dwcp.amst.transfers.context import Context
+from novacron.dwcp.amst.transfers.context import TransferContext
 from novacron.dwcp.amst.transfers.messages import (
     Begin,
     Begun,
@@ -27,7 +27,7 @@ from novacron.dwcp.amst.transfers.messages import (
 from novacron.dwcp.amst.transfers.options import MAX_PATH_BYTES, PRIORITIES, priority_at
 from novacron.dwcp.amst.transfers.paths import Confinement, PathHandle
 from novacron.dwcp.amst.transfers.reception import ReceiveAttempt
-from novacron.dwcp.amst.transfers.store import Ledger, TransferRecord, saving_state
+from novacron.dwcp.amst.transfers.store import TransferLedger, TransferRecord, saving_state
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.errors import (
     DeadlineError,
@@ -46,13 +46,13 @@ DEADLINE_GRACE_SECONDS: Final = 5.0
 _LEGACY_MAX_PATHS: Final = 64
 
 
-class Incoming(Transfer):
+class IncomingTransfer(Transfer):
     role: ClassVar[str] = "receiver"
 
-    def __init__(self, context: Context, record: TransferRecord) -> None:
+    def __init__(self, context: TransferContext, record: TransferRecord) -> None:
         super().__init__(context, record)
         self.resumed = record.again  # there was an earlier attempt, possibly before a restart
-        self._directory = context.incoming.directory(record.id)
+        self._directory = context.incoming.state_directory(record.id)
         self._confinement = Confinement([record.root]) if record.root else context.confinement
         self._lock = trio.Lock()  # held while an attempt, or the transfer, begins or ends
         self._reception: ReceiveAttempt | None = None
@@ -99,11 +99,11 @@ class Incoming(Transfer):
             self.attach_link(link)
             self.set_state("moving")
             await self.save()
-            self.context.start(self._watch_link, link, self._reception)
+            self.context.start(self._suspend_when_link_ends, link, self._reception)
             self.log_event(logging.INFO, "resumed" if resumed else "started")
             return Begun(None, "crc32", resumed, truncate_utf8(place.path, MAX_PATH_BYTES))
 
-    def _open_destination(self) -> tuple[PathHandle, Ledger]:
+    def _open_destination(self) -> tuple[PathHandle, TransferLedger]:
         """Open the destination and the transfer's ledger. Blocks."""
         record, path = self.record, self.options.path
         into = record.into if record.prefix is None else not record.prefix
@@ -114,12 +114,12 @@ class Incoming(Transfer):
                 place = self._confinement.open_target(path, into=True)
             with saving_state(self._directory):
                 self.store.save(record)
-                return place, Ledger(self._directory)
+                return place, TransferLedger(self._directory)
         except BaseException:
             place.close()
             raise
 
-    async def _watch_link(self, link: Link, reception: ReceiveAttempt) -> None:
+    async def _suspend_when_link_ends(self, link: Link, reception: ReceiveAttempt) -> None:
         reason = await link.wait_ended()
         async with self._lock:
             if reception is self._reception and not self.ended:
@@ -143,15 +143,15 @@ class Incoming(Transfer):
         request = Control(self.id, action, limit_bps)
         if action != "cancel":
             if not self.ended:
-                await self.client.request(request, Outcome, within=30)
+                await self.client.request(request, Outcome, timeout_seconds=30)
             if action == "limit":
                 self.options = self.options._replace(limit_bps=limit_bps)
             return
         if not self.ended:
             with contextlib.suppress(NovaCronError):
-                await self.client.request(request, Outcome, within=END_TIMEOUT_SECONDS)
+                await self.client.request(request, Outcome, timeout_seconds=END_TIMEOUT_SECONDS)
                 with trio.move_on_after(END_TIMEOUT_SECONDS):
-                    await self.over.wait()
+                    await self.ended_event.wait()
         async with self._lock:
             if self.state not in ("done", "cancelled"):
                 # The sender was not notified; the record rejects it if it returns.
@@ -188,9 +188,9 @@ class Incoming(Transfer):
             await self._discard(keep_record=False)
             self.end("cancelled")
         elif message.state == "failed":
-            gave_up = TransferRefusedError("the sender aborted the transfer")
+            aborted = TransferRefusedError("the sender aborted the transfer")
             await self._fail(
-                to_exception(message.trouble, self.peer) if message.trouble else gave_up
+                to_exception(message.trouble, self.peer) if message.trouble else aborted
             )
         elif not self.ended:
             self.set_state("finishing")
@@ -217,14 +217,14 @@ class Incoming(Transfer):
             state="cancelled", why="cancelled on this node", finished_at=time.time()
         )
 
-        def remove_state() -> None:
+        def delete_transfer_state() -> None:
             self._remove_partial_files()
             self.context.incoming.remove(record.id)
             if keep_record:
                 self.store.save(record)
 
         try:
-            await trio.to_thread.run_sync(remove_state)
+            await trio.to_thread.run_sync(delete_transfer_state)
         except OSError as exc:
             self.log.warning("cannot remove %s: %s", self._directory, exc)
 
@@ -234,7 +234,7 @@ class Incoming(Transfer):
             return
         try:
             with self._confinement.open_target(self.options.path, into=not prefix) as place:
-                for path in Ledger(self._directory).opened:
+                for path in TransferLedger(self._directory).opened:
                     try:
                         with place.open_below(path) as below:
                             targets.remove_partial_file(below, self.id)
@@ -244,7 +244,7 @@ class Incoming(Transfer):
             self.log.warning("cannot remove partial files: %s", exc)
 
 
-class Pulled(Incoming):
+class PulledTransfer(IncomingTransfer):
     """An incoming transfer that this node requested (a pull)."""
 
     async def run(self) -> None:
@@ -271,7 +271,7 @@ class Pulled(Incoming):
                 continue
             now, why = trio.current_time(), ""
             try:
-                await self._request_pull(again=first)
+                await self._ask_peer_to_send(again=first)
                 first = False
             except NovaCronError as exc:
                 if not exc.retryable or now - interrupted_at > self.context.settings.retry_for:
@@ -283,7 +283,7 @@ class Pulled(Incoming):
                     while self.link is None and not self.ended:
                         await self._changes.park()
 
-    async def _request_pull(self, *, again: bool) -> None:
+    async def _ask_peer_to_send(self, *, again: bool) -> None:
         options = self.options
         request = Pull(
             self.id,

@@ -12,10 +12,15 @@ from typing import Final, Protocol
 import trio
 
 from novacron.dwcp import runs
-from novacron.dwcp.amst.transfers.journal import Journal, Subject, create_journal, open_journal
+from novacron.dwcp.amst.transfers.journal import (
+    Journal,
+    JournalHeader,
+    create_journal,
+    open_journal,
+)
 from novacron.dwcp.amst.transfers.messages import HAVE_CHUNKS, Blocks, BlocksHeld, Entry, HavePage
 from novacron.dwcp.amst.transfers.store import journal_index, journal_path, saving_state
-from novacron.dwcp.amst.transfers.targets import PartFile, no_space_error
+from novacron.dwcp.amst.transfers.targets import PartialFile, no_space_error
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.chunks import find_wrong_chunks, sample_chunks
 from novacron.dwcp.errors import (
@@ -38,7 +43,7 @@ _ARRIVAL_TIMEOUT_SECONDS: Final = 60.0
 """From the sender's commit request until the last chunk must be written."""
 
 
-class Copier(Protocol):
+class LocalBlockCopier(Protocol):
     """Fills the file with blocks that this node already has; see ``deduplication.py``."""
 
     found: array[int]
@@ -59,26 +64,26 @@ class IncomingFile:
         transfer: Transfer,
         entry: Entry,
         path: str,
-        part: PartFile,
+        part: PartialFile,
         version: bytes,
         overwrite: bool,
     ) -> None:
         self.entry = entry
         self.path = path
         self.part = part
-        self.subject = Subject(
+        self.subject = JournalHeader(
             transfer.id, journal_index(path), entry.size, entry.chunk_bytes, version
         )
-        self.chunks = self.subject.chunks
+        self.chunks = self.subject.chunk_count
         self.journal: Journal | None = None
-        self.copier: Copier | None = None
+        self.copier: LocalBlockCopier | None = None
         self.transmission: Transmission | None = None
         self.deduplicated = 0  # bytes of whole chunks copied from other files
         self.real_path = ""
         self._transfer = transfer
         self._overwrite = overwrite
         self._journal_path = journal_path(
-            transfer.context.incoming.directory(transfer.record.id), path
+            transfer.context.incoming.state_directory(transfer.record.id), path
         )
         self._failure: NovaCronError | None = None
         self._settled = trio.Event()  # set once everything is written, or on failure
@@ -90,8 +95,8 @@ class IncomingFile:
         return bytes(self.journal.bits if self.journal else runs.bitmap_bytes(self.chunks))
 
     @property
-    def held_chunks(self) -> int:
-        return runs.count_set(self.journal.bits) if self.journal else 0
+    def journalled_chunk_count(self) -> int:
+        return runs.count_set_bits(self.journal.bits) if self.journal else 0
 
     @property
     def pending_bytes(self) -> int:
@@ -150,7 +155,7 @@ class IncomingFile:
 
         await trio.to_thread.run_sync(rewrite_journal)
 
-    def have_page(self, first: int) -> HavePage:
+    def list_received_chunks(self, first: int) -> HavePage:
         last = min(self.chunks, first + HAVE_CHUNKS)
         if self.journal is None or first >= last:
             return HavePage(None)
@@ -164,7 +169,7 @@ class IncomingFile:
         if self.copier is None or self.transmission is not None:
             raise MessageError("the peer offered blocks that were not requested")
         held = await self.copier.copy_page(message)
-        await self._check_reserve()
+        await self._check_free_disk_space()
         return BlocksHeld(None, held)
 
     def journal_chunks(self, bits: bytes, leaves: Callable[[int, int], array[int]]) -> None:
@@ -192,18 +197,18 @@ class IncomingFile:
             Target(entry.size, self.part.descriptor, sparse=True, base=base),
             chunk_bytes=entry.chunk_bytes,
             have=Have(self.bits, self.journal.leaves[:])
-            if self.journal and self.held_chunks
+            if self.journal and self.journalled_chunk_count
             else None,
         )
         transfer.counters.active[self.transmission] = entry.size
-        transfer.context.start(self._monitor_object, self.transmission)
+        transfer.context.start(self._supervise_reception, self.transmission)
 
-    async def _monitor_object(self, transmission: Transmission) -> None:
+    async def _supervise_reception(self, transmission: Transmission) -> None:
         try:
             with self._watching:
                 async with trio.open_nursery() as nursery:
                     if self.chunks > 1:
-                        nursery.start_soon(self._checkpoint_loop, transmission)
+                        nursery.start_soon(self._journal_chunks_periodically, transmission)
                         nursery.start_soon(self._enforce_reserve, transmission)
                     try:
                         await transmission.wait()
@@ -215,7 +220,7 @@ class IncomingFile:
         finally:
             self._settled.set()
 
-    async def _checkpoint_loop(self, transmission: Transmission) -> None:
+    async def _journal_chunks_periodically(self, transmission: Transmission) -> None:
         recorded_at = trio.current_time()
         recorded = transmission.progress()
         while True:
@@ -239,14 +244,14 @@ class IncomingFile:
         # Fetched here and not in the thread, since the object may be closed meanwhile.
         pieces = [transmission.leaves(first, count) for first, count in new]
 
-        def leaves(first: int, count: int) -> array[int]:
+        def checksums_of_run(first: int, count: int) -> array[int]:
             which = bisect_right(new, first, key=lambda run: run[0]) - 1
             begin = first - new[which][0]
             return pieces[which][begin : begin + count]
 
         try:
             if new:
-                await trio.to_thread.run_sync(self.journal_chunks, bits, leaves)
+                await trio.to_thread.run_sync(self.journal_chunks, bits, checksums_of_run)
         except NovaCronError as exc:
             self._transfer.log.warning("stopped journalling %s: %s", self.part.path, exc)
             return False
@@ -262,14 +267,14 @@ class IncomingFile:
             while True:
                 await trio.sleep(_POLL_INTERVAL_SECONDS)
                 if done != (done := transmission.progress().done_bytes):
-                    await self._check_reserve()
+                    await self._check_free_disk_space()
         except NoSpaceError as exc:
             self._failure = self._failure or exc
             # The link refuses further chunks, and the sender then asks for the reason.
             await transmission.aclose()
 
-    async def _check_reserve(self) -> None:
-        free, reserved = await trio.to_thread.run_sync(self._free_and_reserved)
+    async def _check_free_disk_space(self) -> None:
+        free, reserved = await trio.to_thread.run_sync(self._free_and_reserved_bytes)
         if reserved and free <= reserved:  # on a disk without a reserve, the write itself fails
             raise no_space_error(
                 self.part.path,
@@ -278,7 +283,7 @@ class IncomingFile:
                 reserved,
             )
 
-    def _free_and_reserved(self) -> tuple[int, int]:
+    def _free_and_reserved_bytes(self) -> tuple[int, int]:
         try:
             return self._transfer.context.reserve.free_and_reserved(self.part.descriptor)
         except OSError:
@@ -286,7 +291,7 @@ class IncomingFile:
 
     def _release_space(self) -> None:
         """Empty the partial file if its disk is full, to release the space. Blocks."""
-        free, reserved = self._free_and_reserved()
+        free, reserved = self._free_and_reserved_bytes()
         if free <= reserved and self.entry.size:
             self._transfer.log.warning(
                 "emptying the partial file of %s: the disk is full", self.part.path
@@ -317,7 +322,7 @@ class IncomingFile:
                 if (
                     record
                     and self.chunks > 1
-                    and self.held_chunks < transmission.progress().done_chunks
+                    and self.journalled_chunk_count < transmission.progress().done_chunks
                 ):
                     await self._checkpoint(transmission)
                 await transmission.aclose()

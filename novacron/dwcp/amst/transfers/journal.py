@@ -1,7 +1,7 @@
 """The journal of an incoming file: which of its chunks are on disk, and their checksums (leaves).
 
 Appended to while receiving, and read on resume. It only lists durable chunks: the caller syncs the
-partial file first (:meth:`novacron.dwcp.amst.transfers.targets.PartFile.checkpoint` does both). The
+partial file first (:meth:`novacron.dwcp.amst.transfers.targets.PartialFile.checkpoint` does both). The
 format, big-endian::
 
     head    magic "NCAMSTJ1" | transfer 16 | position 4 | size 8 | chunk_bytes 4 | identity 32 | CRC-32
@@ -42,7 +42,7 @@ _MAX_BODY_BYTES: Final = _RECORD_CHUNKS * (4 + 20)
 """Per chunk: one checksum and, at worst, a run of two ten-byte numbers."""
 
 
-class Subject(Record):
+class JournalHeader(Record):
     """Identifies the file and version that a journal belongs to."""
 
     transfer: bytes  # 16 bytes
@@ -53,10 +53,10 @@ class Subject(Record):
     identity: bytes  # 32 bytes that change when the source does
 
     @property
-    def chunks(self) -> int:
+    def chunk_count(self) -> int:
         return -(-self.size // self.chunk_bytes)
 
-    def packed_runs(self) -> bytes:
+    def to_bytes(self) -> bytes:
         return _HEAD.pack(
             _MAGIC, self.transfer, self.position, self.size, self.chunk_bytes, self.identity
         )
@@ -65,14 +65,14 @@ class Subject(Record):
 class Journal(Descriptor):
     """An open chunk journal, with read-only ``bits`` and ``leaves`` (one checksum per chunk)."""
 
-    def __init__(self, path: Path, subject: Subject, descriptor: int) -> None:
+    def __init__(self, path: Path, subject: JournalHeader, descriptor: int) -> None:
         self.path = path
         self.subject = subject
-        self.bits = bytearray(runs.bitmap_bytes(subject.chunks))
-        self.leaves = array("I", bytes(4)) * subject.chunks
+        self.bits = bytearray(runs.bitmap_bytes(subject.chunk_count))
+        self.leaves = array("I", bytes(4)) * subject.chunk_count
         super().__init__(descriptor)
-        self._check = crc32(subject.packed_runs())
-        self._head = subject.packed_runs() + _CHECK.pack(self._check)
+        self._check = crc32(subject.to_bytes())
+        self._head = subject.to_bytes() + _CHECK.pack(self._check)
         self._end = len(self._head)
         self._failed = False
 
@@ -89,7 +89,7 @@ class Journal(Descriptor):
         """
         if self._failed:
             raise OSError(errno.EIO, "an earlier sync of this journal failed", str(self.path))
-        new = list(runs.iter_runs(runs.difference(bits, self.bits), self.subject.chunks))
+        new = list(runs.iter_runs(runs.difference(bits, self.bits), self.subject.chunk_count))
         records = []
         check = self._check
         for part in _split_into_records(new):
@@ -98,7 +98,7 @@ class Journal(Descriptor):
                 if len(piece) != count:
                     raise ValueError(f"got {len(piece)} checksums for {count} chunks")
                 self.leaves[first : first + count] = piece
-            record, check = _pack_record(part, values, check)
+            record, check = _encode_journal_record(part, values, check)
             records.append(record)
         if not records:
             return 0
@@ -138,14 +138,14 @@ class Journal(Descriptor):
                 check = crc32(body, crc32(prefix[: _PREFIX.size], self._check))
                 if len(body) != size or _CHECK.unpack_from(prefix, _PREFIX.size) != (check,):
                     return
-                if not self._apply_record(memoryview(body), runs_size):
+                if not self._replay_record(memoryview(body), runs_size):
                     return
                 self._end += len(prefix) + size
                 self._check = check
 
-    def _apply_record(self, body: memoryview, runs_size: int) -> bool:
+    def _replay_record(self, body: memoryview, runs_size: int) -> bool:
         try:
-            part = list(runs.unpack_runs(body[:runs_size], self.subject.chunks))
+            part = list(runs.unpack_runs(body[:runs_size], self.subject.chunk_count))
             # Validate the size before allocating.
             if sum(count for _, count in part) * 4 != len(body) - runs_size:
                 return False
@@ -158,7 +158,7 @@ class Journal(Descriptor):
 
 
 def create_journal(
-    path: Path, subject: Subject, bits: bytes | None = None, leaves: array[int] | None = None
+    path: Path, subject: JournalHeader, bits: bytes | None = None, leaves: array[int] | None = None
 ) -> Journal:
     """Atomically create or replace the journal at *path* with *bits*, or raise OSError.
 
@@ -181,7 +181,7 @@ def create_journal(
     return journal
 
 
-def open_journal(path: Path, subject: Subject) -> Journal:
+def open_journal(path: Path, subject: JournalHeader) -> Journal:
     """Open the journal of an interrupted file for appending.
 
     Raises:
@@ -216,7 +216,9 @@ def _split_into_records(new: list[runs.Run]) -> list[list[runs.Run]]:
     return parts
 
 
-def _pack_record(part: list[runs.Run], values: list[array[int]], check: int) -> tuple[bytes, int]:
+def _encode_journal_record(
+    part: list[runs.Run], values: list[array[int]], check: int
+) -> tuple[bytes, int]:
     packed_runs = runs.pack_runs(part)
     body = packed_runs + b"".join(runs.pack_leaves(leaves) for leaves in values)
     prefix = _PREFIX.pack(len(body), len(packed_runs))

@@ -16,7 +16,7 @@ import trio
 from novacron.durable import make_directory
 from novacron.dwcp.amst.transfers.messages import Checked
 from novacron.dwcp.errors import MessageError
-from novacron.dwcp.hde.messages import MessageCodec, is_encoded
+from novacron.dwcp.hde.messages import MessageCodec, is_compressed_message
 from novacron.dwcp.messages import (
     binary,
     integer,
@@ -53,18 +53,18 @@ SAVED_BYTES: Final = Counter(
 )
 
 
-class Held(Checked):
+class DictionaryRef(Checked):
     id: Annotated[int, integer(1, 0xFFFF)]
     digest: Annotated[bytes, binary(32)]
 
 
-class DictionariesAsk(Checked):
+class DictionariesRequest(Checked):
     """The dictionaries that the requesting node has."""
 
-    held: Annotated[list[Held], list_of(nested(Held), MAX_DICTIONARIES)]
+    held: Annotated[list[DictionaryRef], list_of(nested(DictionaryRef), MAX_DICTIONARIES)]
 
 
-class DictionariesAnswer(Checked):
+class DictionariesResponse(Checked):
     """The id of the dictionary that both nodes will use; 0 for none."""
 
     dictionary: Annotated[int, integer(0, 0xFFFF)]
@@ -89,10 +89,10 @@ class MessageCompressor:
         async with trio.open_nursery() as nursery:
             async for item in self._receive:
                 if isinstance(item, bytes):
-                    await self._save_sample(item)
+                    await self._save_training_sample(item)
                 else:
                     # One task per session, so that a slow peer delays no other.
-                    nursery.start_soon(self._negotiate, item)
+                    nursery.start_soon(self._negotiate_dictionary, item)
 
     async def _load_dictionaries(self) -> None:
         async with self._loading:
@@ -101,16 +101,16 @@ class MessageCompressor:
                 for fault in self.codec.faults:
                     logger.warning("%s", fault)
 
-    async def _negotiate(self, session: PeerSession) -> None:
+    async def _negotiate_dictionary(self, session: PeerSession) -> None:
         await self._load_dictionaries()
-        held = [Held(one.id, one.digest) for one in self.codec.dictionaries]
+        held = [DictionaryRef(one.id, one.digest) for one in self.codec.dictionaries]
         if not held:
             return
         try:
             body = await session.request(
-                DICTIONARIES, pack(DictionariesAsk(held)), within=_TIMEOUT_SECONDS
+                DICTIONARIES, pack(DictionariesRequest(held)), within=_TIMEOUT_SECONDS
             )
-            chosen = unpack(DictionariesAnswer, body).dictionary
+            chosen = unpack(DictionariesResponse, body).dictionary
             if chosen and chosen not in {one.id for one in held}:
                 raise MessageError("the peer chose an unknown compression dictionary")
         except (NetworkError, MessageError) as exc:
@@ -124,49 +124,49 @@ class MessageCompressor:
 
     async def handle_negotiation(self, session: PeerSession, body: bytes) -> bytes:
         """Handle a :data:`DICTIONARIES` request by choosing a dictionary that both nodes have."""
-        request = unpack(DictionariesAsk, body)
+        request = unpack(DictionariesRequest, body)
         await self._load_dictionaries()
         held = {one.id: one.digest for one in request.held}
         chosen = self._agreed[session] = self.codec.best_shared_id(held)
-        return pack(DictionariesAnswer(chosen))
+        return pack(DictionariesResponse(chosen))
 
     def encode(self, session: PeerSession, message: bytes) -> bytes:
         """Compress *message* with the dictionary negotiated for *session*, if any."""
         agreed = self._agreed.get(session)
         if agreed is None:
             self._agreed[session] = 0
-            self._enqueue(session)
+            self._queue_negotiation_or_sample(session)
         body = self.codec.encode(message, agreed or 0)
-        self._record_message("sent", message, body)
+        self._count_and_sample_message("sent", message, body)
         return body
 
     async def decode(self, body: bytes) -> bytes:
         """Decompress a message body; raise CodedMessageError if it is invalid."""
-        if is_encoded(body) and not self.codec.loaded:
+        if is_compressed_message(body) and not self.codec.loaded:
             # This component restarted, but the session and its negotiated dictionary live on.
             await self._load_dictionaries()
         message = self.codec.decode(body)
-        self._record_message("received", message, body)
+        self._count_and_sample_message("received", message, body)
         return message
 
-    def _record_message(self, direction: str, message: bytes, body: bytes) -> None:
+    def _count_and_sample_message(self, direction: str, message: bytes, body: bytes) -> None:
         MESSAGE_BYTES.inc(direction, by=len(message))
         SAVED_BYTES.inc(direction, by=len(message) - len(body))
         if self._sample_dir is not None and len(message) <= MAX_SAMPLE_BYTES:
-            self._enqueue(message)
+            self._queue_negotiation_or_sample(message)
 
-    def _enqueue(self, item: PeerSession | bytes) -> None:
+    def _queue_negotiation_or_sample(self, item: PeerSession | bytes) -> None:
         try:
             self._send.send_nowait(item)
         except trio.WouldBlock:
             if not isinstance(item, bytes):
                 self._agreed.pop(item, None)  # retry with the next message
 
-    async def _save_sample(self, message: bytes) -> None:
+    async def _save_training_sample(self, message: bytes) -> None:
         assert self._sample_dir is not None
         try:
             await trio.to_thread.run_sync(
-                _write_sample, self._sample_dir, next(self._names), message
+                _write_training_sample, self._sample_dir, next(self._names), message
             )
         except OSError as exc:
             logger.warning("stopped saving messages for dictionary training: %s", exc.strerror)
@@ -181,13 +181,13 @@ class MessageCompressor:
         }
 
 
-def _write_sample(directory: Path, number: int, message: bytes) -> None:
+def _write_training_sample(directory: Path, number: int, message: bytes) -> None:
     make_directory(directory)
     path = directory / f"{number:04}.msg"
     path.unlink(missing_ok=True)  # recreate the file so that mode 0600 applies
-    with open(path, "xb", opener=_open_private) as file:
+    with open(path, "xb", opener=_open_owner_only_file) as file:
         file.write(message)
 
 
-def _open_private(name: str, flags: int) -> int:
+def _open_owner_only_file(name: str, flags: int) -> int:
     return os.open(name, flags | os.O_CLOEXEC, 0o600)

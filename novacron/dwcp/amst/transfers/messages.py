@@ -74,7 +74,7 @@ def truncate_utf8(value: str, max_bytes: int) -> str:
     return value.encode("utf-8", "replace")[:max_bytes].decode("utf-8", "ignore")
 
 
-def _check_chunk_bytes(value: Any) -> str:
+def _check_chunk_size_field(value: Any) -> str:
     if type(value) is int and value in range(
         MIN_CHUNK_BYTES, MAX_CHUNK_BYTES + 1, _CHUNK_STEP_BYTES
     ):
@@ -82,7 +82,7 @@ def _check_chunk_bytes(value: Any) -> str:
     return f"must be {MIN_CHUNK_BYTES} to {MAX_CHUNK_BYTES}, a multiple of {_CHUNK_STEP_BYTES}"
 
 
-def _check_tenant(value: Any) -> str:
+def _check_tenant_name(value: Any) -> str:
     valid = type(value) is str and re.fullmatch(TENANT_PATTERN, value)
     return "" if valid else "must be 1 to 64 letters, digits, dots, dashes and underscores"
 
@@ -103,7 +103,7 @@ _OnChange = Annotated[OnChange, one_of(*get_args(OnChange))]
 _Policy = Annotated[str, one_of(*get_args(DedupPolicy))]
 
 
-class Trouble(Checked):
+class ErrorReport(Checked):
     """An error on the wire; the first field of every response holds one, or None."""
 
     code: Annotated[str, text(64)]
@@ -118,13 +118,13 @@ class Trouble(Checked):
         return cls(exc.code[:64], what, truncate_utf8(exc.why, 4096), remedy, exc.key[:128])
 
 
-_Trouble = Annotated[Trouble | None, optional(nested(Trouble))]
+_ErrorReport = Annotated[ErrorReport | None, optional(nested(ErrorReport))]
 
 
 class Outcome(Checked):
     """The response to a request that returns no data."""
 
-    trouble: _Trouble
+    trouble: _ErrorReport
 
 
 class Begin(Checked):
@@ -147,7 +147,7 @@ class Begin(Checked):
 class Begun(Checked):
     """``resumed``: the receiver knew the transfer. ``destination``: where it writes, for display."""
 
-    trouble: _Trouble
+    trouble: _ErrorReport
     checksum: Annotated[str, one_of("crc32")] = "crc32"
     resumed: _Flag = False
     destination: _Path = ""
@@ -158,7 +158,7 @@ class AskDedup(Checked):
     chunking scheme, 0 for none. ``min_bytes``: smaller files are not deduplicated."""
 
     transfer: _Id
-    tenant: Annotated[str, _check_tenant]
+    tenant: Annotated[str, _check_tenant_name]
     policy: _Policy
     scheme: _Index
     min_bytes: _Size
@@ -167,7 +167,7 @@ class AskDedup(Checked):
 class Dedup(Checked):
     """The deduplication response: the requesting node's ``policy``; ``scheme`` 0 declines."""
 
-    trouble: _Trouble
+    trouble: _ErrorReport
     policy: _Policy = "never"
     scheme: _Index = NO_SCHEME
 
@@ -185,7 +185,7 @@ class Entry(Checked):
     mode: Annotated[int, integer(0, 0o7777)]
     mtime_ns: Annotated[int, integer(-(1 << 63), (1 << 63) - 1)]
     sparse: _Flag
-    chunk_bytes: Annotated[int, _check_chunk_bytes]
+    chunk_bytes: Annotated[int, _check_chunk_size_field]
     identity: _Hash
 
 
@@ -208,11 +208,11 @@ class EntryState(Checked):
     entry: _Index
     state: Annotated[str, one_of(*WANTED, "done", "refused")]
     held: _Size
-    trouble: _Trouble
+    trouble: _ErrorReport
 
 
 class EntriesTaken(Checked):
-    trouble: _Trouble
+    trouble: _ErrorReport
     entries: Annotated[Sequence[EntryState], list_of(nested(EntryState), MAX_ENTRIES)] = ()
 
 
@@ -233,7 +233,7 @@ class Blocks(Checked):
 class BlocksHeld(Checked):
     """A bitmap of the offered blocks that the receiver copied; journalled chunks are skipped."""
 
-    trouble: _Trouble
+    trouble: _ErrorReport
     held: Annotated[bytes, binary(0, MAX_BLOCKS // 8)] = b""
 
 
@@ -249,7 +249,7 @@ class HavePage(Checked):
     """``runs``: the chunks, packed (:mod:`~novacron.dwcp.runs`). ``leaves``: their checksums.
     ``next``: where the next page begins, 0 after the last."""
 
-    trouble: _Trouble
+    trouble: _ErrorReport
     runs: _Runs = b""
     leaves: Annotated[bytes, binary(0, HAVE_CHUNKS * 4)] = b""
     next: _Size = 0
@@ -278,11 +278,11 @@ class Finish(Checked):
 
 class FinishedObject(Checked):
     entry: _Index
-    trouble: _Trouble
+    trouble: _ErrorReport
 
 
 class Finished(Checked):
-    trouble: _Trouble
+    trouble: _ErrorReport
     objects: Annotated[Sequence[FinishedObject], list_of(nested(FinishedObject), MAX_ENTRIES)] = ()
 
 
@@ -291,7 +291,7 @@ class Drop(Checked):
 
     transfer: _Id
     entry: _Index
-    trouble: Annotated[Trouble, nested(Trouble)]
+    trouble: Annotated[ErrorReport, nested(ErrorReport)]
 
 
 class FileFault(Checked):
@@ -314,7 +314,7 @@ class End(Checked):
 
     transfer: _Id
     state: Annotated[str, one_of("done", "failed", "cancelled")]
-    trouble: _Trouble
+    trouble: _ErrorReport
 
 
 class Control(Checked):
@@ -357,7 +357,7 @@ class OpenStream(Checked):
     service: Annotated[str, text(64)]
 
 
-REQUESTS: Final[dict[type[Message], tuple[str, Callable[[Trouble | None], Message]]]] = {
+REQUESTS: Final[dict[type[Message], tuple[str, Callable[[ErrorReport | None], Message]]]] = {
     Begin: ("amst.begin", Begun),
     AskDedup: ("amst.dedup", Dedup),
     Entries: ("amst.entries", EntriesTaken),

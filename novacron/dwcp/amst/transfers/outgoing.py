@@ -9,13 +9,13 @@ from typing import ClassVar
 
 import trio
 
-from novacron.dwcp.amst.transfers.attempt import Attempt, open_sources
+from novacron.dwcp.amst.transfers.attempt import SendAttempt, open_source_files
 from novacron.dwcp.amst.transfers.client import (
     END_TIMEOUT_SECONDS,
     SYNC_TIMEOUT_SECONDS,
     UnknownRequestError,
 )
-from novacron.dwcp.amst.transfers.context import Context
+from novacron.dwcp.amst.transfers.context import TransferContext
 from novacron.dwcp.amst.transfers.messages import (
     NO_SCHEME,
     AskDedup,
@@ -23,13 +23,13 @@ from novacron.dwcp.amst.transfers.messages import (
     Begun,
     Dedup,
     End,
+    ErrorReport,
     Outcome,
     Pause,
     Skipped,
-    Trouble,
 )
 from novacron.dwcp.amst.transfers.options import PRIORITIES
-from novacron.dwcp.amst.transfers.outgoing_file import AttemptParams, Throttle
+from novacron.dwcp.amst.transfers.outgoing_file import AttemptParams, TransferThrottle
 from novacron.dwcp.amst.transfers.sources import source_name
 from novacron.dwcp.amst.transfers.store import TransferRecord
 from novacron.dwcp.amst.transfers.transfer import Transfer
@@ -46,12 +46,12 @@ from novacron.errors import NetworkError, NovaCronError
 from novacron.retry import Backoff
 
 
-class Outgoing(Transfer):
+class OutgoingTransfer(Transfer):
     role: ClassVar[str] = "sender"
 
-    def __init__(self, context: Context, record: TransferRecord) -> None:
+    def __init__(self, context: TransferContext, record: TransferRecord) -> None:
         super().__init__(context, record)
-        self.throttle = Throttle(self)
+        self.throttle = TransferThrottle(self)
         self.ending = False
         """The result is final and the receiver is being notified."""
         self._generations = itertools.count(1)
@@ -79,8 +79,8 @@ class Outgoing(Transfer):
         if state == "cancelled":
             await self.save_cancellation()
         if state != "done":
-            await self._notify_peer(
-                End(self.id, state, Trouble.from_error(error) if error else None)
+            await self._notify_receiver_best_effort(
+                End(self.id, state, ErrorReport.from_error(error) if error else None)
             )
         self.end(state, error)
         await self.save()
@@ -97,7 +97,7 @@ class Outgoing(Transfer):
                 if not self._all_sent:
                     await self._run_attempt()
                 self._all_sent = True
-                await self._send_end()
+                await self._report_completion()
                 return
             except NovaCronError as exc:
                 if not exc.retryable:
@@ -123,20 +123,20 @@ class Outgoing(Transfer):
     async def _run_attempt(self) -> None:
         self.set_state("connecting")
         try:
-            async with open_sources(self) as sources:
-                link = await self._get_link()
-                await self._send_begin(link)
+            async with open_source_files(self) as sources:
+                link = await self._connect_to_receiver()
+                await self._announce_to_receiver(link)
                 dedup = await self._negotiate_dedup()
                 self.attach_link(link)
                 self.set_state("paused" if self.record.paused else "moving")
                 await self.save()
                 chunk_bytes = min(self.record.chunk_bytes, link.max_chunk_bytes)
-                terms = AttemptParams(link, next(self._generations), chunk_bytes, dedup)
-                await Attempt(self, self.throttle, terms, sources).run()
+                params = AttemptParams(link, next(self._generations), chunk_bytes, dedup)
+                await SendAttempt(self, self.throttle, params, sources).run()
         finally:
             self.detach_link()
 
-    async def _get_link(self) -> Link:
+    async def _connect_to_receiver(self) -> Link:
         try:
             return await self.context.links.link_to(self.peer)
         except NetworkError as exc:
@@ -145,7 +145,7 @@ class Outgoing(Transfer):
                 f"cannot reach node {self.peer}", why=str(exc), remedy=exc.remedy, key=exc.key
             ) from exc
 
-    async def _send_begin(self, link: Link) -> None:
+    async def _announce_to_receiver(self, link: Link) -> None:
         options = self.options
         if self._end_previous:
             # A receiver that missed the failure of the previous request would keep its options.
@@ -186,7 +186,7 @@ class Outgoing(Transfer):
             raise MessageError("the receiver chose a chunking scheme that was not offered")
         return "never" if response.scheme == NO_SCHEME else response.policy
 
-    async def _send_end(self) -> None:
+    async def _report_completion(self) -> None:
         self.set_state("finishing")
         # Save first, so that a crash does not re-offer everything to a finished receiver.
         await self.save()
@@ -197,7 +197,7 @@ class Outgoing(Transfer):
                 )
         try:
             await self.client.request(
-                End(self.id, "done", None), Outcome, within=SYNC_TIMEOUT_SECONDS
+                End(self.id, "done", None), Outcome, timeout_seconds=SYNC_TIMEOUT_SECONDS
             )
         except TransferUnknownError:
             return  # the receiver finished and has since restarted
@@ -207,8 +207,10 @@ class Outgoing(Transfer):
             self._all_sent = False  # it has ended the attempt, and needs the entries again
             raise
 
-    async def _notify_peer(self, message: End | Pause, within: float = END_TIMEOUT_SECONDS) -> None:
-        with contextlib.suppress(NovaCronError), trio.move_on_after(within):
+    async def _notify_receiver_best_effort(
+        self, message: End | Pause, timeout_seconds: float = END_TIMEOUT_SECONDS
+    ) -> None:
+        with contextlib.suppress(NovaCronError), trio.move_on_after(timeout_seconds):
             await self.client.request_raw(message)
 
     async def control(self, action: str, limit_bps: int = 0) -> None:
@@ -225,14 +227,16 @@ class Outgoing(Transfer):
             self.set_state("paused" if paused else "waiting" if self.link is None else "moving")
             await self.save()
             if self.link is not None:
-                await self._notify_peer(Pause(self.id, self.record.paused), within=5)
+                await self._notify_receiver_best_effort(
+                    Pause(self.id, self.record.paused), timeout_seconds=5
+                )
 
     async def _cancel(self) -> None:
         if self.state == "failed":
             # Let the receiver remove the partial files that it kept for a retry.
-            await self._notify_peer(End(self.id, "cancelled", None))
+            await self._notify_receiver_best_effort(End(self.id, "cancelled", None))
         elif not self.ended:
             self._running.cancel()
-            await self.over.wait()
+            await self.ended_event.wait()
             # Once acknowledged, the cancellation must survive a crash.
             await self.save()

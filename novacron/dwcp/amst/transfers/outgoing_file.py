@@ -25,12 +25,12 @@ from novacron.dwcp.amst.transfers.sources import SourceFile
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.chunks import find_wrong_chunks, take
 from novacron.dwcp.errors import MessageError, SourceChangedError, SourceReadError
-from novacron.dwcp.hde.blocks.chunking import BATCH_BLOCKS, Checksums, iter_blocks
+from novacron.dwcp.hde.blocks.chunking import BATCH_BLOCKS, ChunkChecksums, iter_blocks
 from novacron.dwcp.hde.blocks.core import (
     MAX_BLOCKS,
     SCHEME,
     Block,
-    MatchSummary,
+    BlockMatchSummary,
     Range,
     pack_places,
 )
@@ -58,7 +58,7 @@ class AttemptParams(Record):
     dedup: str
 
 
-class Throttle:
+class TransferThrottle:
     """Applies the pause and the rate limit of a transfer to its objects on the link."""
 
     def __init__(self, transfer: Transfer) -> None:
@@ -111,14 +111,18 @@ class OutgoingFile:
     """
 
     def __init__(
-        self, transfer: Transfer, throttle: Throttle, terms: AttemptParams, file: SourceFile
+        self,
+        transfer: Transfer,
+        throttle: TransferThrottle,
+        params: AttemptParams,
+        file: SourceFile,
     ) -> None:
         self._transfer = transfer
         self._throttle = throttle
-        self._terms = terms
+        self._params = params
         self._file = file
         self._entry = file.entry
-        self._chunks = chunk_count(file.entry.size, terms.chunk_bytes)
+        self._chunks = chunk_count(file.entry.size, params.chunk_bytes)
         self._have: Have | None = None  # the whole chunks that the receiver has
         self._parts: Sequence[Range] = ()  # the byte ranges that it has of other chunks
 
@@ -128,7 +132,7 @@ class OutgoingFile:
         self._transfer.counters.deduplicated += deduplicated
         try:
             leaves = await self._send_chunks(number) if self._entry.size else array("I")
-            root = await compute_root(self._entry.size, self._terms.chunk_bytes, leaves)
+            root = await compute_root(self._entry.size, self._params.chunk_bytes, leaves)
             self._file.check_unchanged()  # after the last read: later changes do no harm
         except SourceChangedError:
             self._transfer.counters.deduplicated -= deduplicated
@@ -145,11 +149,11 @@ class OutgoingFile:
             coding=parse_coding(transfer.options.codec, transfer.context.coding),
             base=Base(number, held=self._parts) if self._parts else None,
         )
-        transmission = self._terms.link.send_object(
+        transmission = self._params.link.send_object(
             number,
-            self._terms.generation,
+            self._params.generation,
             source,
-            chunk_bytes=self._terms.chunk_bytes,
+            chunk_bytes=self._params.chunk_bytes,
             priority=transfer.options.traffic,
             have=self._have,
         )
@@ -173,26 +177,26 @@ class OutgoingFile:
         """Find the data that the receiver already has; return the whole-chunk bytes deduplicated."""
         if state.state == "wanted" and not state.held:
             return 0
-        known = Checksums(self._entry.size, self._terms.chunk_bytes)
+        known = ChunkChecksums(self._entry.size, self._params.chunk_bytes)
         if state.state == "wanted":
             await self._reconcile_chunks(known)
             return 0
-        if self._terms.dedup == "never":
+        if self._params.dedup == "never":
             raise MessageError("the receiver requested blocks although deduplication is off")
         tally = await self._offer_blocks(known)
         claimed = await self._reconcile_chunks(known)
-        if "delta" in self._terms.link.codecs:
+        if "delta" in self._params.link.codecs:
             self._parts = tally.ranges(claimed)
         return tally.whole_bytes(self._have.bits) if self._have is not None else 0
 
-    async def _offer_blocks(self, known: Checksums) -> MatchSummary:
+    async def _offer_blocks(self, known: ChunkChecksums) -> BlockMatchSummary:
         """Send the hashes of the file's blocks page by page, adding chunk checksums to *known*."""
         entry, transfer, library = self._entry, self._transfer, self._transfer.context.blocks
         assert library.cut is not None
         blocks = iter_blocks(self._file.descriptor, entry.size, library.cut, checksums=known)
-        tally = MatchSummary(entry.size, self._terms.chunk_bytes)
+        tally = BlockMatchSummary(entry.size, self._params.chunk_bytes)
 
-        async def offer(page: list[Block], begin: int, end: int, last: bool) -> None:
+        async def offer_block_hashes(page: list[Block], begin: int, end: int, last: bool) -> None:
             places, digests = pack_places(page, begin), b"".join(digest for _, _, digest in page)
             message = Blocks(transfer.id, entry.position, begin, end, places, digests, last)
             # For the first page, the receiver first indexes its basis file.
@@ -203,7 +207,7 @@ class OutgoingFile:
             tally.add(page, response.held)
 
         page: list[Block] = []
-        await self._read_block_page(blocks, page)
+        await self._hash_next_blocks(blocks, page)
         begin = 0
         while len(page) == MAX_BLOCKS:
             await self._throttle.wait_unpaused()
@@ -211,19 +215,19 @@ class OutgoingFile:
             following: list[Block] = []
             # Chunk the next page while the receiver searches.
             await _run_concurrently(
-                partial(offer, page, begin, end, False),
-                partial(self._read_block_page, blocks, following),
+                partial(offer_block_hashes, page, begin, end, False),
+                partial(self._hash_next_blocks, blocks, following),
             )
             begin, page = end, following
-            if self._terms.dedup != "always" and not tally.hits and end >= _GIVE_UP_BYTES:
+            if self._params.dedup != "always" and not tally.hits and end >= _GIVE_UP_BYTES:
                 transfer.log.info("no matching blocks for %s at the receiver", entry.path)
                 return tally
         await self._throttle.wait_unpaused()
-        await offer(page, begin, entry.size, True)
-        tally.finish(entry.size)
+        await offer_block_hashes(page, begin, entry.size, True)
+        tally.record_last_chunk(entry.size)
         return tally
 
-    async def _read_block_page(self, blocks: Iterator[Block], page: list[Block]) -> None:
+    async def _hash_next_blocks(self, blocks: Iterator[Block], page: list[Block]) -> None:
         rest, threads = islice(blocks, MAX_BLOCKS), self._transfer.context.blocks.threads
         try:
             while batch := await trio.to_thread.run_sync(take, rest, BATCH_BLOCKS, limiter=threads):
@@ -232,7 +236,7 @@ class OutgoingFile:
             self._file.check_unchanged()  # report truncation as the cause
             raise SourceReadError(f"cannot read {self._file.path!r}", why=str(exc)) from exc
 
-    async def _reconcile_chunks(self, known: Checksums) -> bytearray:
+    async def _reconcile_chunks(self, known: ChunkChecksums) -> bytearray:
         """Verify the receiver's chunks against the source and have it drop the mismatches.
 
         Reads only chunks that are not in *known*. Returns the bitmap of all claimed chunks.
@@ -243,7 +247,7 @@ class OutgoingFile:
         wrong = await find_wrong_chunks(
             self._file.descriptor,
             entry.size,
-            self._terms.chunk_bytes,
+            self._params.chunk_bytes,
             runs.iter_runs(unknown, chunks),
             leaves,
             transfer.context.verify_threads,
@@ -282,7 +286,7 @@ async def _run_concurrently(*steps: Callable[[], Awaitable[None]]) -> None:
     """Run *steps* concurrently; raise the first error ungrouped, so that it can be retried."""
     failures: list[NovaCronError] = []
 
-    async def run(step: Callable[[], Awaitable[None]]) -> None:
+    async def run_and_collect_error(step: Callable[[], Awaitable[None]]) -> None:
         try:
             await step()
         except NovaCronError as exc:
@@ -290,6 +294,6 @@ async def _run_concurrently(*steps: Callable[[], Awaitable[None]]) -> None:
 
     async with trio.open_nursery() as nursery:
         for step in steps:
-            nursery.start_soon(run, step)
+            nursery.start_soon(run_and_collect_error, step)
     if failures:
         raise failures[0]

@@ -65,7 +65,7 @@ class PathHandle(Descriptor):
     def open_below(self, path: str) -> PathHandle:
         """Open the location of entry *path* in this directory, creating missing parents."""
         if fault := validate_path(path):
-            raise _denied_error(path, fault)
+            raise _path_denied_error(path, fault)
         *parts, name = path.split("/")
         # If a file is renamed, both this place and *path* hold the new name.
         where = self.path.removesuffix(self.name).rstrip("/") + f"/{path}"
@@ -97,32 +97,36 @@ class Confinement:
         root, parts = self.split(path)
         name = "" if into or not parts or path.endswith(("/", "/.")) else parts.pop()
         where = "/".join((root.rstrip("/"), *parts, name)) or "/"
-        return PathHandle(_open_nested(_open_root(root), parts, path, create=True), name, where)
+        return PathHandle(
+            _open_nested(_open_transfer_directory(root), parts, path, create=True), name, where
+        )
 
     def open_source(self, path: str) -> PathHandle:
         """Open the location of source *path*; raises PathDeniedError or OSError."""
         root, parts = self.split(path)
         where = "/".join((root.rstrip("/"), *parts)) or "/"
         name = parts.pop() if parts else ""
-        return PathHandle(_open_nested(_open_root(root), parts, path, create=False), name, where)
+        return PathHandle(
+            _open_nested(_open_transfer_directory(root), parts, path, create=False), name, where
+        )
 
     def split(self, path: str) -> tuple[str, list[str]]:
         """Split *path* lexically into a configured directory and names, or raise PathDeniedError."""
         if not path:
-            raise _denied_error(path, "the path is empty")
+            raise _path_denied_error(path, "the path is empty")
         if len(path.encode(errors="surrogatepass")) > MAX_PATH_BYTES:
-            raise _denied_error(path, f"the path is longer than {MAX_PATH_BYTES} bytes")
+            raise _path_denied_error(path, f"the path is longer than {MAX_PATH_BYTES} bytes")
         # Treat "a//b" and "a/./b" as "a/b".
         names = [part for part in path.split("/") if part not in ("", ".")]
         if fault := next(filter(None, map(validate_name, names)), ""):
-            raise _denied_error(path, fault)
+            raise _path_denied_error(path, fault)
         if not path.startswith("/"):
             return self.directories[0], names
         for root in sorted(self.directories, key=len, reverse=True):  # the innermost wins
             above = [part for part in root.split("/") if part]
             if names[: len(above)] == above:
                 return root, names[len(above) :]
-        raise _denied_error(path, f"the path is outside {' and '.join(self.directories)}")
+        raise _path_denied_error(path, f"the path is outside {' and '.join(self.directories)}")
 
     def contains(self, path: str) -> bool:
         """Return whether *path* is lexically inside a configured directory."""
@@ -131,7 +135,7 @@ class Confinement:
         return False
 
 
-def _open_root(root: str) -> int:
+def _open_transfer_directory(root: str) -> int:
     try:
         return os.open(root, _DIRECTORY)
     except OSError as exc:
@@ -152,7 +156,7 @@ def _open_nested(descriptor: int, parts: list[str], path: str, *, create: bool) 
         except OSError as exc:
             parent_path = "/".join(parts[: index + 1])
             if exc.errno in (errno.ELOOP, errno.ENOTDIR):
-                raise _denied_error(
+                raise _path_denied_error(
                     path, f"{parent_path!r} is a symbolic link or not a directory"
                 ) from exc
             if not create:
@@ -183,7 +187,7 @@ def make_directory(parent: int, name: str) -> None:
         os.fsync(parent)
 
 
-def _denied_error(path: str, why: str) -> PathDeniedError:
+def _path_denied_error(path: str, why: str) -> PathDeniedError:
     shown = path if len(path) <= 256 else path[:253] + "..."
     return PathDeniedError(
         f"the path {shown!r} is not allowed",

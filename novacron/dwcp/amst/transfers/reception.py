@@ -16,7 +16,7 @@ import trio
 from novacron.dwcp import runs
 from novacron.dwcp.amst.transfers.client import to_exception
 from novacron.dwcp.amst.transfers.deduplication import Deduplication
-from novacron.dwcp.amst.transfers.destinations import Destinations
+from novacron.dwcp.amst.transfers.destinations import DestinationFiles
 from novacron.dwcp.amst.transfers.incoming_file import IncomingFile
 from novacron.dwcp.amst.transfers.messages import (
     AskDedup,
@@ -28,14 +28,14 @@ from novacron.dwcp.amst.transfers.messages import (
     EntriesTaken,
     Entry,
     EntryState,
+    ErrorReport,
     Finish,
     Finished,
     FinishedObject,
     Start,
-    Trouble,
 )
 from novacron.dwcp.amst.transfers.paths import PathHandle
-from novacron.dwcp.amst.transfers.store import Ledger
+from novacron.dwcp.amst.transfers.store import TransferLedger
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.errors import (
     IntegrityError,
@@ -60,21 +60,23 @@ _SLOT_TIMEOUT_SECONDS: Final = 45.0
 class ReceiveAttempt:
     """One receive attempt over one link; owns the destination *place* and *ledger*."""
 
-    def __init__(self, transfer: Transfer, link: Link, place: PathHandle, ledger: Ledger) -> None:
+    def __init__(
+        self, transfer: Transfer, link: Link, place: PathHandle, ledger: TransferLedger
+    ) -> None:
         self._transfer = transfer
         self._context = transfer.context
         self._counters = transfer.counters
         self._link = link
         self._files: dict[int, IncomingFile] = {}
         self._dedup = Deduplication(transfer.context)
-        self._destinations = Destinations(transfer, place, ledger, self._dedup)
+        self._destinations = DestinationFiles(transfer, place, ledger, self._dedup)
         self._closed = False
         self._serving = 0
         self._served = trio.lowlevel.ParkingLot()
 
     async def serve(self, message: Message) -> Message | None:
         """Handle a sender's request; raise LinkLostError if the attempt has ended."""
-        self._check_open()
+        self._raise_if_closed()
         self._serving += 1
         try:
             match message:
@@ -82,18 +84,18 @@ class ReceiveAttempt:
                     self._transfer.tenant = self._transfer.options.tenant or message.tenant
                     return await self._dedup.negotiate(message, self._transfer.options)
                 case Entries():
-                    return await self._accept_entries(message)
+                    return await self._accept_offered_files(message)
                 case Blocks():
                     return await self._find_file(message.entry).handle_blocks(message)
                 case AskHave():
-                    return self._find_file(message.entry).have_page(message.first)
+                    return self._find_file(message.entry).list_received_chunks(message.first)
                 case Start():
-                    await self._start_file(self._find_file(message.entry), message)
+                    await self._start_receiving_file(self._find_file(message.entry), message)
                 case Drop():
                     error = to_exception(message.trouble, self._transfer.peer)
-                    await self._drop_file(self._find_file(message.entry), error)
+                    await self._close_failed_file(self._find_file(message.entry), error)
                 case Finish():
-                    return await self._commit_files(message)
+                    return await self._verify_and_commit_files(message)
                 case End():
                     await trio.to_thread.run_sync(self._destinations.finish_directories)
             return None
@@ -114,7 +116,7 @@ class ReceiveAttempt:
                     nursery.start_soon(partial(self._close_file, file, record=record))
             await trio.to_thread.run_sync(self._destinations.close)
 
-    def _check_open(self) -> None:
+    def _raise_if_closed(self) -> None:
         if self._closed:
             raise LinkLostError("the transfer was interrupted", why=self._transfer.why)
 
@@ -123,23 +125,23 @@ class ReceiveAttempt:
             raise TransferUnknownError(f"entry {entry} is not in progress at the receiver")
         return self._files[entry]
 
-    async def _drop_file(self, file: IncomingFile, error: NovaCronError) -> None:
+    async def _close_failed_file(self, file: IncomingFile, error: NovaCronError) -> None:
         await self._close_file(file, record=True)
-        self._transfer.add_error(file.path, error)
+        self._transfer.record_file_error(file.path, error)
 
     async def _close_file(self, file: IncomingFile, *, record: bool) -> None:
         await file.stop(record=record)
-        self._release_file(file)
+        self._release_file_slot(file)
         await trio.to_thread.run_sync(file.close)
 
-    def _release_file(self, file: IncomingFile) -> None:
+    def _release_file_slot(self, file: IncomingFile) -> None:
         if self._files.get(file.entry.entry) is file:
             del self._files[file.entry.entry]
             self._context.open_files.release(1)
         if file.transmission is not None:
             self._counters.retire_object(file.transmission)
 
-    async def _accept_entries(self, message: Entries) -> EntriesTaken:
+    async def _accept_offered_files(self, message: Entries) -> EntriesTaken:
         entries, counters = message.entries, self._counters
         if len({entry.entry for entry in entries}) != len(entries):
             raise MessageError("the peer offered the same entry twice in one message")
@@ -161,8 +163,10 @@ class ReceiveAttempt:
             self._files |= opened
         finally:
             self._context.open_files.release(len(entries) - len(opened))
-        self._check_open()
-        states = [await self._prepare_entry(*each) for each in zip(entries, found, strict=True)]
+        self._raise_if_closed()
+        states = [
+            await self._respond_to_file_offer(*each) for each in zip(entries, found, strict=True)
+        ]
         return EntriesTaken(None, states)
 
     async def _acquire_file_slots(self, count: int) -> None:
@@ -174,80 +178,80 @@ class ReceiveAttempt:
             remedy="send fewer files at once, or raise the node's open file limit",
         )
 
-    async def _prepare_entry(
+    async def _respond_to_file_offer(
         self, entry: Entry, file: IncomingFile | NovaCronError | None
     ) -> EntryState:
         if isinstance(file, NovaCronError):
-            self._transfer.add_error(entry.path, file)
-            return EntryState(entry.entry, "refused", 0, Trouble.from_error(file))
+            self._transfer.record_file_error(entry.path, file)
+            return EntryState(entry.entry, "refused", 0, ErrorReport.from_error(file))
         if file is None:
             self._counters.count_file(entry.size)
             return EntryState(entry.entry, "done", 0, None)
         with _map_journal_errors(file):
             await file.verify_held()
-            self._check_open()
+            self._raise_if_closed()
             file.copier = await self._dedup.copier_for(file, partial="delta" in self._link.codecs)
-        self._check_open()
-        if not file.held_chunks and file.copier is None:
+        self._raise_if_closed()
+        if not file.journalled_chunk_count and file.copier is None:
             file.receive(self._link)
         return EntryState(
-            entry.entry, "blocks" if file.copier else "wanted", file.held_chunks, None
+            entry.entry, "blocks" if file.copier else "wanted", file.journalled_chunk_count, None
         )
 
-    async def _start_file(self, file: IncomingFile, message: Start) -> None:
+    async def _start_receiving_file(self, file: IncomingFile, message: Start) -> None:
         if file.transmission is not None:
             raise MessageError("the peer started the same object twice")
         if file.copier is not None:
             await file.copier.stop()
-            self._check_open()
+            self._raise_if_closed()
         try:
             wrong = list(runs.unpack_runs(message.drop, file.chunks))
         except ValueError as exc:
             raise MessageError("the peer sent an invalid chunk list", why=str(exc)) from exc
         with _map_journal_errors(file):
             await file.discard([(0, file.chunks)] if message.drop_all else wrong)
-        self._check_open()
+        self._raise_if_closed()
         file.receive(self._link)
 
-    async def _commit_files(self, message: Finish) -> Finished:
-        results: dict[int, Trouble | None] = {}
+    async def _verify_and_commit_files(self, message: Finish) -> Finished:
+        results: dict[int, ErrorReport | None] = {}
         whole = []
         for entry, root in message.objects:
             try:
                 file = self._find_file(entry)
-                await self._verify_file(file, root)
+                await self._verify_received_file(file, root)
                 whole.append(file)
             except Exception as exc:
-                results[entry] = Trouble.from_error(
+                results[entry] = ErrorReport.from_error(
                     to_novacron_error(exc, "verifying a received file")
                 )
         failures = await trio.to_thread.run_sync(self._destinations.commit, whole) if whole else {}
         for file in whole:
-            self._release_file(file)
+            self._release_file_slot(file)
             failure = failures.get(file)
-            results[file.entry.entry] = Trouble.from_error(failure) if failure else None
+            results[file.entry.entry] = ErrorReport.from_error(failure) if failure else None
             if failure:
-                self._transfer.add_error(file.path, failure)
+                self._transfer.record_file_error(file.path, failure)
                 continue
             self._counters.count_partial_matches(file.copier.parts_bytes if file.copier else 0)
             self._counters.count_file(file.entry.size)
             if file.real_path:
                 self._context.blocks.queue_file(self._dedup.tenant, file.real_path, file.entry.size)
-        return Finished(None, [FinishedObject(*answer) for answer in results.items()])
+        return Finished(None, [FinishedObject(*result) for result in results.items()])
 
-    async def _verify_file(self, file: IncomingFile, root: bytes) -> None:
+    async def _verify_received_file(self, file: IncomingFile, root: bytes) -> None:
         try:
             await file.verify(root)
             await file.stop(record=False)
         except IntegrityError:
             await file.stop(record=False)
-            self._release_file(file)
+            self._release_file_slot(file)
             await trio.to_thread.run_sync(self._destinations.abandon, file)
             raise
         except LinkLostError:
             raise  # `close` journals the received chunks
         except NovaCronError as exc:
-            await self._drop_file(file, exc)
+            await self._close_failed_file(file, exc)
             raise
 
 

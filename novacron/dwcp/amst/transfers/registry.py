@@ -8,10 +8,10 @@ from typing import Final, TypeVar
 import trio
 
 from novacron import spans
-from novacron.dwcp.amst.transfers.attempt import open_sources
-from novacron.dwcp.amst.transfers.context import Context
-from novacron.dwcp.amst.transfers.incoming import Incoming, Pulled
-from novacron.dwcp.amst.transfers.outgoing import Outgoing
+from novacron.dwcp.amst.transfers.attempt import open_source_files
+from novacron.dwcp.amst.transfers.context import TransferContext
+from novacron.dwcp.amst.transfers.incoming import IncomingTransfer, PulledTransfer
+from novacron.dwcp.amst.transfers.outgoing import OutgoingTransfer
 from novacron.dwcp.amst.transfers.store import MAX_ENDED, UNFINISHED, TransferRecord
 from novacron.dwcp.amst.transfers.transfer import TRANSFERS, Transfer
 from novacron.dwcp.errors import TransferRefusedError, TransferUnknownError
@@ -24,10 +24,10 @@ STATES: Final = Gauge("novacron_dwcp_transfers", "Unfinished transfers, by state
 T = TypeVar("T", bound=Transfer)
 
 
-class Registry:
+class TransferRegistry:
     def __init__(self) -> None:
         self._transfers: dict[bytes, Transfer] = {}
-        for role in (Outgoing.role, Incoming.role):
+        for role in (OutgoingTransfer.role, IncomingTransfer.role):
             # Prometheus sees no increase in a series that begins with 1.
             TRANSFERS.inc(role, "failed", by=0)
 
@@ -35,7 +35,7 @@ class Registry:
         """Iterate over the transfers, newest first."""
         return iter(sorted(self._transfers.values(), key=lambda found: -found.record.created_at))
 
-    def all(self, kind: type[T]) -> list[T]:
+    def list_by_type(self, kind: type[T]) -> list[T]:
         return [transfer for transfer in self if isinstance(transfer, kind)]
 
     def claim(self, kind: type[T], peer: str, id: bytes) -> T | None:
@@ -73,7 +73,7 @@ class Registry:
         self._transfers[transfer.id] = transfer
         transfer.notify = self._update_gauge_and_prune
         self._update_gauge_and_prune()
-        if isinstance(transfer, Outgoing | Pulled) and not transfer.ended:
+        if isinstance(transfer, OutgoingTransfer | PulledTransfer) and not transfer.ended:
             spans.context_with(transfer.span).run(transfer.context.start, transfer.run)
 
     def remove(self, transfer: Transfer) -> None:
@@ -82,7 +82,10 @@ class Registry:
         self._update_gauge_and_prune()
 
     async def launch(
-        self, kind: type[Outgoing | Pulled], context: Context, record: TransferRecord
+        self,
+        kind: type[OutgoingTransfer | PulledTransfer],
+        context: TransferContext,
+        record: TransferRecord,
     ) -> Transfer:
         """Store and start a transfer; return an identical running one, or resume a failed one.
 
@@ -91,15 +94,20 @@ class Registry:
           OSError: the record cannot be stored.
         """
         equal = next(
-            (each for each in self.all(kind) if each.record.request_key == record.request_key), None
+            (
+                each
+                for each in self.list_by_type(kind)
+                if each.record.request_key == record.request_key
+            ),
+            None,
         )
         if equal is not None and not equal.ended:
             return equal
         if equal is not None and equal.state == "failed":
             record = record._replace(id=equal.record.id, prefix=equal.record.prefix, again=True)
         transfer = kind(context, record._replace(chunk_bytes=context.settings.chunk_bytes))
-        if kind is Outgoing:
-            async with open_sources(transfer):
+        if kind is OutgoingTransfer:
+            async with open_source_files(transfer):
                 pass  # fail early if a source cannot be sent
         await trio.to_thread.run_sync(transfer.store.save, transfer.record)
         self.add(transfer)

@@ -83,7 +83,7 @@ class SourceFile(Descriptor):
         found, entry = os.fstat(self.descriptor), self.entry
         now = found.st_size, clamp_time_ns(found.st_mtime_ns), (found.st_dev, found.st_ino)
         if now != (entry.size, entry.mtime_ns, entry.inode) or not found.st_nlink:
-            raise _changed_error(self.path)
+            raise _source_changed_error(self.path)
 
 
 class _Root(Record):
@@ -96,7 +96,7 @@ class _Root(Record):
     """The first component of its entries' paths; empty if the PATH has no name."""
 
 
-class Sources:
+class SourceFiles:
     """The source paths of a transfer; holds directory descriptors until :meth:`close`."""
 
     def __init__(
@@ -121,8 +121,8 @@ class Sources:
         """Parent directories by device and inode, so that siblings share one descriptor."""
         names: set[str] = set()
         try:
-            for root in map(self._open_root, paths):
-                self._check_root(root)
+            for root in map(self._open_source_path, paths):
+                self._check_source_type(root)
                 if not root.name and len(paths) > 1:
                     raise _invalid_source_error(
                         root.shown, "a path without a name must be the only source"
@@ -147,7 +147,7 @@ class Sources:
         self.skipped_total = 0
         position = 0
         for number, root in enumerate(self._roots):
-            for path, found in self._walk(root):
+            for path, found in self._walk_source_tree(root):
                 directory = stat.S_ISDIR(found.st_mode)
                 yield SourceEntry(
                     position,
@@ -181,15 +181,15 @@ class Sources:
         below = entry.path.split("/")[1 if root.name else 0 :]
         shown = "/".join((root.shown.rstrip("/"), *below))
         try:
-            descriptor = self._open_file(root, below)
+            descriptor = self._open_file_in_source(root, below)
         except OSError as exc:
             if exc.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO):
-                raise _changed_error(shown) from exc
-            raise read_error(shown, exc) from exc
+                raise _source_changed_error(shown) from exc
+            raise unreadable_source_error(shown, exc) from exc
         file = SourceFile(descriptor, entry, shown)
         try:
             if not stat.S_ISREG(os.fstat(descriptor).st_mode):
-                raise _changed_error(shown)
+                raise _source_changed_error(shown)
             file.check_unchanged()
         except BaseException:
             file.close()
@@ -201,7 +201,7 @@ class Sources:
         for place in self._parents.values():
             place.close()
 
-    def _open_root(self, path: str) -> _Root:
+    def _open_source_path(self, path: str) -> _Root:
         name = source_name(path)
         if not path or "\0" in path:
             raise _invalid_source_error(path, "invalid path")
@@ -212,15 +212,15 @@ class Sources:
         try:
             place = self._confinement.open_source(path)
         except OSError as exc:
-            raise read_error(path, exc) from exc
+            raise unreadable_source_error(path, exc) from exc
         found = os.fstat(place.descriptor)
         above = self._parents.setdefault((found.st_dev, found.st_ino), place)
         if above is not place:
             place.close()
         return _Root(above, place.name or ".", place.path, name)
 
-    def _check_root(self, root: _Root) -> None:
-        found = self._stat_root(root)
+    def _check_source_type(self, root: _Root) -> None:
+        found = self._stat_source_path(root)
         if stat.S_ISDIR(found.st_mode):
             if not self._recursive:
                 raise SourceInvalidError(
@@ -233,40 +233,40 @@ class Sources:
                 root.shown, f"the path is {_describe_file_type(found.st_mode)}"
             )
 
-    def _stat_root(self, root: _Root) -> os.stat_result:
+    def _stat_source_path(self, root: _Root) -> os.stat_result:
         try:
             if root.place is None:
                 return os.stat(root.opened)
             return os.stat(root.opened, dir_fd=root.place.descriptor, follow_symlinks=False)
         except OSError as exc:
-            raise read_error(root.shown, exc) from exc
+            raise unreadable_source_error(root.shown, exc) from exc
 
-    def _open_at_root(self, root: _Root, flags: int) -> int:
+    def _open_source_descriptor(self, root: _Root, flags: int) -> int:
         if root.place is None:
             return os.open(root.opened, flags)
         return os.open(root.opened, flags | os.O_NOFOLLOW, dir_fd=root.place.descriptor)
 
-    def _open_file(self, root: _Root, below: list[str]) -> int:
+    def _open_file_in_source(self, root: _Root, below: list[str]) -> int:
         if not below:
-            return self._open_at_root(root, _FILE)
-        descriptor = self._open_at_root(root, _DIRECTORY)
+            return self._open_source_descriptor(root, _FILE)
+        descriptor = self._open_source_descriptor(root, _DIRECTORY)
         for index, part in enumerate(below):
             flags = _FILE if index == len(below) - 1 else _DIRECTORY
             with Descriptor(descriptor):
                 descriptor = os.open(part, flags | os.O_NOFOLLOW, dir_fd=descriptor)
         return descriptor
 
-    def _walk(self, root: _Root) -> Iterator[tuple[str, os.stat_result]]:
-        found = self._stat_root(root)
+    def _walk_source_tree(self, root: _Root) -> Iterator[tuple[str, os.stat_result]]:
+        found = self._stat_source_path(root)
         if not stat.S_ISDIR(found.st_mode):
             yield root.name, found
             return
         try:
             yield from self._walk_directory(
-                self._open_at_root(root, _DIRECTORY), root.name, found, 1
+                self._open_source_descriptor(root, _DIRECTORY), root.name, found, 1
             )
         except OSError as exc:
-            raise read_error(root.shown, exc) from exc
+            raise unreadable_source_error(root.shown, exc) from exc
 
     def _walk_directory(
         self, directory: int, above: str, itself: os.stat_result, depth: int
@@ -281,20 +281,24 @@ class Sources:
                 try:
                     found = os.stat(name, dir_fd=directory, follow_symlinks=False)
                     if fault := validate_path(path):
-                        self._skip(path, fault)
+                        self._record_skipped_path(path, fault)
                     elif stat.S_ISREG(found.st_mode):
                         yield path, found
                     elif not stat.S_ISDIR(found.st_mode):
-                        self._skip(path, f"the path is {_describe_file_type(found.st_mode)}")
+                        self._record_skipped_path(
+                            path, f"the path is {_describe_file_type(found.st_mode)}"
+                        )
                     elif depth >= MAX_DEPTH:
-                        self._skip(path, f"the path is more than {MAX_DEPTH} directories deep")
+                        self._record_skipped_path(
+                            path, f"the path is more than {MAX_DEPTH} directories deep"
+                        )
                     else:
                         below = os.open(name, _DIRECTORY | os.O_NOFOLLOW, dir_fd=directory)
                         yield from self._walk_directory(below, path, found, depth + 1)
                 except OSError as exc:
-                    self._skip(path, exc.strerror or str(exc))
+                    self._record_skipped_path(path, exc.strerror or str(exc))
 
-    def _skip(self, path: str, why: str) -> None:
+    def _record_skipped_path(self, path: str, why: str) -> None:
         self.skipped_total += 1
         if len(self.skipped) < MAX_SKIPPED:
             # Escape anything that is unprintable or invalid UTF-8.
@@ -342,7 +346,7 @@ def _invalid_source_error(path: str, why: str) -> SourceInvalidError:
     )
 
 
-def read_error(path: str, exc: OSError) -> SourceReadError:
+def unreadable_source_error(path: str, exc: OSError) -> SourceReadError:
     return SourceReadError(
         f"cannot read {path!r}",
         why=exc.strerror or str(exc),
@@ -350,7 +354,7 @@ def read_error(path: str, exc: OSError) -> SourceReadError:
     )
 
 
-def _changed_error(path: str) -> SourceChangedError:
+def _source_changed_error(path: str) -> SourceChangedError:
     return SourceChangedError(
         f"{path!r} changed while it was being sent",
         why="its size, modification time or type has changed since the transfer began",

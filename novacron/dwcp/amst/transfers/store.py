@@ -33,7 +33,7 @@ from novacron.dwcp.amst.transfers.options import PRIORITIES, DedupPolicy, OnChan
 from novacron.dwcp.chunks import Descriptor
 from novacron.dwcp.errors import TargetWriteError
 from novacron.dwcp.hde import choice
-from novacron.dwcp.hde.report import CodingReport
+from novacron.dwcp.hde.report import CompressionReport
 from novacron.record import Record
 
 logger = logging.getLogger("novacron.dwcp.transfers")
@@ -120,11 +120,13 @@ class OutgoingStore:
 
     def prune(self, records: Iterable[TransferRecord]) -> list[TransferRecord]:
         """Delete all but the newest hundred ended *records*; return the rest, oldest first."""
-        kept = sorted(records, key=lambda record: record.created_at)
-        for record in [record for record in kept if record.finished_at is not None][:-MAX_ENDED]:
+        remaining = sorted(records, key=lambda record: record.created_at)
+        for record in [record for record in remaining if record.finished_at is not None][
+            :-MAX_ENDED
+        ]:
             (self._directory / f"{record.id}.json").unlink(missing_ok=True)
-            kept.remove(record)
-        return kept
+            remaining.remove(record)
+        return remaining
 
 
 class IncomingStore:
@@ -150,7 +152,7 @@ class IncomingStore:
             return 0.0
         return max(0.0, time.time() - max(times))
 
-    def directory(self, id: str) -> Path:
+    def state_directory(self, id: str) -> Path:
         return self._directory / id
 
     def save(self, record: TransferRecord) -> None:
@@ -174,7 +176,7 @@ def file_version(size: int, mtime_ns: int) -> bytes:
     return hashlib.sha256(f"novacron file version {size} {mtime_ns}".encode()).digest()
 
 
-class Ledger(Descriptor):
+class TransferLedger(Descriptor):
     """A thread-safe log of an incoming transfer's files; a torn line causes a resend."""
 
     def __init__(self, directory: Path) -> None:
@@ -193,7 +195,7 @@ class Ledger(Descriptor):
             *lines, torn = data.split(b"\n")
             for line in lines:
                 try:
-                    self._apply_line(*map(str, json.loads(line)))
+                    self._apply_log_entry(*map(str, json.loads(line)))
                 except (ValueError, TypeError):
                     logger.warning("skipped a corrupt line in %s", self._path)
             if torn:
@@ -201,28 +203,28 @@ class Ledger(Descriptor):
 
     def record_opened(self, files: list[tuple[str, bytes]]) -> None:
         """Record new partial files, without syncing: a power cut at worst orphans one."""
-        self._append("open", files)
+        self._append_log_entries("open", files)
 
     def record_finished(self, files: list[tuple[str, bytes]]) -> None:
         """Durably record files before their commit, so a resumed transfer may overwrite them."""
-        self._append("done", files)
+        self._append_log_entries("done", files)
         os.fdatasync(self.descriptor)
 
     def record_created(self, path: str) -> None:
         """Record that the transfer creates the directory *path*."""
-        self._append("made", [(path, b"")])
+        self._append_log_entries("made", [(path, b"")])
 
     def record_removed(self, paths: list[str]) -> None:
         """Record that *paths* no longer have partial files."""
-        self._append("gone", [(path, b"") for path in paths])
+        self._append_log_entries("gone", [(path, b"") for path in paths])
 
-    def has_created(self, path: str) -> bool:
+    def has_created_directory(self, path: str) -> bool:
         return _path_digest(path) in self._created
 
-    def has_finished(self, path: str, version: bytes) -> bool:
+    def has_finished_file(self, path: str, version: bytes) -> bool:
         return _path_digest(path) + version[:16] in self._finished
 
-    def _apply_line(self, kind: str, path: str, version: str) -> None:
+    def _apply_log_entry(self, kind: str, path: str, version: str) -> None:
         if kind == "open":
             self.opened[path] = version
         elif kind == "done":
@@ -232,11 +234,11 @@ class Ledger(Descriptor):
         elif kind == "made":
             self._created.add(_path_digest(path))
 
-    def _append(self, kind: str, files: list[tuple[str, bytes]]) -> None:
+    def _append_log_entries(self, kind: str, files: list[tuple[str, bytes]]) -> None:
         lines = [(kind, path, version.hex()) for path, version in files]
         with self._lock:
             for line in lines:
-                self._apply_line(*line)
+                self._apply_log_entry(*line)
             if self.descriptor < 0:
                 flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC | os.O_NOFOLLOW
                 self.descriptor = os.open(self._path, flags, 0o600)
@@ -276,8 +278,8 @@ def saving_state(directory: Path) -> Iterator[None]:
 def _serialize_record(record: TransferRecord, exclude: set[str]) -> bytes:
     fields = record._asdict()
     fields |= fields.pop("options")._asdict() | fields.pop("totals")._asdict()
-    kept = {name: value for name, value in fields.items() if name not in exclude}
-    return (json.dumps({"format": FORMAT, **kept}, indent=1) + "\n").encode()
+    stored = {name: value for name, value in fields.items() if name not in exclude}
+    return (json.dumps({"format": FORMAT, **stored}, indent=1) + "\n").encode()
 
 
 def _load_record(path: Path, id: str, required: str) -> TransferRecord | None:
@@ -293,9 +295,9 @@ def _load_record(path: Path, id: str, required: str) -> TransferRecord | None:
         record = TransferRecord._read(fields | {"options": options, "totals": totals})
         for part in (record, options, totals):
             for name, value in part._asdict().items():
-                if not _is_valid(name, type(part).__annotations__[name], value):
+                if not _is_valid_record_field(name, type(part).__annotations__[name], value):
                     raise ValueError(f"invalid {name}: {value!r}")
-        CodingReport.from_json(totals.coding)
+        CompressionReport.from_json(totals.coding)
     except FileNotFoundError:
         return None
     except (OSError, ValueError, TypeError, KeyError, AttributeError, RecursionError) as exc:
@@ -315,7 +317,7 @@ _CHOICES: Final = {
 _TYPES: Final[dict[str, Any]] = {"str": str, "int": int, "float": int | float, "bool": bool}
 
 
-def _is_valid(name: str, annotation: str, value: Any) -> bool:
+def _is_valid_record_field(name: str, annotation: str, value: Any) -> bool:
     if name in _CHOICES:
         return value in _CHOICES[name]
     if name == "codec":

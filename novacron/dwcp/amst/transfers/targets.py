@@ -1,6 +1,6 @@
 """Partial files: incoming files are written under a temporary name and renamed when complete.
 
-A :class:`PartFile` is ``.<name>.<transfer>.novacron-part`` beside its destination, mode 0600. It
+A :class:`PartialFile` is ``.<name>.<transfer>.novacron-part`` beside its destination, mode 0600. It
 starts sparse at its full size, so holes are preserved. What a crash leaves at each point:
 
 ===========================  ==================================================================
@@ -68,7 +68,7 @@ def partial_file_name(name: str, transfer: bytes) -> str:
     return f".{name}{end}"
 
 
-class PartFile(Descriptor):
+class PartialFile(Descriptor):
     """The partial file of destination *place*; close it only after all writes have ended."""
 
     def __init__(self, place: PathHandle, transfer: bytes, size: int, flags: int) -> None:
@@ -94,7 +94,7 @@ class PartFile(Descriptor):
         self, journal: Journal, bits: bytes, leaves: Callable[[int, int], array[int]]
     ) -> int:
         """Sync the file, then append *bits*, read before this call, to the journal."""
-        self._sync(os.fdatasync)
+        self._sync_to_disk(os.fdatasync)
         with _map_write_errors(str(journal.path)):
             return journal.append(bits, leaves)
 
@@ -144,7 +144,7 @@ class PartFile(Descriptor):
         """
         self.set_attributes(mode, mtime_ns)
         # fsync rather than fdatasync: mode and mtime must be durable too.
-        self._sync(os.fsync)
+        self._sync_to_disk(os.fsync)
         directory, name = self._place.descriptor, self._place.name
         with _map_write_errors(self.path):
             if overwrite or not self._link_into_place(directory, name):
@@ -182,7 +182,7 @@ class PartFile(Descriptor):
         super().close()
         self._place.close()
 
-    def _sync(self, sync: Callable[[int], None]) -> None:
+    def _sync_to_disk(self, sync: Callable[[int], None]) -> None:
         with _map_write_errors(self.path):
             if self._failed:
                 raise OSError(errno.EIO, "an earlier sync of this file failed")
@@ -196,7 +196,7 @@ class PartFile(Descriptor):
 
 def create_partial_file(
     place: PathHandle, transfer: bytes, size: int, *, overwrite: bool
-) -> PartFile:
+) -> PartialFile:
     """Create an empty partial file of *size* bytes, replacing this transfer's earlier one.
 
     Raises:
@@ -205,15 +205,15 @@ def create_partial_file(
     """
     check_destination(place, overwrite=overwrite)
     remove_partial_file(place, transfer)
-    return PartFile(place, transfer, size, os.O_CREAT | os.O_EXCL)
+    return PartialFile(place, transfer, size, os.O_CREAT | os.O_EXCL)
 
 
-def open_partial_file(place: PathHandle, transfer: bytes, size: int) -> PartFile | None:
+def open_partial_file(place: PathHandle, transfer: bytes, size: int) -> PartialFile | None:
     """Reopen an interrupted transfer's partial file; None if missing or not this node's."""
     found = _lstat(place, partial_file_name(place.name, transfer))
     if found is None or not stat.S_ISREG(found.st_mode) or found.st_uid != os.geteuid():
         return None
-    return PartFile(place, transfer, size, 0)
+    return PartialFile(place, transfer, size, 0)
 
 
 def remove_partial_file(place: PathHandle, transfer: bytes) -> None:

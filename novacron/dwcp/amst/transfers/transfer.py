@@ -12,9 +12,9 @@ from typing import Any, ClassVar, Final
 import trio
 
 from novacron import spans
-from novacron.dwcp.amst.transfers.client import Client
-from novacron.dwcp.amst.transfers.context import Context
-from novacron.dwcp.amst.transfers.counters import Counters
+from novacron.dwcp.amst.transfers.client import TransferClient
+from novacron.dwcp.amst.transfers.context import TransferContext
+from novacron.dwcp.amst.transfers.counters import TransferCounters
 from novacron.dwcp.amst.transfers.messages import FileFault
 from novacron.dwcp.amst.transfers.store import ENDED, TransferRecord
 from novacron.dwcp.errors import ObjectRefusedError, TransferCancelledError
@@ -38,7 +38,7 @@ class Transfer(ABC):
 
     role: ClassVar[str]  # "sender" or "receiver"
 
-    def __init__(self, context: Context, record: TransferRecord) -> None:
+    def __init__(self, context: TransferContext, record: TransferRecord) -> None:
         self.context = context
         self.record = record
         self.id = bytes.fromhex(record.id)
@@ -48,8 +48,10 @@ class Transfer(ABC):
         """Empty at a receiver until the sender names it."""
         self.destination = record.destination or record.options.path
         self.store = context.outgoing if self.role == "sender" else context.incoming
-        self.client = Client(context.network, context.bodies, record.peer)
-        self.counters = Counters(record.totals, "sent" if self.role == "sender" else "received")
+        self.client = TransferClient(context.network, context.bodies, record.peer)
+        self.counters = TransferCounters(
+            record.totals, "sent" if self.role == "sender" else "received"
+        )
         self.log = logging.LoggerAdapter(logger, {"transfer": record.id, "peer": record.peer})
         self.span = spans.begin(f"transfer {self.role}")
         self.state, self.why, self.remedy = "waiting", "", ""
@@ -60,7 +62,7 @@ class Transfer(ABC):
         self.skipped: list[FileFault] = []
         self.current = ""
         self.link: Link | None = None
-        self.over = trio.Event()
+        self.ended_event = trio.Event()
         self._last_link = {"mover": "", "protocol": 0, "encrypted": False}
         self._changes = trio.lowlevel.ParkingLot()
         self._saving = trio.Lock()
@@ -69,7 +71,7 @@ class Transfer(ABC):
             self.state, self.why, self.remedy = record.state, record.why, record.remedy
             if record.state != "done":
                 self.error = ObjectRefusedError(record.why, remedy=record.remedy)
-            self.over.set()
+            self.ended_event.set()
 
     @property
     def ended(self) -> bool:
@@ -82,7 +84,7 @@ class Transfer(ABC):
 
     async def wait(self) -> None:
         """Wait for the transfer to end; raise :attr:`error` unless it succeeded."""
-        await self.over.wait()
+        await self.ended_event.wait()
         if self.error is not None:
             raise self.error
 
@@ -144,7 +146,9 @@ class Transfer(ABC):
             error = TransferCancelledError("the transfer was cancelled")
         self.error = error
         self.set_state(
-            state, _format_reason(error) if error else "", format_remedy(error) if error else ""
+            state,
+            _format_error_reason(error) if error else "",
+            format_remedy(error) if error else "",
         )
         TRANSFERS.inc(self.role, state)
         moved = self.counters.totals().bytes_moved
@@ -155,7 +159,7 @@ class Transfer(ABC):
             self.log_event(logging.WARNING, f"failed: {error}", bytes=moved)
         else:
             self.log_event(logging.INFO, "cancelled" if error else "completed", bytes=moved)
-        self.over.set()
+        self.ended_event.set()
 
     def log_event(self, level: int, event: str, **facts: object) -> None:
         facts |= {"transfer": self.record.id, "peer": self.peer, "path": self.destination}
@@ -174,9 +178,9 @@ class Transfer(ABC):
         self.counters.end_attempt()
         self.link = None
 
-    def add_error(self, path: str, error: NovaCronError) -> None:
+    def record_file_error(self, path: str, error: NovaCronError) -> None:
         if len(self.errors) < MAX_ERRORS:
-            self.errors.append(FileFault(path, _format_reason(error)))
+            self.errors.append(FileFault(path, _format_error_reason(error)))
 
     async def checkpoint(self) -> None:
         """Store the progress of a running transfer, in case the node is killed."""
@@ -214,7 +218,7 @@ class Transfer(ABC):
                     self.log.warning("cannot save the state of a transfer: %s", exc.strerror)
 
 
-def _format_reason(error: NovaCronError) -> str:
+def _format_error_reason(error: NovaCronError) -> str:
     return f"{error.what}: {error.why}" if error.why else error.what
 
 

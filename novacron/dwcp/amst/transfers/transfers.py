@@ -17,12 +17,12 @@ import trio
 from novacron.durable import make_directory
 from novacron.dwcp.amst.transfers.byte_streams import ByteStreams
 from novacron.dwcp.amst.transfers.client import resolve_node
-from novacron.dwcp.amst.transfers.context import Context
-from novacron.dwcp.amst.transfers.handlers import Handlers
-from novacron.dwcp.amst.transfers.incoming import Incoming, Pulled
+from novacron.dwcp.amst.transfers.context import TransferContext
+from novacron.dwcp.amst.transfers.handlers import TransferRequestHandlers
+from novacron.dwcp.amst.transfers.incoming import IncomingTransfer, PulledTransfer
 from novacron.dwcp.amst.transfers.options import TransferOptions
-from novacron.dwcp.amst.transfers.outgoing import Outgoing
-from novacron.dwcp.amst.transfers.registry import Registry
+from novacron.dwcp.amst.transfers.outgoing import OutgoingTransfer
+from novacron.dwcp.amst.transfers.registry import TransferRegistry
 from novacron.dwcp.amst.transfers.store import MAX_ENDED, TransferRecord
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.errors import PathDeniedError, SourceInvalidError, to_novacron_error
@@ -38,11 +38,11 @@ _MAX_PULL_BYTES: Final = MAX_BODY_BYTES - (16 << 10)
 
 
 class Transfers:
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: TransferContext) -> None:
         self.context = context
-        self.registry = Registry()
+        self.registry = TransferRegistry()
         self.streams = ByteStreams(context)
-        self._handlers = Handlers(context, self.registry, self.streams)
+        self._handlers = TransferRequestHandlers(context, self.registry, self.streams)
         self._scope: trio.CancelScope | None = None
         self._stopped = trio.Event()
 
@@ -53,9 +53,9 @@ class Transfers:
           SourceInvalidError, SourceReadError, PathDeniedError: a path cannot be sent.
           NotFoundError, InvalidError: there is no such node, or its name is ambiguous.
         """
-        record = await self._new_record(node, options)
+        record = await self._new_transfer_record(node, options)
         record = record._replace(confined=not anywhere)
-        return await self.registry.launch(Outgoing, self.context, record)
+        return await self.registry.launch(OutgoingTransfer, self.context, record)
 
     async def receive(self, node: str, options: TransferOptions, *, anywhere: bool) -> Transfer:
         """Start a pull from *node*; *anywhere* allows a path outside ``dwcp.amst.directories``.
@@ -71,7 +71,7 @@ class Transfers:
                 why=f"the paths total {size} bytes, and the limit is {_MAX_PULL_BYTES}",
                 remedy="request fewer paths, or their parent directory",
             )
-        record, root = await self._new_record(node, options), ""
+        record, root = await self._new_transfer_record(node, options), ""
         try:
             self.context.confinement.split(options.path)
         except PathDeniedError:
@@ -79,40 +79,42 @@ class Transfers:
                 raise
             root = await trio.to_thread.run_sync(_existing_directory, options.path)
         record = record._replace(into=options.into_directory, root=root)
-        return await self.registry.launch(Pulled, self.context, record)
+        return await self.registry.launch(PulledTransfer, self.context, record)
 
-    async def _new_record(self, node: str, options: TransferOptions) -> TransferRecord:
+    async def _new_transfer_record(self, node: str, options: TransferOptions) -> TransferRecord:
         peer = await resolve_node(self.context.network, node)
         return TransferRecord(secrets.token_hex(16), peer, time.time(), options)
 
     async def start(self, nursery: trio.Nursery) -> None:
         """Resume stored transfers and start serving requests; raises OSError."""
         context = self.context
-        outgoing, incoming = await trio.to_thread.run_sync(self._load_records)
-        await nursery.start(self._run)
+        outgoing, incoming = await trio.to_thread.run_sync(self._load_stored_transfers)
+        await nursery.start(self._sample_progress_loop)
         for record in incoming:
-            transfer = (Pulled if record.options.paths else Incoming)(context, record)
+            transfer = (PulledTransfer if record.options.paths else IncomingTransfer)(
+                context, record
+            )
             transfer.resumed = True
             transfer.set_state("waiting", "waiting for the sender to resume")
             self.registry.add(transfer)
         for record in outgoing:
-            self.registry.add(Outgoing(context, record))
+            self.registry.add(OutgoingTransfer(context, record))
         for method, handler in self._handlers.methods().items():
             context.network.register_handler(method, handler)
         for task in (
             context.bodies.run,
             context.blocks.run,
             self._cleanup_loop,
-            self._checkpoint_loop,
+            self._save_progress_loop,
         ):
             context.start(task)
 
-    def _load_records(self) -> tuple[list[TransferRecord], list[TransferRecord]]:
+    def _load_stored_transfers(self) -> tuple[list[TransferRecord], list[TransferRecord]]:
         if not self.context.settings.directories:
             make_directory(Path(self.context.confinement.directories[0]))
         return self.context.outgoing.load(), self.context.incoming.load()
 
-    async def _run(self, *, task_status: trio.TaskStatus[None]) -> None:
+    async def _sample_progress_loop(self, *, task_status: trio.TaskStatus[None]) -> None:
         try:
             async with trio.open_nursery() as self.context.nursery:
                 self._scope = self.context.nursery.cancel_scope
@@ -135,18 +137,18 @@ class Transfers:
             return
         with trio.move_on_after(_STOP_TIMEOUT_SECONDS, shield=True):
             async with trio.open_nursery() as nursery:
-                for incoming in self.registry.all(Incoming):
+                for incoming in self.registry.list_by_type(IncomingTransfer):
                     if incoming.link is not None:
                         nursery.start_soon(incoming.suspend, "the node is shutting down")
         scope.cancel()
         with trio.CancelScope(shield=True):
             await self._stopped.wait()
             await trio.to_thread.run_sync(self.context.blocks.close)
-        for outgoing in self.registry.all(Outgoing):
+        for outgoing in self.registry.list_by_type(OutgoingTransfer):
             if not outgoing.ended:
                 await outgoing.save()
 
-    async def _checkpoint_loop(self) -> None:
+    async def _save_progress_loop(self) -> None:
         while True:
             await trio.sleep(_CHECKPOINT_SECONDS)
             for transfer in self.registry:
@@ -156,12 +158,12 @@ class Transfers:
     async def _cleanup_loop(self) -> None:
         """Periodically remove abandoned partial files and old transfer records."""
         while True:
-            for transfer in self.registry.all(Incoming):
+            for transfer in self.registry.list_by_type(IncomingTransfer):
                 try:
                     await transfer.expire()
                 except Exception as exc:
                     to_novacron_error(exc, f"cleaning up transfer {transfer.record.id}")
-            records = [transfer.record for transfer in self.registry.all(Outgoing)]
+            records = [transfer.record for transfer in self.registry.list_by_type(OutgoingTransfer)]
             if len(records) > MAX_ENDED:
                 with contextlib.suppress(OSError):  # the next start removes them
                     await trio.to_thread.run_sync(self.context.outgoing.prune, records)

@@ -26,7 +26,7 @@ _WINDOW_BYTES: Final = 4 << 20  # the read buffer size per file
 _ZEROS: Final = bytes(1 << 20)
 
 
-class Checksums:
+class ChunkChecksums:
     """Computes per-chunk CRC-32s during a sequential read, to avoid reading a file twice."""
 
     def __init__(self, size: int, chunk_bytes: int) -> None:
@@ -45,7 +45,7 @@ class Checksums:
             if chunk != self._chunk:
                 self.finish()
                 self._chunk, self._at, self._value = chunk, chunk * self._chunk_bytes, 0
-            self._pad_zeros(start)
+            self._checksum_zeros_until(start)
             self._value = crc32(data[start - offset : start - offset + length], self._value)
             self._at = start + length
 
@@ -53,12 +53,12 @@ class Checksums:
         """Finish the current chunk's checksum, padding it with zeros."""
         if self._chunk < 0:
             return
-        self._pad_zeros(min(self._size, (self._chunk + 1) * self._chunk_bytes))
+        self._checksum_zeros_until(min(self._size, (self._chunk + 1) * self._chunk_bytes))
         self.leaves[self._chunk] = self._value
         runs.set_run(self.bits, self._chunk, 1)
         self._chunk = -1
 
-    def _pad_zeros(self, end: int) -> None:
+    def _checksum_zeros_until(self, end: int) -> None:
         while self._at < end:
             count = min(end - self._at, len(_ZEROS))
             self._value = crc32(memoryview(_ZEROS)[:count], self._value)
@@ -76,7 +76,7 @@ def load_chunker() -> tuple[Chunker | None, str]:
 
 
 def iter_blocks(
-    descriptor: int, size: int, cut: Chunker, *, checksums: Checksums | None = None
+    descriptor: int, size: int, cut: Chunker, *, checksums: ChunkChecksums | None = None
 ) -> Iterator[Block]:
     """Yield the non-zero blocks of a file's first *size* bytes, feeding all data to *checksums*.
 

@@ -37,7 +37,7 @@ SCHEME: Final = Scheme(1, 16 << 10, 64 << 10, 256 << 10)
 KiB: 41 KiB and 1 MiB; 128 KiB: 146 KiB and 0.25 MiB; measured on 256 MiB of random data)."""
 
 
-class Stamp(Record):
+class FileStamp(Record):
     """Identifies an indexed file version; ctime catches replacements that reuse the inode."""
 
     size: int
@@ -46,7 +46,7 @@ class Stamp(Record):
     inode: int
 
     @classmethod
-    def from_stat(cls, found: os.stat_result) -> Stamp:
+    def from_stat(cls, found: os.stat_result) -> FileStamp:
         fields = (found.st_size, found.st_mtime_ns, found.st_ctime_ns, found.st_ino)
         # Some file systems exceed SQLite's signed 64 bits. Wrapping keeps different values apart.
         return cls(*((field + (1 << 63)) % (1 << 64) - (1 << 63) for field in fields))
@@ -57,7 +57,7 @@ class Location(Record):
 
     file: int
     path: bytes
-    stamp: Stamp
+    stamp: FileStamp
     offset: int
     size: int
 
@@ -149,7 +149,7 @@ class Coverage:
         return chunk
 
 
-class MatchSummary:
+class BlockMatchSummary:
     """The sender's summary of which blocks the receiver has, in bounded memory."""
 
     def __init__(self, size: int, chunk_bytes: int) -> None:
@@ -165,12 +165,12 @@ class MatchSummary:
             is_held = runs.is_set(held, index)
             self.hits += is_held
             for chunk, start, length in split_by_chunk(offset, size, self._chunk_bytes):
-                self._record_chunk(self._coverage.add(chunk, start, length, is_held))
+                self._record_matched_chunk(self._coverage.add(chunk, start, length, is_held))
 
-    def finish(self, offered: int) -> None:
-        self._record_chunk(self._coverage.finish(offered))
+    def record_last_chunk(self, offered: int) -> None:
+        self._record_matched_chunk(self._coverage.finish(offered))
 
-    def _record_chunk(self, chunk: Chunk | None) -> None:
+    def _record_matched_chunk(self, chunk: Chunk | None) -> None:
         if chunk is None:
             return
         if chunk.whole:

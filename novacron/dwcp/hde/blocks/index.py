@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from novacron.durable import make_directory
-from novacron.dwcp.hde.blocks.core import SCHEME, Block, Location, Stamp
+from novacron.dwcp.hde.blocks.core import SCHEME, Block, FileStamp, Location
 from novacron.record import Record
 
 logger = logging.getLogger("novacron.dwcp.blocks")
@@ -47,7 +47,7 @@ COMMIT;
 """
 
 
-class IndexFacts(Record):
+class IndexStatistics(Record):
     """Index statistics: ``size_bytes`` of the index, ``indexed_bytes`` of its files."""
 
     tenant: str
@@ -62,7 +62,7 @@ def index_file_name(tenant: str) -> str:
     return hashlib.sha256(b"novacron tenant" + tenant.encode()).hexdigest()[:32] + ".sqlite"
 
 
-def _digest_key(digest: bytes) -> int:
+def _digest_to_index_key(digest: bytes) -> int:
     return int.from_bytes(digest[:8], "big", signed=True)
 
 
@@ -74,7 +74,7 @@ class BlockIndex:
         self._connection = connection
         self._lock = threading.RLock()
 
-    def _query(self, statement: str, *values: object) -> list[Any]:
+    def _run_sql_query(self, statement: str, *values: object) -> list[Any]:
         with self._lock:
             return self._connection.execute(statement, values).fetchall()
 
@@ -90,26 +90,28 @@ class BlockIndex:
         )
         return [
             [
-                Location(file, path, Stamp(*stamp), offset, size)
-                for file, path, offset, size, *stamp in self._query(statement, _digest_key(digest))
+                Location(file, path, FileStamp(*stamp), offset, size)
+                for file, path, offset, size, *stamp in self._run_sql_query(
+                    statement, _digest_to_index_key(digest)
+                )
             ]
             for digest in digests
         ]
 
-    def is_indexed(self, path: bytes, stamp: Stamp) -> bool:
+    def is_indexed(self, path: bytes, stamp: FileStamp) -> bool:
         """Return whether this version of the file is fully indexed."""
         statement = "SELECT size, mtime_ns, ctime_ns, inode FROM files WHERE path = ? AND whole"
-        return stamp in self._query(statement, path)
+        return stamp in self._run_sql_query(statement, path)
 
     @property
-    def empty(self) -> bool:
-        return not self._query("SELECT 1 FROM blocks LIMIT 1")
+    def is_empty(self) -> bool:
+        return not self._run_sql_query("SELECT 1 FROM blocks LIMIT 1")
 
-    def begin_file(self, path: bytes, stamp: Stamp) -> int:
+    def begin_file(self, path: bytes, stamp: FileStamp) -> int:
         """Start indexing a file, replacing any entry for its path; return its id."""
         with self._lock, self._connection:
             self.remove_files(
-                file for (file,) in self._query("SELECT id FROM files WHERE path = ?", path)
+                file for (file,) in self._run_sql_query("SELECT id FROM files WHERE path = ?", path)
             )
             cursor = self._connection.execute(
                 "INSERT INTO files (path, size, mtime_ns, ctime_ns, inode, used_at, blocks, whole) "
@@ -121,13 +123,15 @@ class BlockIndex:
 
     def add(self, file: int, blocks: Iterable[Block]) -> None:
         """Add blocks of *file* to the index, unless the file has been removed from it."""
-        rows = [(_digest_key(digest), file, offset, size) for offset, size, digest in blocks]
+        rows = [
+            (_digest_to_index_key(digest), file, offset, size) for offset, size, digest in blocks
+        ]
         count = "UPDATE files SET blocks = blocks + ? WHERE id = ?"
         with self._lock, self._connection as connection:
             if connection.execute(count, (len(rows), file)).rowcount:
                 connection.executemany("INSERT OR REPLACE INTO blocks VALUES (?, ?, ?, ?)", rows)
 
-    def mark_complete(self, file: int) -> None:
+    def mark_file_indexed(self, file: int) -> None:
         self._execute_many("UPDATE files SET whole = 1 WHERE id = ?", [(file,)])
 
     def touch(self, files: Iterable[int]) -> None:
@@ -149,14 +153,14 @@ class BlockIndex:
     def evict(self) -> bool:
         """Evict the least recently used file from the index; return whether there was one."""
         with self._lock:
-            rows = self._query("SELECT id FROM files ORDER BY used_at LIMIT 1")
+            rows = self._run_sql_query("SELECT id FROM files ORDER BY used_at LIMIT 1")
             self.remove_files(file for (file,) in rows)
             self._vacuum()
         return bool(rows)
 
     def oldest_used_at(self) -> float:
         """Return the last use time of the least recently used file; infinity if empty."""
-        [(used_at,)] = self._query("SELECT min(used_at) FROM files")
+        [(used_at,)] = self._run_sql_query("SELECT min(used_at) FROM files")
         return float("inf") if used_at is None else float(used_at)
 
     def clear(self) -> None:
@@ -167,18 +171,22 @@ class BlockIndex:
 
     def _vacuum(self) -> None:
         """Return the index's free pages to the file system."""
-        self._query("PRAGMA incremental_vacuum")
-        self._query("PRAGMA wal_checkpoint(TRUNCATE)")
+        self._run_sql_query("PRAGMA incremental_vacuum")
+        self._run_sql_query("PRAGMA wal_checkpoint(TRUNCATE)")
 
     def size_bytes(self) -> int:
         pragmas = "pragma_page_count, pragma_freelist_count, pragma_page_size"
-        [(size,)] = self._query(f"SELECT (page_count - freelist_count) * page_size FROM {pragmas}")
+        [(size,)] = self._run_sql_query(
+            f"SELECT (page_count - freelist_count) * page_size FROM {pragmas}"
+        )
         return int(size)
 
-    def statistics(self) -> IndexFacts:
-        [(tenant,)] = self._query("SELECT value FROM facts WHERE name = 'tenant'")
-        [(files, blocks, size)] = self._query("SELECT count(*), sum(blocks), sum(size) FROM files")
-        return IndexFacts(str(tenant), files, blocks or 0, self.size_bytes(), size or 0)
+    def statistics(self) -> IndexStatistics:
+        [(tenant,)] = self._run_sql_query("SELECT value FROM facts WHERE name = 'tenant'")
+        [(files, blocks, size)] = self._run_sql_query(
+            "SELECT count(*), sum(blocks), sum(size) FROM files"
+        )
+        return IndexStatistics(str(tenant), files, blocks or 0, self.size_bytes(), size or 0)
 
     def close(self) -> None:
         """Close the index database. Idempotent."""
@@ -198,17 +206,17 @@ def open_index(directory: Path, tenant: str, *, sweep: bool = True) -> BlockInde
     path = directory / index_file_name(tenant)
     make_directory(directory)
     try:
-        return _open_database(path, tenant, sweep)
+        return _open_index_database(path, tenant, sweep)
     except (sqlite3.DatabaseError, ValueError) as exc:
         # Subclasses report locking, memory and similar errors, not corruption.
         if isinstance(exc, sqlite3.Error) and type(exc) is not sqlite3.DatabaseError:
             raise
         logger.info("recreating a block index: %s", exc, extra={"path": str(path)})
         remove_index(path)
-        return _open_database(path, tenant, sweep)
+        return _open_index_database(path, tenant, sweep)
 
 
-def _open_database(path: Path, tenant: str, sweep: bool) -> BlockIndex:
+def _open_index_database(path: Path, tenant: str, sweep: bool) -> BlockIndex:
     facts = {"format": str(FORMAT), "scheme": str(SCHEME.number), "tenant": tenant}
     connection = sqlite3.connect(
         path, timeout=_BUSY_TIMEOUT_SECONDS, isolation_level="DEFERRED", check_same_thread=False

@@ -17,13 +17,13 @@ import trio
 from novacron.config.schema import HdeSettings
 from novacron.dwcp.chunks import Descriptor, open_regular, take
 from novacron.dwcp.hde.blocks.chunking import BATCH_BLOCKS, Chunker, iter_blocks
-from novacron.dwcp.hde.blocks.core import MAX_BLOCKS, Stamp
+from novacron.dwcp.hde.blocks.core import MAX_BLOCKS, FileStamp
 from novacron.errors import DwcpError, UnavailableError
 from novacron.observe import Counter, Gauge
 
 if TYPE_CHECKING:
     # SQLite takes 5 ms to import, and most boots do not need it.
-    from novacron.dwcp.hde.blocks.index import BlockIndex, IndexFacts
+    from novacron.dwcp.hde.blocks.index import BlockIndex, IndexStatistics
 
 logger = logging.getLogger("novacron.dwcp.blocks")
 
@@ -94,7 +94,7 @@ class BlockLibrary:
         from novacron.dwcp.hde.blocks.index import remove_index
 
         try:
-            index = self._get_index(tenant, create)
+            index = self._get_or_open_index(tenant, create)
         except (OSError, sqlite3.Error) as exc:
             logger.warning("cannot open the block index: %s", exc)
             index = None
@@ -112,7 +112,7 @@ class BlockLibrary:
                 with contextlib.suppress(OSError):
                     remove_index(index.path)
 
-    def _get_index(self, tenant: str, create: bool) -> BlockIndex | None:
+    def _get_or_open_index(self, tenant: str, create: bool) -> BlockIndex | None:
         from novacron.dwcp.hde.blocks.index import index_file_name, open_index, remove_index
 
         with self._lock:
@@ -196,7 +196,7 @@ class BlockLibrary:
     ) -> Generator[int, None, None]:
         """Index a file one batch per step, yielding each batch's block count. Blocks."""
         with open_regular(path) if descriptor is None else Descriptor(os.dup(descriptor)) as file:
-            stamp = Stamp.from_stat(os.fstat(file.descriptor))
+            stamp = FileStamp.from_stat(os.fstat(file.descriptor))
             if self.cut is None or stamp.size < self.settings.dedup_min_bytes:
                 return
             size = stamp.size if max_bytes is None else min(max_bytes, stamp.size)
@@ -210,10 +210,10 @@ class BlockLibrary:
                 while batch := take(blocks, BATCH_BLOCKS):
                     index.add(number, batch)
                     yield len(batch)
-                if Stamp.from_stat(os.fstat(file.descriptor)) != stamp:  # modified meanwhile
+                if FileStamp.from_stat(os.fstat(file.descriptor)) != stamp:  # modified meanwhile
                     index.remove_files([number])
                 elif size == stamp.size:
-                    index.mark_complete(number)
+                    index.mark_file_indexed(number)
 
     def _enforce_size_limit(self) -> None:
         """Evict least recently used files until the indexes fit their size limit. Blocks."""
@@ -241,7 +241,7 @@ class BlockLibrary:
         return sum(index.size_bytes() for index in self._indexes.values())
 
     @contextmanager
-    def _all_indexes(self) -> Iterator[dict[str, BlockIndex]]:
+    def _lock_all_indexes(self) -> Iterator[dict[str, BlockIndex]]:
         import sqlite3
 
         try:
@@ -255,14 +255,14 @@ class BlockLibrary:
                 remedy="stop the node and delete the indexes; the next transfers will not be deduplicated",
             ) from exc
 
-    def index_statistics(self) -> list[IndexFacts]:
+    def index_statistics(self) -> list[IndexStatistics]:
         """Return the statistics of each block index. Blocks; raises BlockIndexError."""
-        with self._all_indexes() as indexes:
+        with self._lock_all_indexes() as indexes:
             return [index.statistics() for index in indexes.values()]
 
     def clear(self, tenant: str | None) -> None:
         """Empty the block index of *tenant*, or all if None. Blocks; raises BlockIndexError."""
-        with self._all_indexes() as indexes:
+        with self._lock_all_indexes() as indexes:
             for name, index in indexes.items():
                 if tenant in (None, name):
                     index.clear()

@@ -33,7 +33,7 @@ class Folder(Stored):
     """Set only for orphaned files."""
 
 
-class Entry(Record):
+class TrashEntry(Record):
     id: str
     created_at: float
     displaced: Displaced
@@ -86,19 +86,19 @@ class Entry(Record):
         return f"trash entry {self.id[:8]} ({self.displaced.reason}; {content}; kept until {until})"
 
 
-def entries_of_vm(vm: Vm, folder: Folder | None = None) -> list[Entry]:
+def trash_entries_of_vm(vm: Vm, folder: Folder | None = None) -> list[TrashEntry]:
     return [
-        Entry(snapshot.id, snapshot.created_at, snapshot.displaced, vm, snapshot, folder)
+        TrashEntry(snapshot.id, snapshot.created_at, snapshot.displaced, vm, snapshot, folder)
         for snapshot in vm.snapshots
         if snapshot.displaced is not None
     ]
 
 
-def entries_of_folder(folder: Folder) -> list[Entry]:
+def trash_entries_of_folder(folder: Folder) -> list[TrashEntry]:
     if folder.vm is not None:
-        return entries_of_vm(folder.vm, folder)
+        return trash_entries_of_vm(folder.vm, folder)
     assert folder.displaced is not None
-    return [Entry(folder.id, folder.created_at, folder.displaced, None, None, folder)]
+    return [TrashEntry(folder.id, folder.created_at, folder.displaced, None, None, folder)]
 
 
 def disks_of(snapshot: Snapshot) -> list[Disk]:
@@ -130,7 +130,7 @@ def displaced_disk(vm: Vm, disk: Disk, entry_id: str, displaced: Displaced) -> S
     return displaced_state(alone, entry_id, displaced.model_copy(update={"scope": "disk"}))
 
 
-def with_snapshot(vm: Vm, snapshot: Snapshot | None) -> Vm:
+def with_snapshot_added(vm: Vm, snapshot: Snapshot | None) -> Vm:
     return vm.model_copy(update={"snapshots": (*vm.snapshots, snapshot)}) if snapshot else vm
 
 

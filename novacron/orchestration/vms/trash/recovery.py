@@ -7,11 +7,11 @@ from typing import TypeVar
 import trio
 
 from novacron.database.host_records import Remove
-from novacron.orchestration.vms.admission import Admission, Purpose
+from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.restores import Restores, vm_at_snapshot
-from novacron.orchestration.vms.trash.entries import Entry, Folder, without_snapshot
+from novacron.orchestration.vms.restores import VmRestores, vm_at_snapshot
+from novacron.orchestration.vms.trash.entries import Folder, TrashEntry, without_snapshot
 from novacron.orchestration.vms.trash.store import FOLDER_RECORD, TrashStore
 from novacron.tasks.queue import TaskContext, Tasks
 from novacron.tasks.record import UndoStep
@@ -36,9 +36,9 @@ class FolderRecovery:
         self,
         inventory: Inventory,
         pools: Pools,
-        admission: Admission,
+        admission: VmAdmission,
         tasks: Tasks,
-        restores: Restores,
+        restores: VmRestores,
         store: TrashStore,
     ) -> None:
         self._inventory = inventory
@@ -46,9 +46,9 @@ class FolderRecovery:
         self._admission = admission
         self._restores = restores
         self._store = store
-        tasks.register_undo(UndoRevival, self._undo)
+        tasks.register_undo(UndoRevival, self._return_files_to_trash)
 
-    async def check(self, entry: Entry, vm_id: str, name: str | None) -> Vm:
+    async def check(self, entry: TrashEntry, vm_id: str, name: str | None) -> Vm:
         """Check that *entry* can be restored as a new VM, and return that VM. Raises VmError."""
         assert entry.vm is not None
         assert entry.snapshot is not None
@@ -61,7 +61,7 @@ class FolderRecovery:
         return vm
 
     async def restore_as_vm(
-        self, context: TaskContext, entry: Entry, vm_id: str, name: str | None
+        self, context: TaskContext, entry: TrashEntry, vm_id: str, name: str | None
     ) -> None:
         """Restore a folder as a new VM, with its snapshots and other entries; commit the task."""
         folder = entry.folder
@@ -79,7 +79,7 @@ class FolderRecovery:
                     remedy=f"purge the entry: novacron trash purge {entry.id[:8]}",
                 )
             await trash.relink(pool, home)
-        own = _reassign_snapshot(entry.snapshot, vm.id, {})
+        own = _snapshot_for_new_vm(entry.snapshot, vm.id, {})
         if own.state_files:
             vm = await self._save_last_state_files(vm)
             await state_files.restore(self._pools, vm, own.state_files)
@@ -103,13 +103,13 @@ class FolderRecovery:
             if snapshot.displaced is not None and not snapshot.state_files:
                 copies = state_files.snapshot_copies(vm, snapshot.id)
                 home = self._pools.get(vm.pool)
-                if not all([await trash.exists(home, file) for file in copies.values()]):
+                if not all([await trash.exists_in_pool(home, file) for file in copies.values()]):
                     await state_files.save(self._pools, vm, copies)
                 snapshot = snapshot.model_copy(update={"state_files": copies})
             snapshots.append(snapshot)
         return vm.model_copy(update={"snapshots": tuple(snapshots)})
 
-    async def _undo(self, undo: UndoRevival) -> None:
+    async def _return_files_to_trash(self, undo: UndoRevival) -> None:
         folder = self._store.folders.get(undo.folder)
         if folder is None or undo.id in self._inventory.vms:
             return
@@ -140,7 +140,7 @@ def _as_new_vm(old: Vm, vm_id: str, name: str) -> Vm:
         "name": name,
         # The disks are already provisioned: cloud-init must not run again.
         "instance_id": old.instance_id or old.id,
-        "snapshots": tuple(_reassign_snapshot(one, vm_id, macs) for one in old.snapshots),
+        "snapshots": tuple(_snapshot_for_new_vm(one, vm_id, macs) for one in old.snapshots),
         "wanted": "stopped",
         "autostart": "last",
         "on_node_loss": "wait",
@@ -150,10 +150,10 @@ def _as_new_vm(old: Vm, vm_id: str, name: str) -> Vm:
         "earlier_takeover": None,
         "move": None,
     }
-    return _reassign_hardware(old, vm_id, macs).model_copy(update=changes)
+    return _hardware_for_new_vm(old, vm_id, macs).model_copy(update=changes)
 
 
-def _reassign_snapshot(snapshot: Snapshot, vm_id: str, macs: dict[str, str]) -> Snapshot:
+def _snapshot_for_new_vm(snapshot: Snapshot, vm_id: str, macs: dict[str, str]) -> Snapshot:
     return snapshot.model_copy(
         update={
             "disks": {id: trash.path_in_vm(file, vm_id) for id, file in snapshot.disks.items()},
@@ -161,12 +161,12 @@ def _reassign_snapshot(snapshot: Snapshot, vm_id: str, macs: dict[str, str]) -> 
             "state_files": {
                 name: trash.path_in_vm(file, vm_id) for name, file in snapshot.state_files.items()
             },
-            "hardware": snapshot.hardware and _reassign_hardware(snapshot.hardware, vm_id, macs),
+            "hardware": snapshot.hardware and _hardware_for_new_vm(snapshot.hardware, vm_id, macs),
         }
     )
 
 
-def _reassign_hardware(hardware: AnyHardware, vm_id: str, macs: dict[str, str]) -> AnyHardware:
+def _hardware_for_new_vm(hardware: AnyHardware, vm_id: str, macs: dict[str, str]) -> AnyHardware:
     own = {disk.id for disk in registry.writable_disks(hardware)}
     own |= {disk.id for disk in hardware.disks if disk.kind == "seed"}
     disks = [

@@ -32,7 +32,7 @@ async def salvage(
     home, firmware = min(directories), "bios"
     for pool_name, directory in directories.items():
         pool = pools.get(pool_name)
-        if "uefi-variables.fd" in await trash.file_names(pool, directory):
+        if "uefi-variables.fd" in await trash.list_file_names(pool, directory):
             home, firmware = pool_name, "uefi"
         overlays = await trash.read_overlays(pool, directory)
         backing = {one.backing_overlay for one in overlays.values()}
@@ -45,7 +45,7 @@ async def salvage(
                 pool=pool_name,
                 file=trash.path_in_vm(top.name, vm_id),
                 size_bytes=top.size_bytes,
-                image=image_ids.get(base.backing_image),
+                image=image_ids.get(base.backing_image_name),
                 slot=BOOT_DISK_SLOT,
             )
             branches.append((top.modified_at, disk))

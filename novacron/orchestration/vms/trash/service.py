@@ -16,12 +16,12 @@ from novacron.orchestration.containment import contained
 from novacron.orchestration.requests import OfTrashEntry, RestoreTrashEntry
 from novacron.orchestration.vms.disks import Disks
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.restores import Restores
+from novacron.orchestration.vms.restores import VmRestores
 from novacron.orchestration.vms.snapshots import Snapshots
 from novacron.orchestration.vms.trash.countdown import Countdown
-from novacron.orchestration.vms.trash.entries import Entry, entries_of_folder
+from novacron.orchestration.vms.trash.entries import TrashEntry, trash_entries_of_folder
 from novacron.orchestration.vms.trash.recovery import FolderRecovery
-from novacron.orchestration.vms.trash.store import TrashStore, pools_of
+from novacron.orchestration.vms.trash.store import TrashStore, pools_of_entry
 from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
@@ -66,7 +66,7 @@ class Trash:
         tasks: Tasks,
         store: TrashStore,
         snapshots: Snapshots,
-        restores: Restores,
+        restores: VmRestores,
         disks: Disks,
         revival: FolderRecovery,
         node_name: str,
@@ -86,29 +86,29 @@ class Trash:
         self._countdown = Countdown()
         self._counted_at: float | None = None
         self._retry_at: dict[str, float] = {}
-        tasks.register(RestoreEntryTask, self._restore)
-        tasks.register(PurgeEntryTask, self._purge, despite_rollback=True)
+        tasks.register(RestoreEntryTask, self._run_restore_task)
+        tasks.register(PurgeEntryTask, self._run_purge_task, despite_rollback=True)
 
-    def has(self, reference: str) -> bool:
-        return self._store.has(reference)
+    def has_entry(self, reference: str) -> bool:
+        return self._store.has_entry(reference)
 
     async def list(self) -> JsonObject:
         """List the trash entries, oldest first."""
-        return {"entries": [await self._view(entry) for entry in self._store.entries()]}
+        return {"entries": [await self._entry_as_json(entry) for entry in self._store.entries()]}
 
-    async def _view(self, entry: Entry) -> JsonObject:
+    async def _entry_as_json(self, entry: TrashEntry) -> JsonObject:
         view = entry.summary() | {"node": self._node_name, "used_bytes": None}
         left = self._countdown.seconds_left.get(entry.id)
         if left is not None and self._counted_at is not None:
             view["expires_at"] = time.time() + left - (trio.current_time() - self._counted_at)
-        if self._pools.absence_error(pools_of(entry)) is None:
+        if self._pools.absence_error(pools_of_entry(entry)) is None:
             with contextlib.suppress(VmError):
-                view["used_bytes"] = await self._used_bytes(entry)
+                view["used_bytes"] = await self._entry_size_bytes(entry)
         return view
 
-    async def _used_bytes(self, entry: Entry) -> int:
+    async def _entry_size_bytes(self, entry: TrashEntry) -> int:
         folder, used = entry.folder, 0
-        if folder is not None and len(entries_of_folder(folder)) == 1:
+        if folder is not None and len(trash_entries_of_folder(folder)) == 1:
             for name, directory in folder.directories.items():
                 used += await trash.used_bytes(self._pools.get(name), directory)
             return used
@@ -140,11 +140,11 @@ class Trash:
         elif entry.vm is not None and entry.snapshot is not None:
             await self._restores.check(entry.vm, entry.snapshot)
         return await self._tasks.enqueue(
-            arguments, _task_subject(entry), caller=caller, holds=holds, resumes=True
+            arguments, _entry_display_name(entry), caller=caller, holds=holds, resumes=True
         )
 
-    async def _restore(self, context: TaskContext, arguments: RestoreEntryTask) -> None:
-        entry = self._find_unchanged_entry(arguments.entry, arguments.holder)
+    async def _run_restore_task(self, context: TaskContext, arguments: RestoreEntryTask) -> None:
+        entry = self._find_entry_with_same_holder(arguments.entry, arguments.holder)
         if entry.kind == "vm":
             await self._revival.restore_as_vm(context, entry, arguments.new_id, arguments.name)
         elif entry.kind == "disk":
@@ -156,7 +156,7 @@ class Trash:
             assert entry.snapshot is not None
             await self._restores.run(context, entry.vm, entry.snapshot)
 
-    def _find_unchanged_entry(self, entry_id: str, holder_id: str) -> Entry:
+    def _find_entry_with_same_holder(self, entry_id: str, holder_id: str) -> TrashEntry:
         entry = self._store.find(entry_id)
         if entry.holder_id != holder_id:
             raise VmConflictError(
@@ -170,17 +170,21 @@ class Trash:
         """Queue a task that permanently deletes a trash entry. Raises VmNotFoundError."""
         return await self._enqueue_purge(self._store.find(request.entry), caller)
 
-    async def _enqueue_purge(self, entry: Entry, caller: str) -> Task:
+    async def _enqueue_purge(self, entry: TrashEntry, caller: str) -> Task:
         gone = tuple((disk.pool, disk.file) for disk in entry.disks)
         arguments = PurgeEntryTask(entry=entry.id, holder=entry.holder_id, gone=gone)
         return await self._tasks.enqueue(
-            arguments, _task_subject(entry), caller=caller, holds=[entry.holder_id], resumes=True
+            arguments,
+            _entry_display_name(entry),
+            caller=caller,
+            holds=[entry.holder_id],
+            resumes=True,
         )
 
-    async def _purge(self, context: TaskContext, arguments: PurgeEntryTask) -> None:
+    async def _run_purge_task(self, context: TaskContext, arguments: PurgeEntryTask) -> None:
         # A resumed task may have removed the record, and not yet the files.
-        if context.task.attempts == 1 or self._store.has(arguments.entry):
-            entry = self._find_unchanged_entry(arguments.entry, arguments.holder)
+        if context.task.attempts == 1 or self._store.has_entry(arguments.entry):
+            entry = self._find_entry_with_same_holder(arguments.entry, arguments.holder)
             log.info("purging %s", entry.describe())
         if (vm := self._inventory.vms.get(arguments.holder)) is not None:
             await self._snapshots.remove(context, vm, arguments.entry, arguments.gone)
@@ -218,17 +222,17 @@ class Trash:
             for entry in entries:
                 if self._should_purge(entry):
                     self._retry_at[entry.id] = now + PURGE_RETRY_SECONDS
-                    with contained("purge an expired trash entry", _task_subject(entry)):
+                    with contained("purge an expired trash entry", _entry_display_name(entry)):
                         await self._enqueue_purge(entry, "")
             await trio.sleep(interval)
 
-    def _should_purge(self, entry: Entry) -> bool:
+    def _should_purge(self, entry: TrashEntry) -> bool:
         if self._countdown.seconds_left[entry.id] > 0 or entry.id in self._retry_at:
             return False
         move = entry.vm.move if entry.vm and not entry.folder else None
         migrating = move is not None and move.state != "arrived"
-        return not migrating and self._pools.absence_error(pools_of(entry)) is None
+        return not migrating and self._pools.absence_error(pools_of_entry(entry)) is None
 
 
-def _task_subject(entry: Entry) -> str:
+def _entry_display_name(entry: TrashEntry) -> str:
     return entry.vm.name if entry.vm else "orphaned files"

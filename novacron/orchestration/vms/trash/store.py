@@ -13,13 +13,13 @@ from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.errors import NovaCronError
 from novacron.orchestration.vms.inventory import Inventory, images_of
 from novacron.orchestration.vms.trash.entries import (
-    Entry,
     Folder,
+    TrashEntry,
     disks_of,
     displaced_state,
-    entries_of_folder,
-    entries_of_vm,
-    with_snapshot,
+    trash_entries_of_folder,
+    trash_entries_of_vm,
+    with_snapshot_added,
     without_snapshot,
 )
 from novacron.orchestration.vms.trash.salvage import salvage
@@ -67,20 +67,22 @@ class TrashStore:
         """The trashed directories of deleted VMs and orphaned files, by id."""
         return self._folders
 
-    def entries(self) -> list[Entry]:
+    def entries(self) -> list[TrashEntry]:
         """Return all trash entries, oldest first."""
-        found = [one for vm in self._inventory.vms.values() for one in entries_of_vm(vm)]
-        found += [one for folder in self._folders.values() for one in entries_of_folder(folder)]
+        found = [one for vm in self._inventory.vms.values() for one in trash_entries_of_vm(vm)]
+        found += [
+            one for folder in self._folders.values() for one in trash_entries_of_folder(folder)
+        ]
         # Until a trashed VM's record is dropped, both it and the folder list the same entries.
         unique = {entry.id: entry for entry in reversed(found)}
         return sorted(unique.values(), key=lambda entry: entry.created_at)
 
-    def find(self, reference: str) -> Entry:
+    def find(self, reference: str) -> TrashEntry:
         """Look up a trash entry by id or id prefix. Raises VmNotFoundError, VmInvalidError."""
         known = {entry.id: entry for entry in self.entries()}
         return find(reference, known, lambda entry: "", "trash entry", "novacron trash list")
 
-    def has(self, reference: str) -> bool:
+    def has_entry(self, reference: str) -> bool:
         try:
             self.find(reference)
         except VmNotFoundError:
@@ -93,12 +95,12 @@ class TrashStore:
             f"trash entry {entry.id[:8]}"
             for folder in self._folders.values()
             if folder.vm is not None and image.id in images_of(folder.vm)
-            for entry in entries_of_folder(folder)
+            for entry in trash_entries_of_folder(folder)
         ] + [f"trash entry {one.name}" for one in self.unreadable if image.id in one.body]
 
     def count_in(self, pool: str) -> int:
         """Return how many trash entries use space in *pool*."""
-        return sum(pool in pools_of(entry) for entry in self.entries())
+        return sum(pool in pools_of_entry(entry) for entry in self.entries())
 
     async def any_written(self, disks: Iterable[Disk]) -> bool:
         """Return whether the top overlay of any of the closed *disks* holds data."""
@@ -110,53 +112,62 @@ class TrashStore:
 
     async def has_directories(self, vm: Vm) -> bool:
         """Return whether the directory of *vm* exists in each of its pools."""
-        return all([await driver_for(self._pools, name).has_vm(vm.id) for name in pools_of_vm(vm)])
+        return all(
+            [
+                await driver_for(self._pools, name).has_vm_directory(vm.id)
+                for name in pools_of_vm(vm)
+            ]
+        )
 
     def new_marker(self, reason: DisplacedBy) -> Displaced:
         """Return the reason and expiry time for an entry that goes to the trash now."""
         return Displaced(reason=reason, expires_at=time.time() + self.retention_seconds)
 
-    async def add_vm(self, vm: Vm, reason: DisplacedBy) -> list[Entry]:
+    async def add_vm(self, vm: Vm, reason: DisplacedBy) -> list[TrashEntry]:
         """Move the files of the stopped *vm* to the trash; call before dropping its record.
 
         Needs no free space, and is safe to repeat. Raises VmError if a pool is unavailable.
         """
         state = displaced_state(vm, new_id(), self.new_marker(reason))
-        return await self._move_vm_files(with_snapshot(vm, state), pools_of_vm(vm))
+        return await self._move_vm_files_to_trash(with_snapshot_added(vm, state), pools_of_vm(vm))
 
-    async def add_entries_of(self, vm: Vm) -> list[Entry]:
+    async def add_entries_of(self, vm: Vm) -> list[TrashEntry]:
         """Move the trash entries of a VM that is being deleted to a folder that outlives it."""
         rest = vm
         for snapshot in vm.visible_snapshots():
             rest = without_snapshot(rest, snapshot.id)
-        entries = await self._move_vm_files(rest.model_copy(update={"disks": ()}), pools_of_vm(vm))
+        entries = await self._move_vm_files_to_trash(
+            rest.model_copy(update={"disks": ()}), pools_of_vm(vm)
+        )
         for folder in list(self._folders.values()):
             if folder.vm is not None and folder.vm.id == vm.id and not folder.vm.disks:
-                await self._prune(folder, [one.id for one in vm.visible_snapshots()])
+                await self._delete_unneeded_files(
+                    folder, [one.id for one in vm.visible_snapshots()]
+                )
         return entries
 
-    async def _move_vm_files(self, vm: Vm, pool_names: Iterable[str]) -> list[Entry]:
+    async def _move_vm_files_to_trash(self, vm: Vm, pool_names: Iterable[str]) -> list[TrashEntry]:
         pools = await self.require_pools(pool_names)
         folder_id, directories = new_id(), {}
         async with self._moving:
             # Record last: an earlier record could claim the directory of a VM that has returned.
             with trio.CancelScope(shield=True):
                 for pool in pools:
-                    target = trash.vm_directory(vm.id, folder_id)
+                    target = trash.trashed_vm_directory(vm.id, folder_id)
                     if await trash.move(pool, volumes.directory_of(vm.id), target):
                         directories[pool.name] = target
                         continue
-                    for found in await self._unrecorded(pool):
+                    for found in await self._find_unrecorded_vms(pool):
                         if found.vm_id == vm.id and not found.vm_name:
                             directories[pool.name] = found.directory
                 if not directories:
                     return []
-                entries = await self._add(
+                entries = await self._save_and_log_folder(
                     Folder(id=folder_id, directories=directories, created_at=time.time(), vm=vm)
                 )
         return entries
 
-    async def add_orphans(self, pool_name: str, paths: Sequence[str]) -> list[Entry]:
+    async def add_orphans(self, pool_name: str, paths: Sequence[str]) -> list[TrashEntry]:
         """Move orphaned *paths*, relative to the pool, to the trash. Raises VmError."""
         [pool] = await self.require_pools([pool_name])
         entries, files = [], []
@@ -165,12 +176,12 @@ class TrashStore:
                 if (vm_id := trash.vm_of_directory(path)) is None:
                     files.append(path)
                     continue
-                target = trash.vm_directory(vm_id, new_id())
+                target = trash.trashed_vm_directory(vm_id, new_id())
                 if await trash.move(pool, path, target):
-                    entries += await self._adopt(vm_id, "", {pool.name: target}, "orphan")
+                    entries += await self._add_salvaged_vm(vm_id, "", {pool.name: target}, "orphan")
             if files:
                 folder_id = new_id()
-                directory = trash.files_directory(folder_id)
+                directory = trash.trashed_files_directory(folder_id)
                 folder = Folder(
                     id=folder_id,
                     directories={pool.name: directory},
@@ -178,7 +189,7 @@ class TrashStore:
                     files=tuple(files),
                     displaced=self.new_marker("orphan"),
                 )
-                entries += await self._add(folder)
+                entries += await self._save_and_log_folder(folder)
                 for file in files:
                     await trash.move(pool, file, f"{directory}/{file}")
         return entries
@@ -194,12 +205,16 @@ class TrashStore:
                 log.debug("skipping the trash of an unusable pool: %s", exc)
                 continue
             # In a shared pool, another node may have the record.
-            if not pool.shared and await self._unrecorded(pool) and not await may_be_shared(pool):
+            if (
+                not pool.shared
+                and await self._find_unrecorded_vms(pool)
+                and not await may_be_shared(pool)
+            ):
                 own.append(pool)
         async with self._moving:
             groups: list[tuple[trash.TrashedVm, dict[str, str]]] = []
             for pool in own:
-                for found in await self._unrecorded(pool):
+                for found in await self._find_unrecorded_vms(pool):
                     for first, directories in groups:
                         close = abs(first.moved_at - found.moved_at) < SAME_MOVE_SECONDS
                         if first.vm_id == found.vm_id and close and pool.name not in directories:
@@ -209,36 +224,38 @@ class TrashStore:
                         groups.append((found, {pool.name: found.directory}))
             for found, directories in groups:
                 if found.vm_name:
-                    await self._adopt(found.vm_id, found.vm_name, directories, "fail-over")
+                    await self._add_salvaged_vm(
+                        found.vm_id, found.vm_name, directories, "fail-over"
+                    )
                 elif found.vm_id not in self._inventory.vms:
                     # While the VM has a record, the operation that began the move will repeat it.
-                    await self._adopt(found.vm_id, "", directories, "orphan")
+                    await self._add_salvaged_vm(found.vm_id, "", directories, "orphan")
 
-    async def _unrecorded(self, pool: Pool) -> list[trash.TrashedVm]:
+    async def _find_unrecorded_vms(self, pool: Pool) -> list[trash.TrashedVm]:
         recorded = {folder.directories.get(pool.name) for folder in self._folders.values()}
         return [
             found
-            for found in await trash.find_vms(pool)
+            for found in await trash.list_trashed_vms(pool)
             if found.directory not in recorded
             and not any(found.directory in record.body for record in self.unreadable)
         ]
 
-    async def _adopt(
+    async def _add_salvaged_vm(
         self, vm_id: str, name: str, directories: dict[str, str], reason: DisplacedBy
-    ) -> list[Entry]:
+    ) -> list[TrashEntry]:
         images = list(self._inventory.images.values())
         vm = await salvage(self._pools, images, vm_id, name, directories, self.new_marker(reason))
         folder = Folder(id=new_id(), directories=directories, created_at=time.time(), vm=vm)
-        return await self._add(folder)
+        return await self._save_and_log_folder(folder)
 
-    async def _add(self, folder: Folder) -> list[Entry]:
-        await self._save(folder)
-        entries = entries_of_folder(folder)
+    async def _save_and_log_folder(self, folder: Folder) -> list[TrashEntry]:
+        await self._save_folder_record(folder)
+        entries = trash_entries_of_folder(folder)
         for entry in entries:
-            log_trashed(entry)
+            log_new_trash_entry(entry)
         return entries
 
-    async def _save(self, folder: Folder) -> None:
+    async def _save_folder_record(self, folder: Folder) -> None:
         with trio.CancelScope(shield=True):
             await self._records.apply(Put(FOLDER_RECORD, folder.id, None, folder.model_dump_json()))
             self._folders[folder.id] = folder
@@ -247,10 +264,12 @@ class TrashStore:
     async def purge(self, folder: Folder, entry_id: str) -> None:
         """Delete an entry of *folder* and the files that no other entry needs. Idempotent."""
         pools = await self.require_pools(folder.directories)
-        if folder.vm is not None and any(one.id != entry_id for one in entries_of_folder(folder)):
+        if folder.vm is not None and any(
+            one.id != entry_id for one in trash_entries_of_folder(folder)
+        ):
             rest = folder.model_copy(update={"vm": without_snapshot(folder.vm, entry_id)})
-            await self._save(rest)
-            await self._prune(rest, [entry_id])
+            await self._save_folder_record(rest)
+            await self._delete_unneeded_files(rest, [entry_id])
             return
         for pool in pools:
             await trash.remove(pool, folder.directories[pool.name])
@@ -267,11 +286,13 @@ class TrashStore:
         for callback in self.on_change:
             callback(folder_id)
 
-    async def _prune(self, folder: Folder, snapshots_dropped: Sequence[str]) -> None:
+    async def _delete_unneeded_files(
+        self, folder: Folder, snapshots_dropped: Sequence[str]
+    ) -> None:
         assert folder.vm is not None
-        kept = [disk for snapshot in folder.vm.snapshots for disk in disks_of(snapshot)]
+        needed = [disk for snapshot in folder.vm.snapshots for disk in disks_of(snapshot)]
         for name, directory in folder.directories.items():
-            files = [disk.file for disk in kept if disk.pool == name]
+            files = [disk.file for disk in needed if disk.pool == name]
             await trash.prune(self._pools.get(name), directory, files, snapshots_dropped)
 
     async def require_pools(self, names: Iterable[str]) -> list[Pool]:
@@ -289,11 +310,11 @@ def pools_of_vm(vm: Vm) -> set[str]:
     return {vm.pool, *(disk.pool for disk in disks)}
 
 
-def pools_of(entry: Entry) -> set[str]:
+def pools_of_entry(entry: TrashEntry) -> set[str]:
     return set(entry.folder.directories) if entry.folder else {disk.pool for disk in entry.disks}
 
 
-def log_trashed(entry: Entry) -> None:
+def log_new_trash_entry(entry: TrashEntry) -> None:
     log.warning(
         "created %s; restore it with `novacron trash restore %s`",
         entry.describe(),

@@ -14,7 +14,7 @@ from novacron.vm.storage.qemu_img import Progress
 
 JOB_ID = "merge"
 POLL_INTERVAL_SECONDS = 0.05
-CANCEL_SECONDS = 5.0
+CANCEL_TIMEOUT_SECONDS = 5.0
 
 
 async def run_copy_phase(
@@ -24,13 +24,13 @@ async def run_copy_phase(
     # Without auto-dismiss, the job's error is still available when it is polled.
     options = {"job-id": JOB_ID, "auto-dismiss": False, "auto-finalize": False}
     await guest.execute(command, {**options, **arguments}, within=DISK_TIMEOUT_SECONDS)
-    await _wait_for_status(guest, ("ready", "pending"), progress)
+    await _wait_for_merge_job_status(guest, ("ready", "pending"), progress)
 
 
 async def complete(guest: RunningVm) -> None:
     """Complete an active block commit while the guest is paused."""
     await guest.execute("job-complete", {"id": JOB_ID})
-    await _wait_for_status(guest, ("pending",), None)
+    await _wait_for_merge_job_status(guest, ("pending",), None)
 
 
 async def flush(guest: RunningVm, node: str) -> None:
@@ -48,24 +48,24 @@ async def flush(guest: RunningVm, node: str) -> None:
 async def finalize(guest: RunningVm, dropped_node: str) -> None:
     """Finalize the merge job, which drops the merged node from the chain, and close its file."""
     await guest.execute("job-finalize", {"id": JOB_ID}, within=DISK_TIMEOUT_SECONDS)
-    await _wait_for_status(guest, ("concluded",), None)
+    await _wait_for_merge_job_status(guest, ("concluded",), None)
     await cancel(guest)
     await close_node(guest, dropped_node)
 
 
 async def close_node(guest: RunningVm, node: str) -> None:
     """Close a block node from QEMU's command line; others close by themselves."""
-    await _execute_ignoring_errors(guest, "blockdev-del", {"node-name": node})
+    await _run_qmp_ignoring_errors(guest, "blockdev-del", {"node-name": node})
     await close_unused_files(guest)
 
 
 async def cancel(guest: RunningVm) -> None:
     """Cancel and dismiss the merge job, if there is one."""
-    while (job := await _query_job(guest)) is not None:
+    while (job := await _query_merge_job(guest)) is not None:
         if job["status"] == "concluded":
             await guest.execute("job-dismiss", {"id": JOB_ID})
             return
-        await _execute_ignoring_errors(guest, "job-cancel", {"id": JOB_ID})
+        await _run_qmp_ignoring_errors(guest, "job-cancel", {"id": JOB_ID})
         await trio.sleep(POLL_INTERVAL_SECONDS)
 
 
@@ -75,12 +75,12 @@ async def cancelled_on_error(guest: RunningVm) -> AsyncIterator[None]:
     try:
         yield
     except BaseException:
-        with trio.move_on_after(CANCEL_SECONDS, shield=True), contextlib.suppress(VmError):
+        with trio.move_on_after(CANCEL_TIMEOUT_SECONDS, shield=True), contextlib.suppress(VmError):
             await cancel(guest)
         raise
 
 
-async def _execute_ignoring_errors(
+async def _run_qmp_ignoring_errors(
     guest: RunningVm, command: str, arguments: Mapping[str, Any]
 ) -> None:
     try:
@@ -91,16 +91,16 @@ async def _execute_ignoring_errors(
         return
 
 
-async def _query_job(guest: RunningVm) -> dict[str, Any] | None:
+async def _query_merge_job(guest: RunningVm) -> dict[str, Any] | None:
     return next((job for job in await guest.execute("query-jobs") if job["id"] == JOB_ID), None)
 
 
-async def _wait_for_status(
+async def _wait_for_merge_job_status(
     guest: RunningVm, states: tuple[str, ...], progress: Progress | None
 ) -> None:
     delay_seconds = POLL_INTERVAL_SECONDS / 16
     while True:
-        job = await _query_job(guest) or {"error": "the block job was cancelled"}
+        job = await _query_merge_job(guest) or {"error": "the block job was cancelled"}
         if "error" in job:
             full = "No space left" in job["error"] or "quota" in job["error"]
             raise (VmCapacityError if full else VmError)(

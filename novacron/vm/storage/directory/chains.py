@@ -20,9 +20,9 @@ from novacron.vm.storage.pools import Pool
 SAFE_PATH_BYTES = 2048  # half of PATH_MAX: another node may mount the pool at a longer path
 
 
-class Link(Record):
+class ChainLink(Record):
     name: str
-    header: qcow2.Header
+    header: qcow2.Qcow2Header
 
 
 def backing_reference(overlay: str, backing: str) -> str:
@@ -36,7 +36,7 @@ def resolve_backing(overlay: str, reference: str) -> str:
     return reference and posixpath.normpath(posixpath.join(posixpath.dirname(overlay), reference))
 
 
-def read_chain(pool: Pool, name: str) -> list[Link]:
+def read_chain(pool: Pool, name: str) -> list[ChainLink]:
     """Return a volume's backing chain, topmost first, without the base image.
 
     Raises:
@@ -44,7 +44,7 @@ def read_chain(pool: Pool, name: str) -> list[Link]:
       VmInvalidError: the chain leaves the volume's directory. A compromised QEMU could
         rewrite its disk's header to make the node copy other files of the host.
     """
-    links: dict[str, Link] = {}
+    links: dict[str, ChainLink] = {}
     root, top = Path(os.path.realpath(pool.path)), name
     while name:
         is_image = posixpath.dirname(name) == "images" and name != top
@@ -53,13 +53,13 @@ def read_chain(pool: Pool, name: str) -> list[Link]:
         if not Path(os.path.realpath(pool.path_of(name))).is_relative_to(root):
             raise _escape_error(pool, top, os.path.realpath(pool.path_of(name)))
         if not pool.path_of(name).exists():
-            raise missing_error(pool, name)
+            raise missing_volume_error(pool, name)
         if is_image:
             break
         header = qcow2.read_header(pool.path_of(name))
-        if header.has_data_file:
+        if header.has_external_data_file:
             raise _escape_error(pool, top, "an external data file")
-        links[name] = Link(name, header)
+        links[name] = ChainLink(name, header)
         name = resolve_backing(name, header.backing)
         if posixpath.dirname(name) != "images" and header.backing_format not in ("", "qcow2"):
             raise _escape_error(pool, top, name)
@@ -77,7 +77,7 @@ def read_tree(pool: Pool, directory: str) -> dict[str, str]:
     return tree
 
 
-def links_to_shorten(pool: Pool, links: list[Link]) -> list[Link]:
+def links_to_shorten(pool: Pool, links: list[ChainLink]) -> list[ChainLink]:
     """Return the links whose backing names must be shortened to stay within PATH_MAX."""
     long = [link for link in links if link.header.backing.startswith(long_prefix(link.name))]
     path_bytes = len(str(pool.path)) + sum(len(long_prefix(link.name)) for link in long)
@@ -89,7 +89,7 @@ def long_prefix(name: str) -> str:
     return f"../../{posixpath.dirname(name)}/"
 
 
-def missing_error(pool: Pool, name: str) -> VmNotFoundError:
+def missing_volume_error(pool: Pool, name: str) -> VmNotFoundError:
     return VmNotFoundError(
         f"volume {name} is missing from pool {pool.name}",
         remedy="run `novacron pool check` to list the missing files",

@@ -60,7 +60,9 @@ class DirectoryDriver(PoolDriver):
         return files.changing(self._pools, self.pool)
 
     @contextlib.asynccontextmanager
-    async def _creating(self, name: str, size_bytes: int, what: str) -> AsyncIterator[Path]:
+    async def _creating_volume_file(
+        self, name: str, size_bytes: int, what: str
+    ) -> AsyncIterator[Path]:
         await self._pools.require_space(self.pool, size_bytes, what)
         async with self._changing(), files.creating(self.pool, name) as path:
             yield path
@@ -69,7 +71,7 @@ class DirectoryDriver(PoolDriver):
         """Create a zero-filled qcow2 disk volume; return its rounded-up size."""
         what = "create an empty disk"
         size_bytes = round_disk_size(size_bytes, what)
-        async with self._creating(name, EMPTY_VOLUME_BYTES, "an empty disk") as path:
+        async with self._creating_volume_file(name, EMPTY_VOLUME_BYTES, "an empty disk") as path:
             if first_bytes:
                 raw = path.with_suffix(".raw")
                 async with await trio.open_file(raw, "wb") as file:
@@ -80,7 +82,7 @@ class DirectoryDriver(PoolDriver):
                 await qemu_img.create(path, size_bytes, what=what)
         return size_bytes
 
-    async def create_from_image(
+    async def create_disk_from_image(
         self,
         name: str,
         image: Image,
@@ -97,24 +99,26 @@ class DirectoryDriver(PoolDriver):
             )
         if image.pool == self.pool.name:
             backing = chains.backing_reference(name, image_file(image))
-            async with self._creating(name, EMPTY_VOLUME_BYTES, "a new disk") as path:
+            async with self._creating_volume_file(name, EMPTY_VOLUME_BYTES, "a new disk") as path:
                 await qemu_img.create(path, size, backing=backing, format=image.format, what=what)
             return size
         # A file must not depend on another pool, which may be unavailable.
-        source = await self._image_path(image)
-        async with self._creating(name, image.file_bytes, f"a copy of image {image.name}") as path:
+        source = await self._image_file_path(image)
+        async with self._creating_volume_file(
+            name, image.file_bytes, f"a copy of image {image.name}"
+        ) as path:
             await qemu_img.convert(source, path, format=image.format, what=what, progress=progress)
             if size > image.size_bytes:
-                await qemu_img.resize(path, size, format="qcow2", what=what)
+                await qemu_img.resize_disk_file(path, size, format="qcow2", what=what)
         return size
 
-    async def _image_path(self, image: Image) -> Path:
+    async def _image_file_path(self, image: Image) -> Path:
         pool = self._pools.get(image.pool)
         await self._pools.require_present([pool.name])
         return pool.path_of(image_file(image))
 
     async def create_overlay(self, name: str, backing: str, size_bytes: int = 0) -> None:
-        async with self._creating(name, EMPTY_VOLUME_BYTES, "a new overlay") as path:
+        async with self._creating_volume_file(name, EMPTY_VOLUME_BYTES, "a new overlay") as path:
             links = await trio.to_thread.run_sync(chains.read_chain, self.pool, backing)
             if len(links) >= (limit := self.capabilities.max_chain_length):
                 raise VmConflictError(
@@ -130,7 +134,7 @@ class DirectoryDriver(PoolDriver):
                 what="create an overlay",
             )
 
-    async def copy_from(
+    async def copy_disk_from(
         self,
         name: str,
         source: Volume,
@@ -144,7 +148,7 @@ class DirectoryDriver(PoolDriver):
         base = chains.resolve_backing(names[-1], links[-1].header.backing)
         if image and source.pool == self.pool.name == image.pool and base == image_file(image):
             size = await files.used_bytes(origin, names)
-            async with self._creating(name, size, "a copy of a disk") as path:
+            async with self._creating_volume_file(name, size, "a copy of a disk") as path:
                 size, backing = links[0].header.size_bytes, f"../../{source.name}"
                 await qemu_img.create(path, size, backing=backing, format="qcow2", what=what)
                 await qemu_img.rebase(
@@ -152,7 +156,7 @@ class DirectoryDriver(PoolDriver):
                 )
             return
         size = await files.used_bytes(origin, [*names, base] if base else names)
-        async with self._creating(name, size, "a copy of a disk") as path:
+        async with self._creating_volume_file(name, size, "a copy of a disk") as path:
             await qemu_img.convert(
                 origin.path_of(source.name), path, format="qcow2", what=what, progress=progress
             )
@@ -184,15 +188,18 @@ class DirectoryDriver(PoolDriver):
             # QEMU writes a new size to the header at once, and block_resize would shrink without asking.
             check_growth((await self.info(name)).size_bytes, size_bytes)
             if guest is not None:
-                arguments = {"node-name": await self._require_node(guest, name), "size": size_bytes}
+                arguments = {
+                    "node-name": await self._require_qemu_block_node(guest, name),
+                    "size": size_bytes,
+                }
                 await guest.execute("block_resize", arguments, within=DISK_TIMEOUT_SECONDS)
             else:
                 await merging.prepare_chain(self.pool, name)
-                await qemu_img.resize(path, size_bytes, format="qcow2", what=what)
+                await qemu_img.resize_disk_file(path, size_bytes, format="qcow2", what=what)
             await trio.to_thread.run_sync(sync, path)
         return size_bytes
 
-    async def merge_unneeded(
+    async def merge_unneeded_overlays(
         self,
         vm_id: str,
         owner: VolumeOwner,
@@ -201,7 +208,7 @@ class DirectoryDriver(PoolDriver):
         *,
         delete_only: bool = False,
     ) -> None:
-        merger = merging.Merger(self._pools, self.pool, directory_of(vm_id), owner, progress)
+        merger = merging.OverlayMerger(self._pools, self.pool, directory_of(vm_id), owner, progress)
         async with self._changing():
             await merger.run(discarded, delete_only=delete_only)
 
@@ -210,12 +217,12 @@ class DirectoryDriver(PoolDriver):
         if (guest := owner.guest) is None:
             return
         await block_jobs.cancel(guest)
-        merger = merging.Merger(self._pools, self.pool, directory_of(vm_id), owner, None)
+        merger = merging.OverlayMerger(self._pools, self.pool, directory_of(vm_id), owner, None)
         async with self._changing():
             await merger.reconcile(written)
 
-    async def has_unmerged(self, vm_id: str, needed: Collection[str]) -> bool:
-        tree = await self.list_volumes(vm_id)
+    async def has_unmerged_overlays(self, vm_id: str, needed: Collection[str]) -> bool:
+        tree = await self.list_vm_volumes(vm_id)
         marked = await trio.to_thread.run_sync(
             merging.marked_overlays, self.pool, directory_of(vm_id)
         )
@@ -228,7 +235,7 @@ class DirectoryDriver(PoolDriver):
     async def info(self, name: str) -> VolumeInfo:
         """Return a volume's sizes and backing file."""
 
-        def read() -> VolumeInfo:
+        def read_volume_info() -> VolumeInfo:
             path = self.pool.path_of(name)
             status = path.stat()
             used, stored = status.st_blocks * 512, status.st_size
@@ -240,9 +247,9 @@ class DirectoryDriver(PoolDriver):
             )
 
         try:
-            return await trio.to_thread.run_sync(read)
+            return await trio.to_thread.run_sync(read_volume_info)
         except FileNotFoundError:
-            raise chains.missing_error(self.pool, name) from None
+            raise chains.missing_volume_error(self.pool, name) from None
 
     async def used_bytes(self, names: Iterable[str]) -> int:
         """Return the disk space that these volumes take."""
@@ -251,13 +258,13 @@ class DirectoryDriver(PoolDriver):
     async def delete(self, name: str) -> None:
         """Delete a volume's file, if it exists."""
         async with self._changing():
-            await files.remove(self.pool, name)
+            await files.remove_pool_file(self.pool, name)
 
-    async def list_volumes(self, vm_id: str) -> dict[str, str]:
+    async def list_vm_volumes(self, vm_id: str) -> dict[str, str]:
         return await trio.to_thread.run_sync(chains.read_tree, self.pool, directory_of(vm_id))
 
-    async def image_users(self, name: str) -> list[str]:
-        def search() -> list[str]:
+    async def vms_using_image(self, name: str) -> list[str]:
+        def find_vms_backed_by_image() -> list[str]:
             found = set()
             for path in chain(
                 self.pool.vms.glob("*/*.qcow2"), self.pool.path.glob("trash/*/*.qcow2")
@@ -267,44 +274,46 @@ class DirectoryDriver(PoolDriver):
                         found.add(path.parent.name)
             return sorted(found)
 
-        return await trio.to_thread.run_sync(search)
+        return await trio.to_thread.run_sync(find_vms_backed_by_image)
 
     async def create_vm(self, vm_id: str) -> None:
         """Create the VM's directory in the pool, unless it exists."""
         async with self._changing():
-            await trio.Path(self._directory(vm_id)).mkdir(mode=0o770, exist_ok=True)
+            await trio.Path(self._vm_directory_path(vm_id)).mkdir(mode=0o770, exist_ok=True)
 
-    async def has_vm(self, vm_id: str) -> bool:
-        return await trio.Path(self._directory(vm_id)).is_dir()
+    async def has_vm_directory(self, vm_id: str) -> bool:
+        return await trio.Path(self._vm_directory_path(vm_id)).is_dir()
 
     async def delete_vm(self, vm_id: str) -> None:
         """Delete the VM's directory with all its volumes."""
-        directory = self._directory(vm_id)
+        directory = self._vm_directory_path(vm_id)
 
-        def remove() -> None:
+        def remove_vm_directory() -> None:
             with contextlib.suppress(FileNotFoundError):
                 shutil.rmtree(directory)
             fsync_directory(directory.parent)
 
         async with self._changing():
-            await trio.to_thread.run_sync(remove)
+            await trio.to_thread.run_sync(remove_vm_directory)
 
-    async def delete_vm_if_empty(self, vm_id: str) -> None:
-        def remove() -> None:
+    async def delete_empty_vm_directory(self, vm_id: str) -> None:
+        def remove_directory_if_empty() -> None:
             with contextlib.suppress(OSError):  # Missing or not empty.
-                self._directory(vm_id).rmdir()
+                self._vm_directory_path(vm_id).rmdir()
 
         async with self._changing():
-            await trio.to_thread.run_sync(remove)
+            await trio.to_thread.run_sync(remove_directory_if_empty)
 
-    def _directory(self, vm_id: str) -> Path:
+    def _vm_directory_path(self, vm_id: str) -> Path:
         if not re.fullmatch(r"[0-9A-Za-z-]+", vm_id):
             raise ValueError(f"{vm_id!r} is not a valid VM id")
         return self.pool.path_of(directory_of(vm_id))
 
     async def read_records(self, vm_id: str) -> dict[str, bytes]:
         """Return each node's record of a VM in this pool, by node id."""
-        found = await self._pools.in_thread(self.pool, partial(records.read, vm_id=vm_id))
+        found = await self._pools.in_thread(
+            self.pool, partial(records.read_vm_records, vm_id=vm_id)
+        )
         if not found:
             # An unmounted pool would also show no records.
             await self._pools.require_present([self.pool.name])
@@ -313,13 +322,15 @@ class DirectoryDriver(PoolDriver):
     async def write_record(self, vm_id: str, node: str, content: bytes) -> None:
         """Atomically write one node's record of a VM into the pool."""
         await self._pools.require_present([self.pool.name])
-        write = partial(records.write, vm_id=vm_id, node=node, content=content)
+        write = partial(records.write_vm_record, vm_id=vm_id, node=node, content=content)
         await self._pools.in_thread(self.pool, write)
 
     async def delete_records(self, vm_id: str, node: str | None = None) -> None:
         """Delete one node's record of a VM from the pool, or all its records."""
         await self._pools.require_present([self.pool.name])
-        await self._pools.in_thread(self.pool, partial(records.delete, vm_id=vm_id, node=node))
+        await self._pools.in_thread(
+            self.pool, partial(records.delete_vm_records, vm_id=vm_id, node=node)
+        )
 
     async def prepare(self, name: str, guest: RunningVm | None = None) -> None:
         """Check a volume's backing chain and shorten long backing names, so that it opens."""
@@ -330,29 +341,29 @@ class DirectoryDriver(PoolDriver):
         links = await trio.to_thread.run_sync(chains.read_chain, self.pool, name)
         for link in chains.links_to_shorten(self.pool, links):
             arguments = {
-                "device": await self._require_node(guest, name),
-                "image-node-name": await self._require_node(guest, link.name),
+                "device": await self._require_qemu_block_node(guest, name),
+                "image-node-name": await self._require_qemu_block_node(guest, link.name),
                 "backing-file": os.path.basename(link.header.backing),
             }
             await guest.execute("change-backing-file", arguments, within=DISK_TIMEOUT_SECONDS)
 
-    async def is_locked(self, name: str) -> bool:
+    async def is_volume_locked(self, name: str) -> bool:
         return await self._pools.in_thread(
             self.pool, lambda pool: qcow2.is_in_use(pool.path_of(name))
         )
 
-    async def acquire_locks(self, guest: RunningVm, nodes: Collection[str]) -> bool:
-        async def is_in_use(path: Path) -> bool:
+    async def acquire_qemu_image_locks(self, guest: RunningVm, nodes: Collection[str]) -> bool:
+        async def is_file_locked_by_qemu(path: Path) -> bool:
             return await self._pools.in_thread(self.pool, lambda _: qcow2.is_in_use(path))
 
-        return await image_locks.acquire(guest, nodes, is_in_use)
+        return await image_locks.acquire(guest, nodes, is_file_locked_by_qemu)
 
     def blockdev(self, name: str, format: str = "qcow2") -> dict[str, Any]:
         """Return the volume's QEMU ``-blockdev`` options."""
         file = {"driver": "file", "filename": str(self.pool.path_of(name)), "discard": "unmap"}
         return {"driver": format, "file": file}
 
-    def host_files(self, name: str) -> list[str]:
+    def volume_file_paths(self, name: str) -> list[str]:
         return [str(self.pool.path_of(name))]
 
     async def node_name(self, guest: RunningVm, name: str) -> str | None:
@@ -361,7 +372,7 @@ class DirectoryDriver(PoolDriver):
             block_nodes.file_key(self.pool.path_of(name))
         )
 
-    async def _require_node(self, guest: RunningVm, name: str) -> str:
+    async def _require_qemu_block_node(self, guest: RunningVm, name: str) -> str:
         if (node := await self.node_name(guest, name)) is None:
             raise VmConflictError(
                 f"cannot change a disk of {guest.name}",
@@ -375,7 +386,7 @@ class DirectoryDriver(PoolDriver):
         # QEMU's own node names begin with a character that it refuses from others.
         node, path = f"layer-{secrets.token_hex(8)}", str(self.pool.path_of(overlay))
         data = {
-            "node-name": await self._require_node(guest, current),
+            "node-name": await self._require_qemu_block_node(guest, current),
             "snapshot-file": path,
             "snapshot-node-name": node,
             "format": "qcow2",
@@ -385,17 +396,17 @@ class DirectoryDriver(PoolDriver):
         return {"type": "blockdev-snapshot-sync", "data": data}
 
     @contextlib.asynccontextmanager
-    async def read_stored(self, name: str) -> AsyncIterator[AsyncIterator[bytes]]:
+    async def stream_volume_bytes(self, name: str) -> AsyncIterator[AsyncIterator[bytes]]:
         try:
             file = await trio.open_file(self.pool.path_of(name), "rb")
         except FileNotFoundError:
-            raise chains.missing_error(self.pool, name) from None
+            raise chains.missing_volume_error(self.pool, name) from None
 
-        async def read() -> AsyncGenerator[bytes]:
+        async def read_file_chunks() -> AsyncGenerator[bytes]:
             while data := await file.read(MIB):
                 yield data
 
-        async with file, contextlib.aclosing(read()) as chunks:
+        async with file, contextlib.aclosing(read_file_chunks()) as chunks:
             yield chunks
 
     async def stage(
@@ -408,36 +419,38 @@ class DirectoryDriver(PoolDriver):
         image: Image | None = None,
     ) -> StagedVolume:
         """Receive a volume from another node into a temporary file, to be published later."""
-        place = self.pool.new_temp_path()
-        path = place / os.path.basename(name)
+        temp_dir = self.pool.new_temp_path()
+        path = temp_dir / os.path.basename(name)
         is_disk = path.suffix == ".qcow2"
         received = await receive(self._pools, self.pool, chunks, path.name, size=stored_bytes)
         try:
             async with self._changing():
-                await trio.Path(place).mkdir(0o700)
+                await trio.Path(temp_dir).mkdir(0o700)
                 await trio.Path(received.path).rename(path)
                 if is_disk:
-                    await self._rebase_received(path, name, backing, image)
+                    await self._rebase_received_overlay(path, name, backing, image)
         except BaseException:
             with trio.CancelScope(shield=True), contextlib.suppress(OSError):
                 await trio.Path(received.path).unlink()
-            await files.remove_tree(place)
+            await files.remove_directory_tree(temp_dir)
             raise
 
-        async def publish_volume() -> None:
+        async def move_staged_volume_into_place() -> None:
             async with self._changing():
                 await trio.to_thread.run_sync(
                     partial(publish, self.pool, path, name, written=is_disk)
                 )
-            await files.remove_tree(place)
+            await files.remove_directory_tree(temp_dir)
 
-        return StagedVolume(publish_volume, partial(files.remove_tree, place))
+        return StagedVolume(
+            move_staged_volume_into_place, partial(files.remove_directory_tree, temp_dir)
+        )
 
-    async def _rebase_received(
+    async def _rebase_received_overlay(
         self, path: Path, name: str, backing: str, image: Image | None
     ) -> None:
         what = "receive a snapshot's overlay"
-        if (await trio.to_thread.run_sync(qcow2.read_header, path)).has_data_file:
+        if (await trio.to_thread.run_sync(qcow2.read_header, path)).has_external_data_file:
             raise VmInvalidError(f"cannot {what}", why="the overlay uses an external data file")
         rename = partial(qemu_img.rebase, path, checked=False, what=what)
         if backing or image is None:
@@ -445,7 +458,7 @@ class DirectoryDriver(PoolDriver):
         elif image.pool == self.pool.name:
             await rename(chains.backing_reference(name, image_file(image)), format=image.format)
         else:
-            await rename(str(await self._image_path(image)), format=image.format)
+            await rename(str(await self._image_file_path(image)), format=image.format)
             await self._pools.require_space(
                 self.pool, image.file_bytes, f"a copy of image {image.name}"
             )
@@ -454,26 +467,26 @@ class DirectoryDriver(PoolDriver):
     async def open_file(self, name: str, *, create: bool = False) -> BinaryIO:
         """Open or create a large state file in the pool, such as saved memory."""
 
-        def open_it() -> BinaryIO:
+        def open_unbuffered_file() -> BinaryIO:
             opener = partial(os.open, mode=0o600)
             return open(self.pool.path_of(name), "xb" if create else "rb", 0, opener=opener)
 
         if create:
             await self._pools.check(self.pool)
         try:
-            with files.pool_errors(self.pool):
-                return await trio.to_thread.run_sync(open_it)
+            with files.translate_pool_os_errors(self.pool):
+                return await trio.to_thread.run_sync(open_unbuffered_file)
         except VmUnavailableError:
             if create or await self.exists(name):
                 raise
-            raise chains.missing_error(self.pool, name) from None
+            raise chains.missing_volume_error(self.pool, name) from None
 
     async def read_file(self, name: str) -> bytes:
         """Return the content of a small state file in the pool."""
         try:
             return await trio.Path(self.pool.path_of(name)).read_bytes()
         except FileNotFoundError:
-            raise chains.missing_error(self.pool, name) from None
+            raise chains.missing_volume_error(self.pool, name) from None
 
     async def write_file(self, name: str, content: bytes) -> None:
         """Create or atomically replace a small state file in the pool."""

@@ -20,13 +20,13 @@ from novacron.vm.storage.pools import Pool, Pools, publish
 @contextlib.asynccontextmanager
 async def changing(pools: Pools, pool: Pool) -> AsyncIterator[None]:
     """Enter :meth:`Pools.changing`, translating file system errors into pool errors."""
-    with pool_errors(pool):
+    with translate_pool_os_errors(pool):
         async with pools.changing(pool):
             yield
 
 
 @contextlib.contextmanager
-def pool_errors(pool: Pool) -> Iterator[None]:
+def translate_pool_os_errors(pool: Pool) -> Iterator[None]:
     try:
         yield
     except OSError as exc:
@@ -45,24 +45,24 @@ async def creating(pool: Pool, name: str, *, replace: bool = False) -> AsyncIter
     It is as deep in the pool as the final path, so that ``../../images/FILE`` resolves from it too.
     Raises VmConflictError if the name exists and *replace* is false.
     """
-    place = pool.new_temp_path()
-    await trio.to_thread.run_sync(place.mkdir, 0o700)
+    temp_dir = pool.new_temp_path()
+    await trio.to_thread.run_sync(temp_dir.mkdir, 0o700)
     try:
-        path = place / os.path.basename(name)
+        path = temp_dir / os.path.basename(name)
         yield path
         await trio.to_thread.run_sync(
             partial(publish, pool, path, name, written=True, replace=replace)
         )
     finally:
-        await remove_tree(place)
+        await remove_directory_tree(temp_dir)
 
 
-async def remove_tree(path: Path) -> None:
+async def remove_directory_tree(path: Path) -> None:
     with trio.CancelScope(shield=True):
         await trio.to_thread.run_sync(partial(shutil.rmtree, path, ignore_errors=True))
 
 
-async def remove(pool: Pool, name: str) -> None:
+async def remove_pool_file(pool: Pool, name: str) -> None:
     await trio.to_thread.run_sync(remove_durably, pool.path_of(name))
 
 
@@ -70,11 +70,11 @@ async def used_bytes(pool: Pool, names: Iterable[str]) -> int:
     """Return the disk space that these files of *pool* take; missing ones count as 0."""
     paths = [pool.path_of(name) for name in names]
 
-    def add_up() -> int:
+    def sum_allocated_bytes() -> int:
         total = 0
         for path in paths:
             with contextlib.suppress(OSError):
                 total += os.stat(path).st_blocks * 512
         return total
 
-    return await trio.to_thread.run_sync(add_up)
+    return await trio.to_thread.run_sync(sum_allocated_bytes)

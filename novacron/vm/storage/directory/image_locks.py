@@ -35,14 +35,16 @@ async def acquire(
         if await is_in_use(Path(files[node])):
             return False
     details = await guest.execute("query-named-block-nodes", {"flat": True})
-    backing = await _backing_nodes(guest)
+    backing = await _query_backing_block_nodes(guest)
     for one in details:
         if (node := one["node-name"]) in unlocked:
-            await _reopen(guest, one, files[node], backing.get(node))
+            await _reopen_with_file_lock(guest, one, files[node], backing.get(node))
     return True
 
 
-async def _reopen(guest: RunningVm, node: dict[str, Any], path: str, backing: str | None) -> None:
+async def _reopen_with_file_lock(
+    guest: RunningVm, node: dict[str, Any], path: str, backing: str | None
+) -> None:
     # An option that is left out returns to its default.
     inherited = {
         "cache": {"direct": node["cache"]["direct"]},
@@ -65,7 +67,7 @@ async def _reopen(guest: RunningVm, node: dict[str, Any], path: str, backing: st
     await guest.execute("blockdev-reopen", {"options": [options]}, within=DISK_TIMEOUT_SECONDS)
 
 
-async def _backing_nodes(guest: RunningVm) -> dict[str, str]:
+async def _query_backing_block_nodes(guest: RunningVm) -> dict[str, str]:
     found: dict[str, str] = {}
     pending = [*await guest.execute("query-blockstats")]
     while pending:

@@ -84,7 +84,7 @@ def marked_overlays(pool: Pool, directory: str) -> set[str]:
     return {f"{directory}/{path.name.removesuffix(MARKER_SUFFIX)}" for path in markers}
 
 
-class Merger:
+class OverlayMerger:
     """Merges and deletes the unneeded overlays of one VM in one pool."""
 
     def __init__(
@@ -107,13 +107,13 @@ class Merger:
     async def run(self, discarded: Collection[str], *, delete_only: bool) -> None:
         """Delete the VM's discarded overlays and merge the unneeded ones, until none is left."""
         while True:
-            await self._delete_unneeded(discarded)
+            await self._delete_unneeded_overlays(discarded)
             if delete_only:
                 return
             refusal = None
             for merge in plan_merges(self._tree, self._owner.needed()):
                 try:
-                    await self._merge(merge)
+                    await self._merge_overlay_pair(merge)
                     break
                 except _NoSpaceError as exc:
                     # Another merge may free the space.
@@ -125,46 +125,46 @@ class Merger:
 
     async def reconcile(self, written: Collection[str]) -> None:
         """Update the VM's record to name the files that QEMU is really writing to."""
-        await self._load_tree()
+        await self._load_backing_file_tree()
         for name in written:
             backing = self._tree.get(name, "")
             unopened = not self._nodes.keys() & overlays_of(self._tree).get(backing, ())
             if backing in self._nodes and unopened and backing not in self._owner.needed():
                 await self._record_commit(Merge(backing, name))
         if self._committed:
-            await self._delete_unneeded(())
+            await self._delete_unneeded_overlays(())
 
-    async def _load_tree(self) -> None:
+    async def _load_backing_file_tree(self) -> None:
         self._tree = await trio.to_thread.run_sync(chains.read_tree, self._pool, self._directory)
         guest = self._owner.guest
         opened = await block_nodes.open_files(guest) if guest is not None else {}
-        names = {*self._tree, *await trio.to_thread.run_sync(self._base_images)}
+        names = {*self._tree, *await trio.to_thread.run_sync(self._base_image_files)}
         paths = {name: block_nodes.file_key(self._pool.path_of(name)) for name in names}
         self._nodes = {name: opened[path] for name, path in paths.items() if path in opened}
 
-    def _base_images(self) -> list[str]:
+    def _base_image_files(self) -> list[str]:
         roots = [name for name, backing in self._tree.items() if not backing]
         references = {name: qcow2.read_header(self._pool.path_of(name)).backing for name in roots}
         return [chains.resolve_backing(name, one) for name, one in references.items() if one]
 
-    async def _delete_unneeded(self, discarded: Collection[str]) -> None:
-        await self._load_tree()
+    async def _delete_unneeded_overlays(self, discarded: Collection[str]) -> None:
+        await self._load_backing_file_tree()
         committed = await trio.to_thread.run_sync(marked_overlays, self._pool, self._directory)
-        doomed = plan_deletions(
+        deletions = plan_deletions(
             self._tree, self._owner.needed(), {*discarded, *committed, *self._committed}
         )
-        if (guest := self._owner.guest) is not None and self._nodes.keys() & doomed:
-            for name in reversed(doomed):
+        if (guest := self._owner.guest) is not None and self._nodes.keys() & deletions:
+            for name in reversed(deletions):
                 if name in self._nodes:
                     await block_jobs.close_node(guest, self._nodes[name])
-            await self._load_tree()
-        for name in doomed:
+            await self._load_backing_file_tree()
+        for name in deletions:
             await self._check_unused(name)
-        for name in doomed:
-            await files.remove(self._pool, name)
+        for name in deletions:
+            await files.remove_pool_file(self._pool, name)
             del self._tree[name]
         for name in committed:
-            await files.remove(self._pool, name + MARKER_SUFFIX)
+            await files.remove_pool_file(self._pool, name + MARKER_SUFFIX)
 
     async def _check_unused(self, name: str) -> None:
         """Raise VmConflictError if a QEMU has the overlay open; the records may be stale."""
@@ -176,7 +176,7 @@ class Merger:
                 remedy="run `novacron pool check` to compare the records with the files",
             )
 
-    async def _merge(self, merge: Merge) -> None:
+    async def _merge_overlay_pair(self, merge: Merge) -> None:
         lower, upper = merge
         guest = self._owner.guest
         if guest is None or lower not in self._nodes:
@@ -232,13 +232,13 @@ class Merger:
         await prepare_chain(self._pool, merge.upper)
         await qemu_img.commit(upper, what=ACTION, progress=self._progress)
 
-        def replace_upper() -> None:
+        def rename_merged_over_overlay() -> None:
             # The merged file takes the overlay's name, so no record and no other overlay changes.
             sync(lower)
             os.rename(lower, upper)
             fsync_directory(upper.parent)
 
-        await trio.to_thread.run_sync(replace_upper)
+        await trio.to_thread.run_sync(rename_merged_over_overlay)
 
     async def _stream_offline(self, merge: Merge) -> None:
         """Copy a backing file's data into its overlay with qemu-img, and delete that file."""
@@ -250,7 +250,7 @@ class Merger:
             upper, reference, format=format, in_use=True, what=ACTION, progress=self._progress
         )
         await trio.to_thread.run_sync(sync, upper)
-        await files.remove(self._pool, merge.lower)
+        await files.remove_pool_file(self._pool, merge.lower)
 
     async def _stream_live(self, guest: RunningVm, merge: Merge) -> None:
         """Have the running QEMU copy a backing file into its overlay, and delete that file."""
@@ -262,7 +262,7 @@ class Merger:
         await block_jobs.flush(guest, self._nodes[merge.upper])
         await block_jobs.finalize(guest, self._nodes[merge.lower])
         await trio.to_thread.run_sync(sync, self._pool.path_of(merge.upper))
-        await files.remove(self._pool, merge.lower)
+        await files.remove_pool_file(self._pool, merge.lower)
 
     async def _commit_active(self, guest: RunningVm, merge: Merge) -> None:
         """Commit the active overlay, pausing the guest while the record switches files."""
@@ -304,13 +304,13 @@ class Merger:
     async def _record_commit(self, merge: Merge) -> None:
         """Point the record at the lower file, and mark the committed overlay for deletion."""
 
-        def mark() -> None:
+        def write_merged_marker() -> None:
             # Without a marker, as in a pool with no inode left, a crash only leaves an orphan.
             with contextlib.suppress(OSError):
                 self._pool.path_of(merge.upper + MARKER_SUFFIX).touch()
                 fsync_directory(self._pool.path_of(self._directory))
 
-        await trio.to_thread.run_sync(mark)
+        await trio.to_thread.run_sync(write_merged_marker)
         await self._owner.rename(merge.upper, merge.lower)
         self._committed.add(merge.upper)
 
@@ -319,13 +319,13 @@ class _NoSpaceError(VmCapacityError):
     """A merge was not started: filling the pool would pause its VMs."""
 
 
-async def prepare_chain(pool: Pool, name: str) -> list[chains.Link]:
+async def prepare_chain(pool: Pool, name: str) -> list[chains.ChainLink]:
     """Check and return a volume's backing chain, shortening long backing names where unlocked."""
 
-    def repair() -> list[chains.Link]:
+    def shorten_backing_names() -> list[chains.ChainLink]:
         links = chains.read_chain(pool, name)
         for link in chains.links_to_shorten(pool, links):
             qcow2.strip_backing_prefix(pool.path_of(link.name), chains.long_prefix(link.name))
         return links
 
-    return await trio.to_thread.run_sync(repair)
+    return await trio.to_thread.run_sync(shorten_backing_names)

@@ -27,7 +27,7 @@ _LOCK = struct.Struct("hhqqi4x")
 _QEMU_LOCK_BYTES = (100, 200)  # start and length of the range that QEMU locks in its open files
 
 
-class Header(Record):
+class Qcow2Header(Record):
     size_bytes: int
     backing: str  # as this file names it; empty if it has none
     backing_format: str
@@ -38,17 +38,17 @@ class Header(Record):
     features: int
 
     @property
-    def has_data_file(self) -> bool:
+    def has_external_data_file(self) -> bool:
         return bool(self.features & _DATA_FILE)
 
 
-def read_header(path: Path) -> Header:
+def read_header(path: Path) -> Qcow2Header:
     """Read a qcow2 file's header. Raises OSError, or VmInvalidError if it is corrupt."""
     with open(path, "rb") as file:
-        return _parse_header(file, path)
+        return _parse_qcow2_header(file, path)
 
 
-def _parse_header(file: BinaryIO, path: Path) -> Header:
+def _parse_qcow2_header(file: BinaryIO, path: Path) -> Qcow2Header:
     head = os.pread(file.fileno(), 4096, 0).ljust(4096, b"\0")
     magic, version, offset, length, bits, size, _, l1_entries, l1_offset, features = (
         _HEADER.unpack_from(head)
@@ -75,7 +75,7 @@ def _parse_header(file: BinaryIO, path: Path) -> Header:
             break
         at += -(-count // 8) * 8
     features = features if version >= 3 else 0
-    return Header(size, backing, format, offset, 1 << bits, l1_offset, l1_entries, features)
+    return Qcow2Header(size, backing, format, offset, 1 << bits, l1_offset, l1_entries, features)
 
 
 def strip_backing_prefix(path: Path, prefix: str) -> bool:
@@ -84,9 +84,9 @@ def strip_backing_prefix(path: Path, prefix: str) -> bool:
     Only the name's offset and length change: one write to the first sector, so it is crash-safe.
     """
     with open(path, "r+b") as file:
-        if _is_locked(file, fcntl.F_OFD_SETLK):
+        if _is_locked_by_qemu(file, fcntl.F_OFD_SETLK):
             return False
-        header = _parse_header(file, path)
+        header = _parse_qcow2_header(file, path)
         if header.backing.startswith(prefix):
             skipped = len(os.fsencode(prefix))
             length = len(os.fsencode(header.backing)) - skipped
@@ -100,12 +100,12 @@ def is_in_use(path: Path) -> bool:
     """Return whether a QEMU process, on any host that shares locks, has the file open."""
     try:
         with open(path, "rb") as file:
-            return _is_locked(file, fcntl.F_OFD_GETLK)
+            return _is_locked_by_qemu(file, fcntl.F_OFD_GETLK)
     except FileNotFoundError:
         return False
 
 
-def _is_locked(file: BinaryIO, command: int) -> bool:
+def _is_locked_by_qemu(file: BinaryIO, command: int) -> bool:
     request = _LOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, *_QEMU_LOCK_BYTES, 0)
     try:
         found = fcntl.fcntl(file, command, request)
@@ -121,34 +121,40 @@ def growth_bytes(source: Path, target: Path, *, overwrite: bool) -> int:
     With *overwrite*, clusters that it already has are copied too, as in a commit.
     """
     with open(source, "rb") as source_file, open(target, "rb") as target_file:
-        ours, theirs = _parse_header(source_file, source), _parse_header(target_file, target)
+        ours, theirs = (
+            _parse_qcow2_header(source_file, source),
+            _parse_qcow2_header(target_file, target),
+        )
         cluster = ours.cluster_bytes
         if cluster != theirs.cluster_bytes or (ours.features | theirs.features) & _EXTENDED_L2:
             return os.fstat(source_file.fileno()).st_size
-        target_tables = _read_table(target_file, theirs.l1_offset, theirs.l1_entries)
+        target_tables = _read_qcow2_table(target_file, theirs.l1_offset, theirs.l1_entries)
         clusters = 0
-        for index, entry in enumerate(_read_table(source_file, ours.l1_offset, ours.l1_entries)):
+        for index, entry in enumerate(
+            _read_qcow2_table(source_file, ours.l1_offset, ours.l1_entries)
+        ):
             if not (offset := entry & _OFFSET_MASK):
                 continue
             other = target_tables[index] & _OFFSET_MASK if index < len(target_tables) else 0
             clusters += not other
-            new = _read_table(source_file, offset, cluster // 8)
-            old = _read_table(target_file, other, cluster // 8) if other else (0,) * len(new)
+            new = _read_qcow2_table(source_file, offset, cluster // 8)
+            old = _read_qcow2_table(target_file, other, cluster // 8) if other else (0,) * len(new)
             clusters += sum(
-                _has_data(one) and not (_is_writable(there) if overwrite else there)
+                _cluster_has_data(one)
+                and not (_is_cluster_writable_in_place(there) if overwrite else there)
                 for one, there in zip(new, old, strict=True)
             )
         return clusters * cluster
 
 
-def _read_table(file: BinaryIO, offset: int, entries: int) -> tuple[int, ...]:
+def _read_qcow2_table(file: BinaryIO, offset: int, entries: int) -> tuple[int, ...]:
     data = os.pread(file.fileno(), entries * 8, offset & _OFFSET_MASK).ljust(entries * 8, b"\0")
     return struct.unpack(f">{entries}Q", data)
 
 
-def _has_data(entry: int) -> bool:
+def _cluster_has_data(entry: int) -> bool:
     return bool(entry & _COMPRESSED or (entry & _OFFSET_MASK and not entry & _ZERO))
 
 
-def _is_writable(entry: int) -> bool:
+def _is_cluster_writable_in_place(entry: int) -> bool:
     return bool(entry & _OFFSET_MASK and not entry & _COMPRESSED)

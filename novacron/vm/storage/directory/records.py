@@ -12,41 +12,43 @@ from novacron.vm.storage.pools import Pool
 SUFFIX = ".json"
 
 
-def read(pool: Pool, vm_id: str) -> dict[str, bytes]:
+def read_vm_records(pool: Pool, vm_id: str) -> dict[str, bytes]:
     found = {}
-    for path in _record_files(pool, vm_id):
+    for path in _list_vm_record_files(pool, vm_id):
         with contextlib.suppress(FileNotFoundError):
             found[unquote(path.stem)] = path.read_bytes()
     return found
 
 
-def write(pool: Pool, vm_id: str, node: str, content: bytes) -> None:
-    directory = _directory(pool, vm_id)
-    for place in (directory.parent, directory):
-        if not place.is_dir():
-            place.mkdir(0o700, exist_ok=True)
-            fsync_directory(place.parent)
+def write_vm_record(pool: Pool, vm_id: str, node: str, content: bytes) -> None:
+    directory = _vm_records_directory(pool, vm_id)
+    for path in (directory.parent, directory):
+        if not path.is_dir():
+            path.mkdir(0o700, exist_ok=True)
+            fsync_directory(path.parent)
     write_durably(directory / f"{_escape_id(node)}{SUFFIX}", content)
 
 
-def delete(pool: Pool, vm_id: str, node: str | None) -> None:
-    for path in _record_files(pool, vm_id):
+def delete_vm_records(pool: Pool, vm_id: str, node: str | None) -> None:
+    for path in _list_vm_record_files(pool, vm_id):
         if node in (None, unquote(path.stem)):
             remove_durably(path)
     if node is None:
         with contextlib.suppress(OSError):  # Already removed, or a node is writing.
-            _directory(pool, vm_id).rmdir()
+            _vm_records_directory(pool, vm_id).rmdir()
 
 
-def _record_files(pool: Pool, vm_id: str) -> list[Path]:
+def _list_vm_record_files(pool: Pool, vm_id: str) -> list[Path]:
     # Not glob, which treats an unreadable directory as empty.
     try:
-        return [path for path in _directory(pool, vm_id).iterdir() if path.suffix == SUFFIX]
+        return [
+            path for path in _vm_records_directory(pool, vm_id).iterdir() if path.suffix == SUFFIX
+        ]
     except FileNotFoundError:
         return []
 
 
-def _directory(pool: Pool, vm_id: str) -> Path:
+def _vm_records_directory(pool: Pool, vm_id: str) -> Path:
     return pool.path_of(f"records/{_escape_id(vm_id)}")
 
 

@@ -20,13 +20,13 @@ from novacron.vm.storage.images.incoming import (
     SPACE_CHECK_INTERVAL_BYTES,
     Progress,
     Received,
-    Writer,
+    SparseFileWriter,
     writing,
 )
 from novacron.vm.storage.pools import Pool, Pools
 
 if TYPE_CHECKING:
-    from novacron.http.client import Connection
+    from novacron.http.client import HttpConnection
 
 IDLE_TIMEOUT_SECONDS = 30.0
 MAX_STALLED_ATTEMPTS = 5  # consecutive connections that may fail without delivering new data
@@ -52,36 +52,38 @@ def parse(text: str) -> Url:
     )
 
 
-def follow_redirect(here: Url, location: str, *, verified: bool) -> Url:
+def follow_redirect(current_url: Url, location: str, *, verified: bool) -> Url:
     """Return the target of a redirect. Credentials are passed on only to the same server.
 
     Raises VmInvalidError: it is not HTTP(S), or leaves https without a SHA-256 to verify.
     """
-    base = f"{here.scheme}://{here.authority}{_target(here)}"
+    base = f"{current_url.scheme}://{current_url.authority}{_url_path_and_query(current_url)}"
     # Servers send spaces and UTF-8 unescaped, which the client decodes as ISO-8859-1.
     location = re.sub(r"[ \x80-\xff]", lambda found: f"%{ord(found[0]):02X}", location.strip())
     try:
-        there = parse(urllib.parse.urljoin(base, location))
+        target_url = parse(urllib.parse.urljoin(base, location))
     except (VmInvalidError, ValueError):
         why = "the server redirects to a URL that is neither http nor https"
-        raise _error(here, why, "use the image's direct URL") from None
-    if here.scheme == "https" and there.scheme == "http" and not verified:
-        why = f"the server redirects from https to {there.display}, which is open to tampering"
-        raise _error(here, why, "also pass the image's SHA-256, or use another server")
-    if not there.userinfo and _same_server(here, there):
-        return there._replace(userinfo=here.userinfo)
-    return there
+        raise _download_error(current_url, why, "use the image's direct URL") from None
+    if current_url.scheme == "https" and target_url.scheme == "http" and not verified:
+        why = f"the server redirects from https to {target_url.display}, which is open to tampering"
+        raise _download_error(
+            current_url, why, "also pass the image's SHA-256, or use another server"
+        )
+    if not target_url.userinfo and _is_same_server(current_url, target_url):
+        return target_url._replace(userinfo=current_url.userinfo)
+    return target_url
 
 
-def _target(url: Url) -> str:
+def _url_path_and_query(url: Url) -> str:
     return urls.escape((url.path or "/") + (url.query and f"?{url.query}"))
 
 
-def _same_server(a: Url, b: Url) -> bool:
+def _is_same_server(a: Url, b: Url) -> bool:
     return (a.scheme, a.authority) == (b.scheme, b.authority)
 
 
-def _error(url: Url, why: str, remedy: str) -> VmInvalidError:
+def _download_error(url: Url, why: str, remedy: str) -> VmInvalidError:
     return VmInvalidError(f"cannot download {url.display}", why=why, remedy=remedy)
 
 
@@ -93,14 +95,14 @@ class _RetryableError(Exception):
         self.remedy = remedy or "try again later, or download the file elsewhere and import it"
 
 
-class _Transfer:
+class _HttpDownload:
     """One download, resumed over as many connections as needed."""
 
-    def __init__(self, url: Url, verified: bool, writer: Writer) -> None:
+    def __init__(self, url: Url, verified: bool, writer: SparseFileWriter) -> None:
         self._start = self._current = url
         self._verified = verified
         self._writer = writer
-        self._connection: Connection | None = None
+        self._connection: HttpConnection | None = None
         self._proxy: proxies.Proxy | None = None
         self._validator = ""
         self.size = 0  # total bytes; 0 if the server does not report them
@@ -110,58 +112,68 @@ class _Transfer:
         self._current = self._start
         for _ in range(MAX_REDIRECTS + 1):
             await self.aclose()
-            status, headers = await self._request(self._current)
+            status, headers = await self._send_get_request(self._current)
             if status not in (301, 302, 303, 307, 308):
-                return await self._accept_response(status, headers)
+                return await self._handle_response_headers(status, headers)
             location = headers.get("location", "")
             self._current = follow_redirect(self._current, location, verified=self._verified)
-        raise _error(self._start, f"more than {MAX_REDIRECTS} redirects", "use another URL")
+        raise _download_error(
+            self._start, f"more than {MAX_REDIRECTS} redirects", "use another URL"
+        )
 
-    async def _request(self, here: Url) -> tuple[int, dict[str, str]]:
+    async def _send_get_request(self, current_url: Url) -> tuple[int, dict[str, str]]:
         client = await trio.to_thread.run_sync(import_module, "novacron.http.client")
         headers = {"Accept": "*/*", "User-Agent": "NovaCron"}
-        if here.userinfo:
-            headers["Authorization"] = urls.basic_authorization(here.userinfo)
+        if current_url.userinfo:
+            headers["Authorization"] = urls.basic_authorization(current_url.userinfo)
         if self._writer.size:
             headers["Range"] = f"bytes={self._writer.size}-"
             if self._validator:
                 headers["If-Range"] = self._validator
-        port = here.port or urls.DEFAULT_PORTS[here.scheme]
+        port = current_url.port or urls.DEFAULT_PORTS[current_url.scheme]
         try:
             # Selected again after each redirect, which may lead into or out of no_proxy.
-            self._proxy = proxies.select_for_download(here.scheme, here.host, port)
+            self._proxy = proxies.select_for_download(current_url.scheme, current_url.host, port)
             if self._proxy is not None:
                 # Only the proxy knows a name's address, but a literal one can be refused here.
                 with contextlib.suppress(ValueError):
-                    self._refuse_link_local(here.host)
-            self._connection = client.Connection(here, self._proxy, IDLE_TIMEOUT_SECONDS)
-            await self._connection.open(check_peer=self._refuse_link_local)
-            return await self._connection.request("GET", _target(here), headers)
+                    self._reject_link_local_address(current_url.host)
+            self._connection = client.HttpConnection(current_url, self._proxy, IDLE_TIMEOUT_SECONDS)
+            await self._connection.open(check_peer=self._reject_link_local_address)
+            return await self._connection.request("GET", _url_path_and_query(current_url), headers)
         except proxies.ProxyError as exc:
             if exc.permanent:
-                raise _error(self._start, str(exc), exc.remedy) from exc
+                raise _download_error(self._start, str(exc), exc.remedy) from exc
             raise _RetryableError(str(exc), exc.remedy) from exc
         except ssl.SSLCertVerificationError as exc:
             remedy = "install the server's CA certificate on this host, or use another server"
             if outbound.is_validity_error(exc):
                 remedy = "check the node's clock (timedatectl); if it is right, use another server"
-            raise _error(self._start, self._describe_error(exc), remedy) from exc
+            raise _download_error(
+                self._start, self._describe_connection_error(exc), remedy
+            ) from exc
         except OSError as exc:
-            why = self._describe_error(exc)
-            if not self._proxy and (note := proxies.bypass_note(here.scheme, here.host, port=port)):
+            why = self._describe_connection_error(exc)
+            if not self._proxy and (
+                note := proxies.bypass_note(current_url.scheme, current_url.host, port=port)
+            ):
                 why += f"; {note}"
             raise _RetryableError(why) from exc
 
-    def _describe_error(self, exc: BaseException) -> str:
+    def _describe_connection_error(self, exc: BaseException) -> str:
         why = outbound.describe_error(exc, self._current.host, IDLE_TIMEOUT_SECONDS)
-        if not _same_server(self._current, self._start):
+        if not _is_same_server(self._current, self._start):
             why = f"after a redirect to {self._current.authority}: {why}"
         return f"{why} (through {self._proxy})" if self._proxy else why
 
-    async def _accept_response(self, status: int, headers: dict[str, str]) -> None:
-        here, offset = self._current, self._writer.size
-        party = "the server" if _same_server(here, self._start) else f"the server {here.authority}"
-        if self._proxy is not None and here.scheme == "http":
+    async def _handle_response_headers(self, status: int, headers: dict[str, str]) -> None:
+        current_url, offset = self._current, self._writer.size
+        party = (
+            "the server"
+            if _is_same_server(current_url, self._start)
+            else f"the server {current_url.authority}"
+        )
+        if self._proxy is not None and current_url.scheme == "http":
             # Without a tunnel, proxy and server responses look alike.
             party = f"{self._proxy} or {party}"
         why = f"{party} returned {outbound.status_text(status)}"
@@ -182,9 +194,9 @@ class _Transfer:
             raise _RetryableError(f"the server has no more than {offset} bytes")
         elif status in (401, 403, 407):
             remedy = "add credentials to the URL (https://USER:PASSWORD@HOST/…), or use another URL"
-            raise _error(self._start, why, remedy)
+            raise _download_error(self._start, why, remedy)
         else:
-            raise _error(self._start, why, "correct the URL")
+            raise _download_error(self._start, why, "correct the URL")
 
     async def copy_chunk(self) -> bool:
         """Write the next chunk of the download; return False at the end."""
@@ -201,7 +213,7 @@ class _Transfer:
         if writer.size < self.size and isinstance(failure, outbound.ProtocolError | None):
             raise _RetryableError(f"the connection closed after {writer.size} of {self.size} bytes")
         if failure:
-            raise _RetryableError(self._describe_error(failure)) from failure
+            raise _RetryableError(self._describe_connection_error(failure)) from failure
         return False
 
     async def aclose(self) -> None:
@@ -209,13 +221,13 @@ class _Transfer:
         if self._connection is not None:
             await self._connection.aclose()
 
-    def _refuse_link_local(self, address: str) -> None:
-        if is_link_local(address):
+    def _reject_link_local_address(self, address: str) -> None:
+        if is_link_local_address(address):
             why = "the address is link-local, where cloud metadata services expose secrets"
-            raise _error(self._current, why, "use another address of the server")
+            raise _download_error(self._current, why, "use another address of the server")
 
 
-def is_link_local(address: str) -> bool:
+def is_link_local_address(address: str) -> bool:
     found = ipaddress.ip_address(address.partition("%")[0])
     if isinstance(found, ipaddress.IPv6Address) and found.ipv4_mapped:
         found = found.ipv4_mapped
@@ -244,7 +256,7 @@ async def download(
     await pools.require_space(pool, 0, name)
     async with (
         writing(pool, name) as writer,
-        contextlib.aclosing(_Transfer(address, verified, writer)) as transfer,
+        contextlib.aclosing(_HttpDownload(address, verified, writer)) as transfer,
     ):
         furthest = stalled = 0
         for _ in range(MAX_ATTEMPTS):
@@ -264,9 +276,11 @@ async def download(
                 stalled = 0 if writer.size > furthest else stalled + 1
                 furthest = max(furthest, writer.size)
                 if stalled >= (MAX_STALLED_ATTEMPTS if furthest or transfer.size else 2):
-                    broken = exc
+                    last_error = exc
                     break
             await trio.sleep(RETRY_DELAY_SECONDS * 2**stalled)
         else:
-            broken = _RetryableError(f"the connection failed {MAX_ATTEMPTS} times")
-        raise VmUnavailableError(f"cannot download {source}", why=str(broken), remedy=broken.remedy)
+            last_error = _RetryableError(f"the connection failed {MAX_ATTEMPTS} times")
+        raise VmUnavailableError(
+            f"cannot download {source}", why=str(last_error), remedy=last_error.remedy
+        )

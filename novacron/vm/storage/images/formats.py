@@ -65,37 +65,41 @@ class ImageFormat(Record):
     size_bytes: int  # of the disk in the image
 
 
-def detect_format(file: BinaryIO, size: int, name: str, wanted: Kind | None = None) -> ImageFormat:
+def detect_format(
+    file: BinaryIO, size: int, name: str, expected_kind: Kind | None = None
+) -> ImageFormat:
     """Detect the format of an image *file* of *size* bytes; *name* appears in errors.
 
     With *expected_kind* ``boot`` (kernel or initrd), any content is accepted. With ``disk``, a raw
     file needs no known signature, as some systems have none. Raises VmInvalidError.
     """
     if size == 0:
-        raise _import_error(name, "the file is empty", "check the source, then copy the file again")
+        raise _image_import_error(
+            name, "the file is empty", "check the source, then copy the file again"
+        )
     file.seek(0)
     head = file.read(HEAD_BYTES)
-    if wanted == "boot":
-        _reject_html(head, name)
+    if expected_kind == "boot":
+        _reject_html_page(head, name)
         return ImageFormat("boot", "raw", size)
     if head.startswith(b"QFI\xfb"):
         found = ImageFormat("disk", "qcow2", _qcow2_size(head, size, name))
     elif head[ISO_DESCRIPTOR_OFFSET + 1 :][:5] == b"CD001":
-        _check_iso(head, size, name)
+        _reject_truncated_iso(head, size, name)
         found = ImageFormat("iso", "raw", size)
     else:
-        _reject_unsupported(file, head, size, name)
-        _check_raw(file, head, size, name, force=wanted == "disk")
+        _reject_unsupported_image_format(file, head, size, name)
+        _check_raw(file, head, size, name, force=expected_kind == "disk")
         found = ImageFormat("disk", "raw", -(-size // SECTOR_BYTES) * SECTOR_BYTES)
-    if wanted not in (None, found.kind):
+    if expected_kind not in (None, found.kind):
         titles = {"iso": "an ISO image", "disk": "a disk image"}
-        raise _import_error(
+        raise _image_import_error(
             name,
-            f"the file is {titles[found.kind]}, not {titles[str(wanted)]}",
+            f"the file is {titles[found.kind]}, not {titles[str(expected_kind)]}",
             f"import it as {found.kind}",
         )
     if found.size_bytes > MAX_DISK_BYTES:
-        raise _import_error(
+        raise _image_import_error(
             name,
             f"the virtual size of {found.size_bytes} bytes exceeds the limit of {MAX_DISK_BYTES}",
             "check the source of the file",
@@ -103,45 +107,51 @@ def detect_format(file: BinaryIO, size: int, name: str, wanted: Kind | None = No
     return found
 
 
-def _import_error(name: str, why: str, remedy: str) -> VmInvalidError:
+def _image_import_error(name: str, why: str, remedy: str) -> VmInvalidError:
     return VmInvalidError(f"cannot import {name}", why=why, remedy=remedy)
 
 
-def truncated_error(name: str, why: str) -> VmInvalidError:
+def truncated_image_error(name: str, why: str) -> VmInvalidError:
     remedy = "copy or download the file again, and verify its SHA-256"
-    return _import_error(name, f"the file is truncated: {why}", remedy)
+    return _image_import_error(name, f"the file is truncated: {why}", remedy)
 
 
 def _qcow2_size(head: bytes, size: int, name: str) -> int:
     """Validate an imported qcow2 file's header and return its virtual disk size."""
     if len(head) < 72:
-        raise truncated_error(name, f"only {size} bytes")
+        raise truncated_image_error(name, f"only {size} bytes")
     fields = struct.unpack(">4xIQIIQIIQQIIQ", head[:72])
     version, backing, backing_length, cluster_bits, virtual, encryption = fields[:6]
     l1_offset, refcounts_offset = fields[7:9]
-    again = f"qemu-img convert -O qcow2 {name} standalone.qcow2"
+    convert_command = f"qemu-img convert -O qcow2 {name} standalone.qcow2"
     if version not in (2, 3):
-        raise _import_error(name, f"unsupported qcow version {version}", f"convert it: {again}")
+        raise _image_import_error(
+            name, f"unsupported qcow version {version}", f"convert it: {convert_command}"
+        )
     if backing:
-        below = head[backing : backing + min(backing_length, 1023)].decode(errors="replace")
-        raise _import_error(
+        backing_name = head[backing : backing + min(backing_length, 1023)].decode(errors="replace")
+        raise _image_import_error(
             name,
-            f"the image is an overlay of the backing file {below}",
-            f"flatten it on the host that has both files: {again}",
+            f"the image is an overlay of the backing file {backing_name}",
+            f"flatten it on the host that has both files: {convert_command}",
         )
     if encryption:
-        raise _import_error(name, "the image is encrypted", "decrypt the image first")
+        raise _image_import_error(name, "the image is encrypted", "decrypt the image first")
     features = _incompatible_features(head)
     if features & DATA_FILE_FLAG:
-        raise _import_error(name, "the image uses an external data file", f"convert it: {again}")
+        raise _image_import_error(
+            name, "the image uses an external data file", f"convert it: {convert_command}"
+        )
     if features & 2:
-        raise _import_error(
+        raise _image_import_error(
             name, "the image is marked corrupt", "copy it again, or run `qemu-img check -r all`"
         )
     if not 9 <= cluster_bits <= 21 or features >> 5:
-        raise _import_error(name, "unsupported qcow2 features", f"convert it: {again}")
+        raise _image_import_error(
+            name, "unsupported qcow2 features", f"convert it: {convert_command}"
+        )
     if max(l1_offset, refcounts_offset) >= size:
-        raise truncated_error(name, "the qcow2 tables start beyond the end of the file")
+        raise truncated_image_error(name, "the qcow2 tables start beyond the end of the file")
     return int(virtual)
 
 
@@ -157,23 +167,25 @@ def has_data_file(path: Path) -> bool:
         return bool(_incompatible_features(file.read(80)) & DATA_FILE_FLAG)
 
 
-def _check_iso(head: bytes, size: int, name: str) -> None:
+def _reject_truncated_iso(head: bytes, size: int, name: str) -> None:
     blocks = int.from_bytes(head[ISO_DESCRIPTOR_OFFSET + 80 : ISO_DESCRIPTOR_OFFSET + 84], "little")
     whole = blocks * 2048
     if whole - ISO_PADDING_BYTES > size:
-        raise truncated_error(name, f"only {size} of {whole} bytes")
+        raise truncated_image_error(name, f"only {size} of {whole} bytes")
 
 
-def _reject_html(head: bytes, name: str) -> None:
+def _reject_html_page(head: bytes, name: str) -> None:
     start = head[:1024].removeprefix(b"\xef\xbb\xbf").lstrip().lower()
     if start.startswith((b"<!doctype html", b"<html", b"<head", b"<?xml")):
-        raise _import_error(name, "the file is an HTML page", "use the direct link to the image")
+        raise _image_import_error(
+            name, "the file is an HTML page", "use the direct link to the image"
+        )
 
 
-def _reject_unsupported(file: BinaryIO, head: bytes, size: int, name: str) -> None:
-    _reject_html(head, name)
-    if head[:19] == b"version https://git" or _is_text(head):
-        raise _import_error(
+def _reject_unsupported_image_format(file: BinaryIO, head: bytes, size: int, name: str) -> None:
+    _reject_html_page(head, name)
+    if head[:19] == b"version https://git" or _looks_like_text_file(head):
+        raise _image_import_error(
             name,
             "the file is text, not an image",
             "import the image itself"
@@ -181,7 +193,7 @@ def _reject_unsupported(file: BinaryIO, head: bytes, size: int, name: str) -> No
         )
     for magic, title, command in COMPRESSION_FORMATS:
         if head.startswith(magic):
-            raise _import_error(
+            raise _image_import_error(
                 name,
                 f"the file is compressed ({title})",
                 f"extract it and import the result: {command} {name}",
@@ -190,42 +202,42 @@ def _reject_unsupported(file: BinaryIO, head: bytes, size: int, name: str) -> No
         # The first member, after any extended headers.
         names = (head[at : at + 100].split(b"\0")[0] for at in range(0, 4096, 512))
         if any(member.endswith(b".ovf") for member in names):
-            raise _import_error(
+            raise _image_import_error(
                 name,
                 "the file is an OVA appliance",
                 f"extract it and convert its disk: tar xf {name}; "
                 "qemu-img convert -O qcow2 DISK.vmdk disk.qcow2",
             )
-        raise _import_error(
+        raise _image_import_error(
             name, "the file is a tar archive", f"extract it and import the result: tar xf {name}"
         )
     for offset, magic, title, format in FOREIGN_DISKS:
         if head[offset : offset + len(magic)] == magic:
-            raise _needs_conversion_error(name, title, format)
+            raise _image_needs_conversion_error(name, title, format)
     if size > SECTOR_BYTES:
         file.seek(size - SECTOR_BYTES)
         end = file.read(8)
         if end == b"conectix":
-            raise _needs_conversion_error(name, "a Hyper-V disk (VHD)", "vpc")
+            raise _image_needs_conversion_error(name, "a Hyper-V disk (VHD)", "vpc")
         if end[:4] == b"koly":
-            raise _needs_conversion_error(name, "an Apple disk image (DMG)", "dmg")
+            raise _image_needs_conversion_error(name, "an Apple disk image (DMG)", "dmg")
     if head[0x202:0x206] == b"HdrS" or head[:6] in (b"070701", b"070702") or head[:4] == b"\x7fELF":
-        raise _import_error(
+        raise _image_import_error(
             name,
             "the file is a Linux kernel or initrd, not a disk",
             "create a VM with --kernel FILE and --initrd FILE",
         )
 
 
-def _needs_conversion_error(name: str, title: str, format: str) -> VmInvalidError:
-    return _import_error(
+def _image_needs_conversion_error(name: str, title: str, format: str) -> VmInvalidError:
+    return _image_import_error(
         name,
         f"the file is {title}",
         f"convert it: qemu-img convert -f {format} -O qcow2 {name} disk.qcow2",
     )
 
 
-def _is_text(head: bytes) -> bool:
+def _looks_like_text_file(head: bytes) -> bool:
     start = head[:4096]
     if start[:2] in (b"\xff\xfe", b"\xfe\xff"):
         return True
@@ -251,24 +263,26 @@ def _check_raw(file: BinaryIO, head: bytes, size: int, name: str, *, force: bool
             recognized = True
             # A GPT's protective partition is often larger than the disk.
             if kind != 0xEE and (start + sectors) * SECTOR_BYTES > size:
-                raise truncated_error(name, f"partition {index + 1} extends beyond the end")
+                raise truncated_image_error(name, f"partition {index + 1} extends beyond the end")
     for sector in (SECTOR_BYTES, 4096):
         if head[sector : sector + 8] == b"EFI PART":
             recognized = True
             last = (int.from_bytes(head[sector + 32 : sector + 40], "little") + 1) * sector
             if last > size:
-                raise truncated_error(name, f"the partition table needs {last} bytes, found {size}")
+                raise truncated_image_error(
+                    name, f"the partition table needs {last} bytes, found {size}"
+                )
     for offset, magic, title in FILE_SYSTEMS:
         if head[offset : offset + len(magic)] != magic:
             file.seek(offset)
             if offset < HEAD_BYTES or file.read(len(magic)) != magic:
                 continue
         recognized = True
-        if title in ("ext4", "XFS") and (whole := _file_system_size(head, title)) > size:
-            raise truncated_error(name, f"the file system needs {whole} bytes, found {size}")
+        if title in ("ext4", "XFS") and (whole := _read_superblock_fs_size(head, title)) > size:
+            raise truncated_image_error(name, f"the file system needs {whole} bytes, found {size}")
         break
     if not recognized and not force:
-        raise _import_error(
+        raise _image_import_error(
             name,
             "no partition table or file system found",
             "check the source of the file, or import it anyway with --kind disk",
@@ -278,7 +292,7 @@ def _check_raw(file: BinaryIO, head: bytes, size: int, name: str, *, force: bool
 SUPERBLOCK_END_BYTES = 2048
 
 
-def _file_system_size(head: bytes, title: str) -> int:
+def _read_superblock_fs_size(head: bytes, title: str) -> int:
     if len(head) < SUPERBLOCK_END_BYTES:
         return SUPERBLOCK_END_BYTES
     if title == "XFS":

@@ -36,7 +36,7 @@ class Received(Record):
     size_bytes: int
 
 
-class Writer:
+class SparseFileWriter:
     """Writes and hashes a new sparse file. Methods block and are not thread-safe."""
 
     def __init__(self, path: Path) -> None:
@@ -84,16 +84,16 @@ class Writer:
 
 
 @contextlib.asynccontextmanager
-async def writing(pool: Pool, what: str) -> AsyncIterator[Writer]:
+async def writing(pool: Pool, what: str) -> AsyncIterator[SparseFileWriter]:
     """Yield a writer for a new file in *pool*, deleted on error. Raises VmCapacityError if full."""
-    writer = Writer(pool.new_temp_path())
+    writer = SparseFileWriter(pool.new_temp_path())
     try:
         await trio.to_thread.run_sync(writer.open)
         yield writer
         await trio.to_thread.run_sync(writer.close)
     except BaseException as exc:
         with trio.CancelScope(shield=True):
-            await trio.to_thread.run_sync(_discard, writer)
+            await trio.to_thread.run_sync(_close_and_delete_partial_file, writer)
         if isinstance(exc, OSError):
             raise VmCapacityError(
                 f"cannot store {what} in pool {pool.name}",
@@ -103,7 +103,7 @@ async def writing(pool: Pool, what: str) -> AsyncIterator[Writer]:
         raise
 
 
-def _discard(writer: Writer) -> None:
+def _close_and_delete_partial_file(writer: SparseFileWriter) -> None:
     writer.close()
     with contextlib.suppress(OSError):
         os.unlink(writer.path)
@@ -127,21 +127,21 @@ async def receive(
     """
     await pools.require_space(pool, size, name)
     async with _closing(chunks), writing(pool, name) as writer:
-        waiting = bytearray()
+        pending = bytearray()
         checked_at = 0
         async for chunk in chunks:
-            waiting += chunk
-            if len(waiting) >= BATCH_BYTES:
-                await trio.to_thread.run_sync(writer.write, waiting)
-                waiting = bytearray()
+            pending += chunk
+            if len(pending) >= BATCH_BYTES:
+                await trio.to_thread.run_sync(writer.write, pending)
+                pending = bytearray()
                 if progress is not None:
                     progress(writer.size, size)
-            if size and writer.size + len(waiting) > size:
+            if size and writer.size + len(pending) > size:
                 break
             if writer.size - checked_at >= SPACE_CHECK_INTERVAL_BYTES:
                 checked_at = writer.size
                 await pools.require_space(pool, 0, name)
-        await trio.to_thread.run_sync(writer.write, waiting)
+        await trio.to_thread.run_sync(writer.write, pending)
         if size and writer.size != size:
             count = f"only {writer.size}" if writer.size < size else "more"
             raise VmInvalidError(

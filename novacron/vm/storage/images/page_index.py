@@ -26,9 +26,9 @@ def exists(pool: Pool, image: Image) -> bool:
         return False
 
 
-async def remove(pool: Pool, image: Image) -> None:
-    place = pool.path_of(index_file(image.id))
-    await trio.to_thread.run_sync(lambda: place.unlink(missing_ok=True))
+async def remove_page_index(pool: Pool, image: Image) -> None:
+    path = pool.path_of(index_file(image.id))
+    await trio.to_thread.run_sync(lambda: path.unlink(missing_ok=True))
 
 
 async def build(pool: Pool, image: Image) -> None:
@@ -36,19 +36,21 @@ async def build(pool: Pool, image: Image) -> None:
     what = f"index image {image.name}"
     path = pool.path_of(image_file(image))
     ranges = await qemu_img.data_extents(path, image.format, what=what)
-    place = pool.new_temp_path()
+    temp_path = pool.new_temp_path()
     options = ["--read-only", f"--format={image.format}", f"--export-name={EXPORT}"]
     try:
         async with (
             nbd.serve_file(str(path), options, what, NICE) as server,
-            await trio.open_file(place, "xb") as file,
+            await trio.open_file(temp_path, "xb") as file,
         ):
             await guest_memory.index_image(server, ranges, file.fileno())
-        await trio.to_thread.run_sync(_publish, pool, place, index_file(image.id))
+        await trio.to_thread.run_sync(
+            _install_page_index_file, pool, temp_path, index_file(image.id)
+        )
     finally:
-        place.unlink(missing_ok=True)
+        temp_path.unlink(missing_ok=True)
 
 
-def _publish(pool: Pool, place: Path, file: str) -> None:
+def _install_page_index_file(pool: Pool, temp_path: Path, file: str) -> None:
     # Another node that mounts the pool may have built the index too.
-    publish(pool, place, file, written=False, replace=True)
+    publish(pool, temp_path, file, written=False, replace=True)

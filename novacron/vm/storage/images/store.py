@@ -33,11 +33,11 @@ async def inspect(path: Path, *, name: str = "", kind: Kind | None = None) -> Im
     """
     name = name or path.name
 
-    def detect() -> ImageFormat:
+    def detect_image_format() -> ImageFormat:
         with open(path, "rb") as file:
             return detect_format(file, os.fstat(file.fileno()).st_size, name, kind)
 
-    found = await trio.to_thread.run_sync(detect)
+    found = await trio.to_thread.run_sync(detect_image_format)
     if found.format == "qcow2":
         problem = await qemu_img.find_corruption(path, what=f"import {name}")
         problem = problem or await find_truncation(path, what=f"import {name}")
@@ -70,10 +70,10 @@ async def accept(
     """
     pool = pools.get(received.pool)
     try:
-        if sha256 and received.sha256 != (wanted := read_sha256(sha256)):
+        if sha256 and received.sha256 != (expected := read_sha256(sha256)):
             raise VmInvalidError(
                 f"cannot import {received.name}",
-                why=f"SHA-256 mismatch: got {received.sha256}, expected {wanted}",
+                why=f"SHA-256 mismatch: got {received.sha256}, expected {expected}",
                 remedy="download the file again; if it still differs, verify the expected checksum",
             )
         found = await inspect(received.path, name=received.name, kind=kind)
@@ -116,12 +116,12 @@ def discard(received: Received) -> None:
 async def remove(pool: Pool, id: str) -> None:
     """Remove the files of the image *id*, if there are any."""
 
-    def run() -> None:
+    def delete_image_files() -> None:
         for ending in (".qcow2", ".raw", ".iso", ".boot", INDEX_SUFFIX):
             (pool.images / (id + ending)).unlink(missing_ok=True)
         fsync_directory(pool.images)
 
-    await trio.to_thread.run_sync(run)
+    await trio.to_thread.run_sync(delete_image_files)
 
 
 def image_file(image: Image) -> str:

@@ -28,7 +28,7 @@ _EXTENDED_L2 = 1 << 4
 async def find_truncation(path: Path, *, what: str) -> str:
     """Describe how a qcow2 file is truncated, or return an empty string."""
     extents = await qemu_img.run(
-        "map", "--output=json", "-f", "qcow2", path, what=what, bounds=qemu_img.UNTRUSTED_LIMITS
+        "map", "--output=json", "-f", "qcow2", path, what=what, limits=qemu_img.UNTRUSTED_LIMITS
     )
     # A regex, because the JSON output for a very fragmented image is truncated.
     stored = re.findall(r'"length": (\d+),[^}]*"data": true[^}]*"offset": (\d+)', extents)
@@ -36,27 +36,29 @@ async def find_truncation(path: Path, *, what: str) -> str:
     lacking_bytes = end - (await trio.Path(path).stat()).st_size
     if lacking_bytes > 0:
         return f"{lacking_bytes} bytes are missing"
-    if await trio.to_thread.run_sync(_is_last_cluster_truncated, path):
+    if await trio.to_thread.run_sync(_is_last_qcow2_cluster_truncated, path):
         return "the last compressed cluster is incomplete"
     return ""
 
 
-def _is_last_cluster_truncated(path: Path) -> bool:
+def _is_last_qcow2_cluster_truncated(path: Path) -> bool:
     with open(path, "rb") as file:
 
-        def read(offset: int, length: int) -> bytes:
+        def read_zero_padded(offset: int, length: int) -> bytes:
             return os.pread(file.fileno(), length, offset).ljust(length, b"\0")
 
         version, cluster_bits, l1_entries, l1_offset, features = _HEADER.unpack(
-            read(0, _HEADER.size)
+            read_zero_padded(0, _HEADER.size)
         )
         features = features if version >= 3 else 0
         cluster_bytes, offset_bits = 1 << cluster_bits, 70 - cluster_bits
         entry_format = ">Q8x" if features & _EXTENDED_L2 else ">Q"
         offset = more_sectors = 0
-        for (l1_entry,) in struct.iter_unpack(">Q", read(l1_offset, 8 * l1_entries)):
+        for (l1_entry,) in struct.iter_unpack(">Q", read_zero_padded(l1_offset, 8 * l1_entries)):
             if table := l1_entry & _OFFSET_MASK:
-                for (entry,) in struct.iter_unpack(entry_format, read(table, cluster_bytes)):
+                for (entry,) in struct.iter_unpack(
+                    entry_format, read_zero_padded(table, cluster_bytes)
+                ):
                     if entry & _COMPRESSED and entry % (1 << offset_bits) > offset:
                         more_sectors, offset = divmod(entry % _COMPRESSED, 1 << offset_bits)
         if not offset:

@@ -10,7 +10,7 @@ import pytest
 
 from novacron.cluster.state.errors import StateFullError, StateInvalidError
 from novacron.cluster.state.gossip import core, wire
-from novacron.cluster.state.gossip.core import Members, Replica
+from novacron.cluster.state.gossip.core import GossipReplica, Members
 from tests.sampling import share
 
 
@@ -33,7 +33,7 @@ class World:
 
         def changed(owner, changes):
             copies[owner] = applied(copies[owner], changes)
-            version = self.replicas[id].versions().get(owner)
+            version = self.replicas[id].versions_by_owner().get(owner)
             if version is None:
                 return
             if owner == id:
@@ -42,7 +42,9 @@ class World:
             assert version > last.get(owner, core.ZERO_VERSION)
             last[owner] = version
 
-        self.replicas[id] = Replica(id, self.random.randrange(1, 1 << 40), self.random, changed)
+        self.replicas[id] = GossipReplica(
+            id, self.random.randrange(1, 1 << 40), self.random, changed
+        )
         self.replicas[id].set_members(Members(self.ids))
 
     def write(self, id, changes):
@@ -55,7 +57,7 @@ class World:
     def tick(self, id):
         replica = self.replicas[id]
         replica.collect_tombstones()
-        self.send(id, replica.choose_partners(), replica.digest_message())
+        self.send(id, replica.choose_partners(), replica.build_digest_message())
 
     def deliver(self, source, target, body, request):
         replica, message = self.replicas[target], wire.decode(body)
@@ -79,7 +81,11 @@ class World:
             self.flush(away)
 
     def tombstones(self, id):
-        return sum(row.value is None for owner in self.ids for row in self.replicas[id].rows(owner))
+        return sum(
+            row.value is None
+            for owner in self.ids
+            for row in self.replicas[id].rows_of_owner(owner)
+        )
 
 
 def applied(values, changes):
@@ -177,7 +183,7 @@ def test_a_damaged_message_is_refused_or_read_and_what_newer_releases_add_is_ign
         with pytest.raises(StateInvalidError):
             wire.decode(body[:place])
         for byte in b"\x00\x80\x90\xa0\xc0\xc3\xcf\xff":
-            replica = Replica("a", 1, Random(0), lambda owner, changes: None)
+            replica = GossipReplica("a", 1, Random(0), lambda owner, changes: None)
             replica.set_members(Members("ab"))
             with suppress(StateInvalidError):
                 damaged = wire.decode(body[:place] + bytes([byte]) + body[place + 1 :])

@@ -93,7 +93,7 @@ async def restore_first(nodes: list[StateNode], nursery: trio.Nursery) -> None:
     assert await value_of(new, "a") == b"1"
     await new.stop()
     assert await value_of(first, "a") == b"1"
-    await until(lambda: all(map(serves, nodes)) and first.service._own_engine() is not None)
+    await until(lambda: all(map(serves, nodes)) and first.service._local_state_engine() is not None)
     for node in nodes:
         keepers = node.service.voter_list.current
         assert keepers is not None

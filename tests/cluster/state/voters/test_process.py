@@ -19,7 +19,7 @@ from cryptography import x509
 
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.state.etcd.member import Member
-from novacron.cluster.state.status import cluster_status
+from novacron.cluster.state.status import build_cluster_status
 from novacron.cluster.state.voters import addresses, exec_child, maintenance
 from novacron.cluster.state.voters.exit_reason import describe_exit
 from tests.cluster.cluster import TrustNode
@@ -77,7 +77,7 @@ async def test_three_voters_refuse_other_nodes_and_follow_new_addresses(
 
         written = await first.service.store.put("a", b"1")
         with monkeypatch.context() as patch:
-            patch.setattr(addresses.PeerUrlUpdater, "check", skip_check)
+            patch.setattr(addresses.PeerUrlUpdater, "follow_address_changes", skip_check)
             await move_all(nodes)
         await until(lambda: any(node.service.voter.uses_proxy for node in nodes))
         await until(lambda: not any(node.service.voter.proxy for node in nodes))
@@ -135,13 +135,13 @@ async def test_the_status_says_why_etcd_cannot_start(tmp_path: Path) -> None:
             await second.start(nursery, first)
             await until(lambda: first.service.health_problem and second.service.voter_list.current)
             for node in (first, second):
-                why = (await cluster_status(node.service))["why"]
+                why = (await build_cluster_status(node.service))["why"]
                 assert "failing: exit status 1" in why
                 assert "address already in use" in why
         await until(
             lambda: first.service.active_file is None and not first.service.status_report().failure
         )
-        assert "failing" not in (await cluster_status(first.service))["why"]
+        assert "failing" not in (await build_cluster_status(first.service))["why"]
         await second.stop()
 
 

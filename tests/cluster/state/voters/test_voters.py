@@ -49,7 +49,7 @@ class Cluster:
     def step(self) -> bool:
         """Whether there was something to do."""
         seats = self.seats_now()
-        up = [seat.node for seat in seats if not seat.learner and seat.up]
+        up = [seat.node for seat in seats if not seat.learner and seat.is_up]
         if seats and not has_quorum(seats):
             return False
         own = up[0] if up else "a"

@@ -62,7 +62,7 @@ def test_a_path_shorter_than_timers_can_tell_is_left_alone() -> None:
     path = path_of(1000, 0.0004)
     driver = Driver(path)
     run(path, 5, driver)
-    assert driver.controller.decision().pace_bps == 0
+    assert driver.controller.pacing_decision().pace_bps == 0
     assert driver.controller.state is State.START
     assert "not paced" in driver.controller.history[-1].why
 
@@ -72,7 +72,7 @@ def test_without_it_the_same_transfer_fills_the_buffer() -> None:
     driver = Driver(path, fairness="greedy")
     run(path, 12, driver)
     assert driver.round_trip(3, 12) > 2.5 * path.least
-    assert driver.controller.decision().pace_bps == 0
+    assert driver.controller.pacing_decision().pace_bps == 0
 
 
 @pytest.mark.parametrize("least", [0.005, 0.02, 0.08])
@@ -125,7 +125,7 @@ def test_beside_a_flow_that_fills_the_queue_it_is_one_flow() -> None:
     other = Sender(path)
     run(path, 10, driver)
     assert driver.controller.state in (State.CONTEST, State.PROBE)
-    verdict = driver.controller.decision()
+    verdict = driver.controller.pacing_decision()
     assert verdict.senders == 1
     assert verdict.loss_based
     assert verdict.binding
@@ -141,7 +141,7 @@ def test_it_keeps_its_streams_where_each_counts_as_a_flow() -> None:
     run(path, 5, driver)
     other = Sender(path)
     run(path, 10, driver)
-    verdict = driver.controller.decision()
+    verdict = driver.controller.pacing_decision()
     assert driver.controller.state in (State.CONTEST, State.PROBE)
     assert verdict.senders == 0
     assert not verdict.loss_based
@@ -178,7 +178,7 @@ def test_a_rest_makes_it_find_the_rate_anew() -> None:
     assert driver.controller.state is State.HOLD
     driver.controller.reset()
     assert driver.controller.state is State.START
-    assert driver.controller.decision().pace_bps == 0
+    assert driver.controller.pacing_decision().pace_bps == 0
 
 
 @settings(max_examples=100, deadline=None)

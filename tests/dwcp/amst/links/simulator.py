@@ -35,7 +35,7 @@ class Path:
     """What the sending side has to send."""
     receiver: float = float("inf")
     """What the other side takes."""
-    get_status: float = 0.0
+    standing: float = 0.0
     """Bytes each flow keeps in the queue, whatever it is told."""
     noise: float = 0.0
     """Standard deviation of the whole goodput from one interval to the next, relative to it."""
@@ -65,7 +65,7 @@ class Link:
     @property
     def rtt(self) -> float:
         path = self.path
-        standing = path.get_status * len(self._flows)
+        standing = path.standing * len(self._flows)
         return path.rtt + min(self.queue + standing, path.buffer * path.capacity) / path.capacity
 
     def aim_at(self, count: int) -> None:

@@ -60,9 +60,9 @@ def test_a_book_is_read_again_with_what_was_used_longest_ago_left_out(tmp_path: 
     book.save()
     again = AddressBook(path)
     again.load()
-    assert again.find("node-0") == "host:0"
-    assert again.find("node-1") is None
-    assert again.find("one more") == "host:1"
+    assert again.address_of("node-0") == "host:0"
+    assert again.address_of("node-1") is None
+    assert again.address_of("one more") == "host:1"
 
 
 @pytest.mark.parametrize("content", [b"", b"[1]", b'{"node": 5}', b"\xff"])
@@ -71,4 +71,4 @@ def test_a_book_that_cannot_be_read_is_an_empty_one(tmp_path: Path, content: byt
     path.write_bytes(content)
     book = AddressBook(path)
     book.load()
-    assert book.find("node") is None
+    assert book.address_of("node") is None

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from novacron._native import tcp
-from novacron.dwcp.amst.links.congestion import Choice, Congestion
+from novacron.dwcp.amst.links.congestion import CongestionChoice, CongestionControl
 from novacron.environment.path import PathMeasure
 from tests.dwcp.amst.sides import Side, move, sides
 from tests.network.authority import Certificates
@@ -34,9 +34,9 @@ def connection() -> Iterator[socket.socket]:
 
 @pytest.mark.root("chooses any congestion control")
 async def test_it_is_set_by_the_path_and_read_back(connection: socket.socket) -> None:
-    congestion = Congestion("auto")
+    congestion = CongestionControl("auto")
     choice = congestion.apply(connection.fileno(), "127.0.0.1")
-    assert choice == Choice("cubic", "cubic", "", "same-host")
+    assert choice == CongestionChoice("cubic", "cubic", "", "same-host")
     assert tcp.get_algorithm(connection.fileno()) == "cubic"
     assert congestion.last == choice
 
@@ -44,7 +44,7 @@ async def test_it_is_set_by_the_path_and_read_back(connection: socket.socket) ->
 async def test_a_name_that_an_operator_gives_wins_on_both_ends(
     connection: socket.socket,
 ) -> None:
-    congestion = Congestion("reno", dctcp="auto", path=measured(200))
+    congestion = CongestionControl("reno", dctcp="auto", path=measured(200))
     assert congestion.apply(connection.fileno(), "10.0.0.1").got == "reno"
     accepted = congestion.accept(connection.fileno(), "10.0.0.1", "peer", "bbr")
     assert (accepted.wanted, accepted.got) == ("bbr", "reno")
@@ -54,7 +54,7 @@ async def test_a_name_that_an_operator_gives_wins_on_both_ends(
 async def test_what_cannot_be_had_is_said_once_and_the_connection_lives(
     connection: socket.socket, caplog: pytest.LogCaptureFixture
 ) -> None:
-    congestion = Congestion("nonesuch")
+    congestion = CongestionControl("nonesuch")
     before = tcp.get_algorithm(connection.fileno())
     with caplog.at_level(logging.WARNING, "novacron.dwcp"):
         for _ in range(3):
@@ -66,8 +66,8 @@ async def test_what_cannot_be_had_is_said_once_and_the_connection_lives(
 
 @pytest.mark.root("chooses any congestion control")
 async def test_without_ecn_a_connection_leaves_dctcp(connection: socket.socket) -> None:
-    congestion = Congestion("auto", dctcp="auto", path=measured(200))
-    wanted = Choice("dctcp", "dctcp", "", "datacenter")
+    congestion = CongestionControl("auto", dctcp="auto", path=measured(200))
+    wanted = CongestionChoice("dctcp", "dctcp", "", "datacenter")
     choice = congestion.confirm(connection.fileno(), wanted, "peer")
     assert (choice.wanted, choice.got) == ("dctcp", "cubic")
     assert "not negotiate ECN" in choice.why
@@ -75,7 +75,7 @@ async def test_without_ecn_a_connection_leaves_dctcp(connection: socket.socket) 
 
 @pytest.mark.root("chooses any congestion control")
 async def test_the_answering_end_follows_what_was_asked_for(connection: socket.socket) -> None:
-    congestion = Congestion("auto", path=measured(40_000))
+    congestion = CongestionControl("auto", path=measured(40_000))
     assert congestion.negotiate("cubic", "peer", "10.0.0.1") == ("cubic", "")
     choice = congestion.accept(connection.fileno(), "10.0.0.1", "peer", "cubic")
     assert (choice.wanted, choice.got, choice.why) == ("cubic", "cubic", "")
@@ -88,8 +88,10 @@ async def test_the_answering_end_follows_what_was_asked_for(connection: socket.s
 async def test_only_who_allows_dctcp_listens_with_it() -> None:
     with socket.socket() as listener:
         before = tcp.get_algorithm(listener.fileno())
-        assert Congestion("auto").prepare_listener(listener.fileno()) == "dwcp.acp.dctcp is off"
-        assert Congestion("cubic", dctcp="auto").prepare_listener(listener.fileno()) == ""
+        assert (
+            CongestionControl("auto").prepare_listener(listener.fileno()) == "dwcp.acp.dctcp is off"
+        )
+        assert CongestionControl("cubic", dctcp="auto").prepare_listener(listener.fileno()) == ""
         assert tcp.get_algorithm(listener.fileno()) == before
 
 

@@ -316,7 +316,7 @@ async def test_a_lost_connection_is_replaced_and_nothing_is_lost_with_it(
                 await trio.sleep(0.05)
                 b.relay.cut(1)
         await until(lambda: b.relay.accepted > 4)
-        await until(lambda: a.supervisor()._open)
+        await until(lambda: a.supervisor()._stream_up_since)
 
 
 async def test_a_link_outlives_the_loss_of_all_its_connections(make_side: MakeSide) -> None:
@@ -327,7 +327,7 @@ async def test_a_link_outlives_the_loss_of_all_its_connections(make_side: MakeSi
         await until(lambda: b.relay.open == 2)
         b.relay.refuses = True
         b.relay.cut()
-        await until(lambda: not a.supervisor()._open)
+        await until(lambda: not a.supervisor()._stream_up_since)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(move, link, other, 1_000_000)
             await until(lambda: a.supervisor().statistics()["last_failure"])
@@ -343,7 +343,7 @@ async def test_a_link_without_connections_for_too_long_is_given_up(
         with slowed(steered_clock):
             link = await a.links.link_to(b.node.address)
             other = await until(lambda: peer_link(b))
-            await until(lambda: a.supervisor()._open)
+            await until(lambda: a.supervisor()._stream_up_since)
         b.relay.refuses = True
         b.relay.cut()
         with pytest.raises(LinkLostError) as caught:
@@ -383,13 +383,13 @@ async def test_the_number_of_connections_follows_the_controller(make_side: MakeS
         before = STREAMS.values.get(("tcp",), 0)
         link = await a.links.link_to(b.node.address)
         supervisor = a.supervisor()
-        await until(lambda: len(supervisor._open) == 2)
+        await until(lambda: len(supervisor._stream_up_since) == 2)
         supervisor._controller.target = 12
-        await until(lambda: len(supervisor._open) == 12)
+        await until(lambda: len(supervisor._stream_up_since) == 12)
         # Both ends are nodes of this process, and each counts its own.
         await until(lambda: STREAMS.values[("tcp",)] - before == 24)
         supervisor._controller.target = 3
-        await until(lambda: len(supervisor._open) == 3)
+        await until(lambda: len(supervisor._stream_up_since) == 3)
         other = peer_link(b)
         await until(lambda: len(other.streams()) == 3)
         assert max(stream.id for stream in link.streams()) <= supervisor._next_id
@@ -489,6 +489,6 @@ async def test_a_bad_ask_is_refused_and_leaves_nothing(make_side: MakeSide) -> N
     a, b = make_side(1), make_side(2)
     async with sides(a, b):
         session = await a.node.network.reach(b.node.address)
-        with pytest.raises(Exception, match="invalid LinkAsk"):
+        with pytest.raises(Exception, match="invalid LinkRequest"):
             await session.request("amst.link", b"\x80", within=60)
         assert len(b.links) == 0

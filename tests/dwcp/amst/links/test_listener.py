@@ -31,7 +31,7 @@ class FakeLink:
         self.taken: list[tuple[socket.socket, bytes]] = []
         self.error: Exception | None = None
 
-    def add_accepted(self, sock: socket.socket, hello: bytes) -> None:
+    def add_accepted_socket(self, sock: socket.socket, hello: bytes) -> None:
         if self.error is not None:
             sock.close()
             raise self.error

@@ -10,7 +10,12 @@ from typing import Any
 import pytest
 
 from novacron.dwcp.amst.links import negotiation
-from novacron.dwcp.amst.links.negotiation import Agreement, Capabilities, LinkAnswer, LinkAsk
+from novacron.dwcp.amst.links.negotiation import (
+    Capabilities,
+    LinkParameters,
+    LinkRequest,
+    LinkResponse,
+)
 from novacron.dwcp.errors import LinkRefusedError
 from novacron.dwcp.messages import pack, unpack
 
@@ -28,11 +33,11 @@ ANSWERER = "00000000-0000-4000-8000-000000000002"
 
 def agree(
     asker: dict[str, Any], answerer: dict[str, Any]
-) -> tuple[LinkAsk, LinkAnswer, Agreement, Agreement]:
+) -> tuple[LinkRequest, LinkResponse, LinkParameters, LinkParameters]:
     """Over the wire form, as in life."""
-    asked = unpack(LinkAsk, pack(negotiation.build_request(BASE._replace(**asker))))
+    asked = unpack(LinkRequest, pack(negotiation.build_request(BASE._replace(**asker))))
     answered = negotiation.build_response(asked, BASE._replace(**answerer), port=7403)
-    answered = unpack(LinkAnswer, pack(answered))
+    answered = unpack(LinkResponse, pack(answered))
     return (
         asked,
         answered,
@@ -233,8 +238,8 @@ def test_every_field_of_both_messages_has_its_part_in_the_secret() -> None:
         "port": 1,
         "why": "other",
     }
-    assert other_ask.keys() == LinkAsk.checks.keys()
-    assert other_answer.keys() == LinkAnswer.checks.keys()
+    assert other_ask.keys() == LinkRequest.checks.keys()
+    assert other_answer.keys() == LinkResponse.checks.keys()
     secrets = {bytes(negotiation.link_secret(asked, answered))}
     for name, value in other_ask.items():
         secrets.add(bytes(negotiation.link_secret(asked._replace(**{name: value}), answered)))

@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from novacron._native.ffi import NativeDeniedError
-from novacron._native.rdma import Channel
+from novacron._native.rdma import RdmaChannel
 from novacron.dwcp.amst.links import rdma
 from novacron.dwcp.amst.links.supervisor import SETTING_UP
 from novacron.dwcp.link import Source, Target
@@ -160,7 +160,7 @@ async def test_memory_that_may_not_be_locked_on_either_node_leaves_it_to_tcp(
 ) -> None:
     a, b = make_side(1), make_side(2)
 
-    async def refuse(chunk_bytes: int) -> Channel:
+    async def refuse(chunk_bytes: int) -> RdmaChannel:
         await trio.lowlevel.checkpoint()
         raise NativeDeniedError("cannot open an RDMA channel", why="RLIMIT_MEMLOCK is 8 bytes")
 

@@ -17,7 +17,7 @@ from trio.testing import MockClock
 from novacron.dwcp.amst.links import wire
 from novacron.dwcp.amst.links.v1.link import LinkMisuseError, V1Link
 from novacron.dwcp.amst.links.v1.objects import ReceivingObject
-from novacron.dwcp.amst.links.v1.outbound import NodeLimit
+from novacron.dwcp.amst.links.v1.outbound import NodeRateLimit
 from novacron.dwcp.amst.links.wire import Ack, AckKind, FrameType
 from novacron.dwcp.errors import LinkLostError
 from novacron.dwcp.link import Source, Target
@@ -43,7 +43,7 @@ async def test_a_peer_that_takes_nothing_loses_the_link() -> None:
 
 
 async def test_links_share_the_limit_of_the_node_and_follow_its_change() -> None:
-    limit = NodeLimit(1)
+    limit = NodeRateLimit(1)
     async with (
         opened(node_limit=limit) as (first, one),
         opened(node_limit=limit) as (second, other),
@@ -136,7 +136,9 @@ async def test_what_was_given_up_stays_in_the_window_until_it_is_acknowledged() 
         with trio.move_on_after(0.2) as scope:
             await peer.hear()
         assert scope.cancelled_caught
-        await peer.acknowledge(*(Ack(AckKind.CHUNK, 1, 0, n * CHUNK, CHUNK) for n in range(4)))
+        await peer.acknowledge(
+            *(Ack(AckKind.CHUNK, 1, 0, n * CHUNK, CHUNK) for n in range(4))
+        )
         assert (await peer.hear())[0].offset == 0
 
 

@@ -47,7 +47,7 @@ def test_a_header_is_refused_or_taken_within_every_limit_and_written_back(
     elif frame.raw_size:
         assert frame.wire_size == frame.raw_size + wire.CHECKSUM_BYTES
     else:
-        assert frame.wire_size <= wire.MAX_CONTROL_BYTES
+        assert frame.wire_size <= wire.MAX_CONTROL_PAYLOAD_BYTES
 
 
 @given(st.binary(max_size=200))

@@ -13,14 +13,14 @@ import trio.testing
 from novacron.dwcp.amst.transfers import message_compression
 from novacron.dwcp.amst.transfers.message_compression import (
     DICTIONARIES,
-    DictionariesAnswer,
-    Held,
+    DictionariesResponse,
+    DictionaryRef,
     MessageCompressor,
 )
 from novacron.dwcp.errors import MessageError
 from novacron.dwcp.hde.dictionary import retrained_id, serialize_dictionary, shipped_paths
 from novacron.dwcp.hde.errors import CodedMessageError
-from novacron.dwcp.hde.messages import MessageCodec, is_encoded
+from novacron.dwcp.hde.messages import MessageCodec, is_compressed_message
 from novacron.dwcp.hde.training import train
 from novacron.dwcp.messages import pack, unpack
 from novacron.network.session import PeerSession
@@ -103,8 +103,8 @@ async def test_the_first_message_goes_as_it_is_and_those_after_the_agreement_do_
         assert b.arrived == [LONG]
         await until(lambda: a.agreed(b) == b.agreed(a) == 1)
         answer = await a.ask(b)
-        assert is_encoded(b.arrived[1])
-        assert is_encoded(answer)
+        assert is_compressed_message(b.arrived[1])
+        assert is_compressed_message(answer)
         assert await a.bodies.decode(answer) == LONG
 
 
@@ -153,7 +153,7 @@ async def test_one_of_the_same_id_and_another_content_is_not_used(
         await b.ask(a)
         await trio.testing.wait_all_tasks_blocked(0.2)
         assert a.agreed(b) == b.agreed(a) == 0
-        assert not is_encoded(await a.ask(b))
+        assert not is_compressed_message(await a.ask(b))
 
 
 async def test_a_node_with_a_damaged_dictionary_says_so_and_goes_on_without(
@@ -188,7 +188,7 @@ async def test_a_peer_that_chooses_what_was_not_offered_is_not_believed(
     async with ends(certificates) as (a, b):
 
         async def choose(session: PeerSession, body: bytes) -> bytes:
-            return pack(DictionariesAnswer(4711))
+            return pack(DictionariesResponse(4711))
 
         for method in (DICTIONARIES, "test.echo"):
             b.node.network.remove_handler(method)
@@ -245,7 +245,7 @@ async def test_transfers_speak_so_and_their_files_arrive(
 
 def test_a_list_of_dictionaries_is_held_to_its_form() -> None:
     with pytest.raises(MessageError, match="digest"):
-        pack(message_compression.DictionariesAsk([Held(1, b"short")]))
+        pack(message_compression.DictionariesRequest([DictionaryRef(1, b"short")]))
     with pytest.raises(MessageError, match="dictionary"):
-        unpack(DictionariesAnswer, b"\x81\xaadictionary\xce\x00\x01\x00\x00")
+        unpack(DictionariesResponse, b"\x81\xaadictionary\xce\x00\x01\x00\x00")
     assert retrained_id(b"x") >= 0x8000

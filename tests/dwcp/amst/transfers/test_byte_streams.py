@@ -85,7 +85,7 @@ async def test_a_service_that_nobody_offers_is_refused(
         with pytest.raises(TransferRefusedError, match="no service"):
             await nodes.a.transfers.streams.open(nodes.b.id, "nobody")
         nodes.b.transfers.streams.register("test", echo_reversed)
-        nodes.b.transfers.streams.remove("test")
+        nodes.b.transfers.streams.remove_handler("test")
         with pytest.raises(TransferRefusedError, match="no service"):
             await nodes.a.transfers.streams.open(nodes.b.id, "test")
         with pytest.raises(ValueError, match="invalid service name"):

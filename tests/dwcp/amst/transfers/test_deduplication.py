@@ -15,10 +15,10 @@ import trio
 
 from novacron.config.schema import HdeSettings
 from novacron.dwcp.amst.transfers import outgoing, outgoing_file
-from novacron.dwcp.amst.transfers.client import Client
+from novacron.dwcp.amst.transfers.client import TransferClient
 from novacron.dwcp.amst.transfers.counters import DEDUPLICATED
 from novacron.dwcp.amst.transfers.messages import AskDedup, Blocks, BlocksHeld, Dedup
-from novacron.dwcp.amst.transfers.outgoing import Outgoing
+from novacron.dwcp.amst.transfers.outgoing import OutgoingTransfer
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.errors import MessageError
 from novacron.dwcp.hde.blocks.core import SCHEME
@@ -253,7 +253,7 @@ async def test_between_hosts_it_is_looked_until_nothing_is_found_for_long(
     new = tmp_path / "new.img"
     new.write_bytes(os.urandom(SIZE))
     async with two(tmp_path, certificates, dedup="auto") as nodes:
-        monkeypatch.setattr(Client, "is_same_host", lambda peer: False)
+        monkeypatch.setattr(TransferClient, "is_same_host", lambda peer: False)
         handler = nodes.b.node.network._handlers["amst.blocks"]
         told = []
 
@@ -291,7 +291,7 @@ async def test_a_sender_that_knows_nothing_of_blocks_is_asked_for_none(
 ) -> None:
     async with two(tmp_path, certificates) as nodes:
         await sent(nodes, image)
-        monkeypatch.setattr(Outgoing, "_negotiate_dedup", AsyncMock(return_value="never"))
+        monkeypatch.setattr(OutgoingTransfer, "_negotiate_dedup", AsyncMock(return_value="never"))
         view = view_of(await sent(nodes, image, to="copy.img"))
         assert (view.bytes_moved, view.bytes_deduplicated) == (SIZE, 0)
 

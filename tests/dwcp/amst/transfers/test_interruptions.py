@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from novacron.dwcp.amst.transfers import incoming_file
-from novacron.dwcp.amst.transfers.incoming import Incoming
+from novacron.dwcp.amst.transfers.incoming import IncomingTransfer
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.errors import PeerUnreachableError
 from novacron.network.errors import PeerUnknownError
@@ -122,8 +122,10 @@ async def test_no_more_is_sent_again_than_was_not_on_record(
         await nodes.wait_moved(transfer, 40 * CHUNK)
         await nodes.pause(transfer)
         moved = transfer.counters.progress().moved_bytes
-        (found,) = cast(Incoming, nodes.received()).reception._files.values()
-        await until(lambda: found.held_chunks * CHUNK >= transfer.counters.progress().moved_bytes)
+        (found,) = cast(IncomingTransfer, nodes.received()).reception._files.values()
+        await until(
+            lambda: found.journalled_chunk_count * CHUNK >= transfer.counters.progress().moved_bytes
+        )
         await nodes.b.die()
         await nodes.revive(nodes.b)
         await transfer.control("resume")

@@ -15,11 +15,16 @@ from hypothesis import strategies as st
 
 from novacron.dwcp import runs
 from novacron.dwcp.amst.transfers import journal as module
-from novacron.dwcp.amst.transfers.journal import Journal, Subject, create_journal, open_journal
+from novacron.dwcp.amst.transfers.journal import (
+    Journal,
+    JournalHeader,
+    create_journal,
+    open_journal,
+)
 from novacron.dwcp.errors import JournalError
 
 CHUNKS = 1000
-SUBJECT = Subject(b"t" * 16, 3, CHUNKS * 65536 - 5, 65536, b"i" * 32)
+SUBJECT = JournalHeader(b"t" * 16, 3, CHUNKS * 65536 - 5, 65536, b"i" * 32)
 
 
 def leaf(chunk: int) -> int:
@@ -40,7 +45,7 @@ def claimed(journal: Journal) -> dict[int, int]:
     }
 
 
-def reopened(path: Path, subject: Subject = SUBJECT) -> dict[int, int]:
+def reopened(path: Path, subject: JournalHeader = SUBJECT) -> dict[int, int]:
     journal = open_journal(path, subject)
     try:
         return claimed(journal)
@@ -177,7 +182,7 @@ def test_a_claim_beyond_the_object_is_not_believed(tmp_path: Path) -> None:
     path = tmp_path / "journal"
     journal = create_journal(path, SUBJECT)
     for part in ([(CHUNKS - 1, 2)], [(0, 1 << 59)]):
-        record, _ = module._pack_record(part, [array("I", [1])], journal._check)
+        record, _ = module._encode_journal_record(part, [array("I", [1])], journal._check)
         data = path.read_bytes()
         path.write_bytes(data + record)
         assert reopened(path) == {}

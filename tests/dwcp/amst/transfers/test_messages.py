@@ -20,8 +20,8 @@ from novacron.dwcp.amst.transfers.messages import (
     EntriesTaken,
     Entry,
     EntryState,
+    ErrorReport,
     HavePage,
-    Trouble,
 )
 from novacron.dwcp.errors import (
     MessageError,
@@ -36,7 +36,7 @@ KINDS = [
     for kind in vars(transfer_messages).values()
     if isinstance(kind, type) and issubclass(kind, Message) and kind._fields
 ]
-TROUBLE = Trouble(
+TROUBLE = ErrorReport(
     "dwcp.no_space", "no room", "5 bytes are free", "free some", "dwcp.amst.directories"
 )
 
@@ -141,11 +141,11 @@ def test_an_error_is_the_same_kind_on_the_other_side() -> None:
     assert type(told) is NoSpaceError
     assert (told.what, told.why, told.remedy) == ("no room", "5 bytes are free", "free some")
     assert told.key == "dwcp.amst.directories of node node-2"
-    busy = to_exception(Trouble.from_error(BusyError("full")), "n")
+    busy = to_exception(ErrorReport.from_error(BusyError("full")), "n")
     assert type(busy) is BusyError
     assert busy.retryable
     assert (
-        type(to_exception(Trouble.from_error(SourceChangedError("it changed")), "n"))
+        type(to_exception(ErrorReport.from_error(SourceChangedError("it changed")), "n"))
         is SourceChangedError
     )
 
@@ -157,7 +157,7 @@ def test_an_error_of_a_newer_version_is_a_permanent_refusal() -> None:
 
 
 def test_what_is_too_long_to_be_told_is_cut() -> None:
-    trouble = Trouble.from_error(
+    trouble = ErrorReport.from_error(
         NoSpaceError("ü" * 2000, why="y" * 9000, remedy="z" * 5000, key="k" * 500)
     )
     assert unpack(Begun, pack(Begun(trouble, "crc32", False, ""))).trouble == trouble

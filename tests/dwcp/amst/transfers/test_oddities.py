@@ -12,7 +12,7 @@ import pytest
 
 from novacron.dwcp.amst.transfers.outgoing_file import OutgoingFile
 from novacron.dwcp.amst.transfers.reception import ReceiveAttempt
-from novacron.dwcp.amst.transfers.sources import Sources
+from novacron.dwcp.amst.transfers.sources import SourceFiles
 from novacron.dwcp.errors import DwcpError, ObjectRefusedError
 from tests.dwcp.amst.pair import CHUNK, digest, pair, random_file, view_of
 from tests.network.authority import Certificates
@@ -91,9 +91,9 @@ async def test_a_transfer_that_fails_in_a_way_nobody_foresaw_fails_alone(
     async with pair(tmp_path, certificates) as nodes:
         with monkeypatch.context() as patched:
             if side == "sender":
-                patched.setattr(Sources, "entries", fail)
+                patched.setattr(SourceFiles, "entries", fail)
             else:
-                patched.setattr(ReceiveAttempt, "_accept_entries", fail)
+                patched.setattr(ReceiveAttempt, "_accept_offered_files", fail)
             with pytest.raises(DwcpError, match="unexpectedly") as caught:
                 await (await nodes.send(source)).wait()
             assert "OverflowError: too odd" in caught.value.why

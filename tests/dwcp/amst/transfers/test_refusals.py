@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import trio
 
-from novacron.dwcp.amst.transfers.incoming import Incoming
+from novacron.dwcp.amst.transfers.incoming import IncomingTransfer
 from novacron.dwcp.amst.transfers.message_compression import MessageCompressor
 from novacron.dwcp.amst.transfers.messages import (
     Begin,
@@ -355,7 +355,7 @@ async def test_another_node_cannot_touch_a_transfer(
         service = nodes.b.transfers._handlers
         with pytest.raises(Exception, match="transfer not found"):
             service._registry.get_for_peer(
-                Incoming, "00000000-0000-4000-8000-00000000ffff", transfer.id
+                IncomingTransfer, "00000000-0000-4000-8000-00000000ffff", transfer.id
             )
         with pytest.raises(TransferRefusedError, match="in use by another"):
             service._admit_transfer(

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from novacron.dwcp.amst.transfers.paths import Confinement
-from novacron.dwcp.amst.transfers.sources import MAX_SKIPPED, SourceEntry, Sources
+from novacron.dwcp.amst.transfers.sources import MAX_SKIPPED, SourceEntry, SourceFiles
 from novacron.dwcp.errors import (
     PathDeniedError,
     SourceChangedError,
@@ -36,7 +36,7 @@ def tree(tmp_path: Path) -> Path:
 
 
 def walk(paths: Sequence[str | Path], **options: Any) -> tuple[list[SourceEntry], dict[str, str]]:
-    sources = Sources([str(path) for path in paths], recursive=True, **options)
+    sources = SourceFiles([str(path) for path in paths], recursive=True, **options)
     try:
         return list(sources.entries()), {skip.path: skip.why for skip in sources.skipped}
     finally:
@@ -101,7 +101,7 @@ def test_sparse_files_are_told_from_full_ones(tree: Path) -> None:
 
 def test_a_directory_needs_leave(tree: Path) -> None:
     with pytest.raises(SourceInvalidError, match="is a directory") as caught:
-        Sources([str(tree)], recursive=False)
+        SourceFiles([str(tree)], recursive=False)
     assert "--recursive" in caught.value.remedy
 
 
@@ -178,7 +178,7 @@ def test_names_the_other_side_would_refuse_are_skipped(tree: Path) -> None:
 def test_what_cannot_be_read_is_skipped_and_the_list_is_bounded(tree: Path) -> None:
     for number in range(MAX_SKIPPED + 5):
         (tree / f"link{number}").symlink_to("a.img")
-    sources = Sources([str(tree)], recursive=True)
+    sources = SourceFiles([str(tree)], recursive=True)
     assert names(list(sources.entries())) == ALL
     assert len(sources.skipped) == MAX_SKIPPED
     assert sources.skipped_total == MAX_SKIPPED + 5
@@ -202,30 +202,32 @@ class TestOpening:
     """A walked entry, opened later."""
 
     @pytest.fixture
-    def sources(self, tree: Path) -> Iterator[Sources]:
-        sources = Sources([str(tree)], recursive=True)
+    def sources(self, tree: Path) -> Iterator[SourceFiles]:
+        sources = SourceFiles([str(tree)], recursive=True)
         yield sources
         sources.close()
 
     @pytest.fixture
-    def entries(self, sources: Sources) -> dict[str, SourceEntry]:
+    def entries(self, sources: SourceFiles) -> dict[str, SourceEntry]:
         return {entry.path: entry for entry in sources.entries()}
 
-    def test_it_is_what_was_walked(self, sources: Sources, entries: dict[str, SourceEntry]) -> None:
+    def test_it_is_what_was_walked(
+        self, sources: SourceFiles, entries: dict[str, SourceEntry]
+    ) -> None:
         with sources.open(entries["vm/b/deeper/y"]) as file:
             assert os.pread(file.descriptor, 10, 0) == b"yy"
             assert not os.get_inheritable(file.descriptor)
             file.check_unchanged()
 
     def test_a_change_before_is_noticed(
-        self, sources: Sources, entries: dict[str, SourceEntry], tree: Path
+        self, sources: SourceFiles, entries: dict[str, SourceEntry], tree: Path
     ) -> None:
         (tree / "a.img").write_bytes(b"b" * 100)
         with pytest.raises(SourceChangedError, match=r"a\.img"):
             sources.open(entries["vm/a.img"])
 
     def test_a_change_meanwhile_is_noticed(
-        self, sources: Sources, entries: dict[str, SourceEntry], tree: Path
+        self, sources: SourceFiles, entries: dict[str, SourceEntry], tree: Path
     ) -> None:
         with sources.open(entries["vm/a.img"]) as file:
             with (tree / "a.img").open("ab") as other:
@@ -234,7 +236,7 @@ class TestOpening:
                 file.check_unchanged()
 
     def test_another_file_of_the_same_look_is_noticed(
-        self, sources: Sources, entries: dict[str, SourceEntry], tree: Path
+        self, sources: SourceFiles, entries: dict[str, SourceEntry], tree: Path
     ) -> None:
         before = (tree / "a.img").stat()
         (tree / "new").write_bytes(b"b" * 100)
@@ -244,14 +246,14 @@ class TestOpening:
             sources.open(entries["vm/a.img"])
 
     def test_what_is_gone_has_changed(
-        self, sources: Sources, entries: dict[str, SourceEntry], tree: Path
+        self, sources: SourceFiles, entries: dict[str, SourceEntry], tree: Path
     ) -> None:
         (tree / "a.img").unlink()
         with pytest.raises(SourceChangedError):
             sources.open(entries["vm/a.img"])
 
     def test_nothing_that_took_its_place_is_opened(
-        self, sources: Sources, entries: dict[str, SourceEntry], tree: Path
+        self, sources: SourceFiles, entries: dict[str, SourceEntry], tree: Path
     ) -> None:
         (tree / "a.img").rename(tree / "aside")
         for make in (
@@ -268,7 +270,7 @@ class TestOpening:
                 (tree / "a.img").unlink()
 
     def test_a_directory_on_the_way_that_became_a_link_is_not_followed(
-        self, sources: Sources, entries: dict[str, SourceEntry], tree: Path
+        self, sources: SourceFiles, entries: dict[str, SourceEntry], tree: Path
     ) -> None:
         (tree / "b").rename(tree / "c")
         (tree / "b").symlink_to("c")
@@ -289,7 +291,7 @@ class TestForAnotherNode:
         assert names(entries)[1] == f"{tree.parent.name}/vm/"
 
     def test_it_can_be_opened(self, tree: Path) -> None:
-        sources = Sources(["vm/b/z"], recursive=False, confinement=Confinement([tree.parent]))
+        sources = SourceFiles(["vm/b/z"], recursive=False, confinement=Confinement([tree.parent]))
         (entry,) = sources.entries()
         with sources.open(entry) as file:
             assert os.pread(file.descriptor, 5, 0) == b"z"
@@ -310,7 +312,7 @@ class TestForAnotherNode:
             walk(["dir/a.img"], confinement=confinement)
 
     def test_what_becomes_a_link_after_the_walk_is_not_opened(self, tree: Path) -> None:
-        sources = Sources(["z"], recursive=False, confinement=Confinement([tree / "b"]))
+        sources = SourceFiles(["z"], recursive=False, confinement=Confinement([tree / "b"]))
         (entry,) = sources.entries()
         (tree / "b" / "z").unlink()
         (tree / "b" / "z").symlink_to(tree / "a.img")

@@ -13,7 +13,7 @@ from novacron.config.schema import DwcpSettings
 from novacron.data_directory import DataDirectory
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.errors import DeadlineError, TransferCancelledError
-from novacron.dwcp.pba.service import Pba
+from novacron.dwcp.pba.service import BandwidthService
 from tests.clocks import slowed
 from tests.dwcp.amst.pair import CHUNK, Pair, digest, pair, random_file, view_of
 from tests.network.authority import Certificates
@@ -217,7 +217,7 @@ async def test_a_floor_holds_others_back_and_leaves_their_own_limit_alone(
     async with pair(tmp_path, certificates) as nodes, trio.open_nursery() as nursery:
         nodes.wires.faults.chunk_delay = 0.2
         link = nodes.wires.link_of(nodes.a.id)
-        pba = Pba(
+        pba = BandwidthService(
             DataDirectory(tmp_path),
             DwcpSettings,
             lambda: [link],

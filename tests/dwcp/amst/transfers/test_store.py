@@ -13,11 +13,11 @@ from novacron.dwcp.amst.transfers.options import TransferOptions
 from novacron.dwcp.amst.transfers.store import (
     MAX_ENDED,
     IncomingStore,
-    Ledger,
     OutgoingStore,
+    TransferLedger,
     TransferRecord,
 )
-from novacron.dwcp.hde.report import Coded, CodingReport, StageSeconds
+from novacron.dwcp.hde.report import CodecTotals, CompressionReport, StageSeconds
 
 ID = "0123456789abcdef" * 2
 
@@ -131,7 +131,7 @@ def test_an_incoming_record_lies_in_its_own_directory(tmp_path: Path) -> None:
     (tmp_path / "something else").mkdir()
     (tmp_path / ("a" * 32)).mkdir()  # a crash before its record was written
     assert store.load() == [incoming()]
-    (store.directory(ID) / "x.journal").write_bytes(b"x")
+    (store.state_directory(ID) / "x.journal").write_bytes(b"x")
     store.remove(ID)
     assert store.load() == []
     store.remove(ID)
@@ -164,27 +164,27 @@ def identity(number: int) -> bytes:
 
 
 def test_a_ledger_remembers_what_was_opened_and_finished(tmp_path: Path) -> None:
-    ledger = Ledger(tmp_path)
+    ledger = TransferLedger(tmp_path)
     ledger.record_opened([("a", identity(1)), ("dir/ü", identity(2))])
     ledger.record_finished([("a", identity(1))])
     ledger.close()
-    again = Ledger(tmp_path)
+    again = TransferLedger(tmp_path)
     # Until its part file is known to be gone, a finished file may have one.
     assert again.opened == {"a": identity(1).hex(), "dir/ü": identity(2).hex()}
-    assert again.has_finished("a", identity(1))
-    assert not again.has_finished("dir/ü", identity(2))
+    assert again.has_finished_file("a", identity(1))
+    assert not again.has_finished_file("dir/ü", identity(2))
     again.record_removed(["a"])
     again.close()
-    last = Ledger(tmp_path)
+    last = TransferLedger(tmp_path)
     assert last.opened == {"dir/ü": identity(2).hex()}
-    assert last.has_finished("a", identity(1))
-    assert not last.has_finished("a", identity(2))
+    assert last.has_finished_file("a", identity(1))
+    assert not last.has_finished_file("a", identity(2))
 
 
 def test_a_torn_line_is_as_if_it_had_not_been_written_and_later_ones_are_read(
     tmp_path: Path,
 ) -> None:
-    ledger = Ledger(tmp_path)
+    ledger = TransferLedger(tmp_path)
     ledger.record_opened([("a", identity(1)), ("b", identity(2))])
     ledger.close()
     path = tmp_path / "entries"
@@ -192,10 +192,10 @@ def test_a_torn_line_is_as_if_it_had_not_been_written_and_later_ones_are_read(
     first = whole.index(b"\n") + 1
     for cut in range(len(whole)):
         path.write_bytes(whole[:cut])
-        again = Ledger(tmp_path)
+        again = TransferLedger(tmp_path)
         again.record_opened([("c", identity(3))])
         again.close()
-        found = Ledger(tmp_path).opened
+        found = TransferLedger(tmp_path).opened
         assert found["c"] == identity(3).hex()
         assert set(found) == ({"a", "c"} if cut >= first else {"c"})
 
@@ -204,12 +204,12 @@ def test_a_line_that_is_nonsense_is_skipped(tmp_path: Path) -> None:
     (tmp_path / "entries").write_bytes(
         b'["done", "x", "not hex"]\n[]\n{}\n\xff\xfe\n["open", "a", "00"]\n["other", 1, 2]\n'
     )
-    ledger = Ledger(tmp_path)
+    ledger = TransferLedger(tmp_path)
     assert ledger.opened == {"a": "00"}
     assert ledger._finished == set()
 
 
-REPORT = CodingReport(zstd=Coded(2, 200, 50), cpu_seconds=StageSeconds(encode=0.5))
+REPORT = CompressionReport(zstd=CodecTotals(2, 200, 50), cpu_seconds=StageSeconds(encode=0.5))
 
 
 def test_how_a_transfer_was_encoded_is_kept(tmp_path: Path) -> None:
@@ -218,7 +218,7 @@ def test_how_a_transfer_was_encoded_is_kept(tmp_path: Path) -> None:
     store.save(outgoing(1)._replace(options=options, totals=Totals(coding=REPORT.as_json())))
     (loaded,) = store.load()
     assert loaded.options.codec == "zstd:-3"
-    assert CodingReport.from_json(loaded.totals.coding) == REPORT
+    assert CompressionReport.from_json(loaded.totals.coding) == REPORT
 
 
 @pytest.mark.parametrize(

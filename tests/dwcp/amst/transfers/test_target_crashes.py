@@ -16,10 +16,15 @@ from zlib import crc32
 import pytest
 
 from novacron.dwcp import runs
-from novacron.dwcp.amst.transfers.journal import Journal, Subject, create_journal, open_journal
+from novacron.dwcp.amst.transfers.journal import (
+    Journal,
+    JournalHeader,
+    create_journal,
+    open_journal,
+)
 from novacron.dwcp.amst.transfers.paths import Confinement
 from novacron.dwcp.amst.transfers.targets import (
-    PartFile,
+    PartialFile,
     create_partial_file,
     open_partial_file,
     stat_destination,
@@ -35,12 +40,12 @@ CONTENT = (
     + b"end"
 )
 CHUNKS = 7
-SUBJECT = Subject(TRANSFER, 0, len(CONTENT), CHUNK, bytes(32))
+SUBJECT = JournalHeader(TRANSFER, 0, len(CONTENT), CHUNK, bytes(32))
 LEAVES = array("I", [crc32(CONTENT[at : at + CHUNK]) for at in range(0, len(CONTENT), CHUNK)])
 TIME = 1_700_000_000_000_000_001
 
 
-def receive_rest(part: PartFile, journal: Journal, *, last: bool) -> None:
+def receive_rest(part: PartialFile, journal: Journal, *, last: bool) -> None:
     """Write what the journal does not have, with a checkpoint after each two chunks, and after the
     last one only where asked: finishing has to do without."""
     bits = bytearray(journal.bits)
@@ -69,7 +74,7 @@ def receive(root: Path, overwrite: bool) -> str:
             found = type(exc).__name__
             journal = create_journal(path, SUBJECT)
         else:
-            found = f"{runs.count_set(journal.bits)} chunks"
+            found = f"{runs.count_set_bits(journal.bits)} chunks"
         try:
             part = open_partial_file(place, TRANSFER, len(CONTENT))
             if part is None:
@@ -87,7 +92,7 @@ def receive(root: Path, overwrite: bool) -> str:
                         journal.leaves[chunk] == LEAVES[chunk]
                         for chunk in range(run[0], run[0] + run[1])
                     )
-                part.clear(runs.missing_runs(journal.bits, 0, SUBJECT.chunks), CHUNK)
+                part.clear(runs.missing_runs(journal.bits, 0, SUBJECT.chunk_count), CHUNK)
                 receive_rest(part, journal, last=overwrite)
                 part.finish(0o640, TIME, overwrite=overwrite)
         finally:

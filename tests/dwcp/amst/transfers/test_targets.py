@@ -11,10 +11,10 @@ from zlib import crc32
 
 import pytest
 
-from novacron.dwcp.amst.transfers.journal import Subject, create_journal, open_journal
+from novacron.dwcp.amst.transfers.journal import JournalHeader, create_journal, open_journal
 from novacron.dwcp.amst.transfers.paths import Confinement, PathHandle
 from novacron.dwcp.amst.transfers.targets import (
-    PartFile,
+    PartialFile,
     Reserve,
     create_directory,
     create_partial_file,
@@ -44,7 +44,7 @@ def place(tmp_path: Path) -> Iterator[PathHandle]:
         yield place
 
 
-def write(part: PartFile, data: bytes, offset: int = 0) -> None:
+def write(part: PartialFile, data: bytes, offset: int = 0) -> None:
     assert os.pwrite(part.descriptor, data, offset) == len(data)
 
 
@@ -226,7 +226,7 @@ def test_a_part_file_of_another_size_is_made_to_fit(place: PathHandle, tmp_path:
 
 
 def test_a_checkpoint_syncs_the_file_before_it_says_so(place: PathHandle, tmp_path: Path) -> None:
-    subject = Subject(TRANSFER, 0, 4 * CHUNK, CHUNK, bytes(32))
+    subject = JournalHeader(TRANSFER, 0, 4 * CHUNK, CHUNK, bytes(32))
     data = os.urandom(CHUNK)
     steps: list[str] = []
     real_sync, real_write = os.fdatasync, os.pwrite
@@ -253,7 +253,7 @@ def test_a_checkpoint_syncs_the_file_before_it_says_so(place: PathHandle, tmp_pa
 
 
 def test_after_a_failed_sync_nothing_is_called_durable(place: PathHandle, tmp_path: Path) -> None:
-    subject = Subject(TRANSFER, 0, CHUNK, CHUNK, bytes(32))
+    subject = JournalHeader(TRANSFER, 0, CHUNK, CHUNK, bytes(32))
     journal = create_journal(tmp_path / "journal", subject)
     failure = OSError(errno.EIO, "Input/output error")
     leaf = array("I", [0])

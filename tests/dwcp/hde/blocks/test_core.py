@@ -16,9 +16,9 @@ from novacron.dwcp.hde.blocks.core import (
     MAX_BLOCKS,
     SCHEME,
     Block,
+    BlockMatchSummary,
     Chunk,
     Coverage,
-    MatchSummary,
     pack_places,
     split_by_chunk,
     unpack_blocks,
@@ -133,9 +133,9 @@ def test_what_the_sender_remembers_adds_up_to_what_is_held(
     layout: list[tuple[int, int, bool]],
 ) -> None:
     blocks, held, end = laid_out(layout)
-    tally = MatchSummary(end, CHUNK)
+    tally = BlockMatchSummary(end, CHUNK)
     tally.add(blocks, held)
-    tally.finish(end)
+    tally.record_last_chunk(end)
     held_bytes = sum(size for _, size, is_held in layout if is_held)
     bits = runs.bitmap_from_runs([(0, -(-end // CHUNK))] if end else [], -(-end // CHUNK))
     nothing = bytes(len(bits))
@@ -158,8 +158,8 @@ def test_a_sender_forgets_parts_past_its_limit_and_no_whole_chunk(
         # The first halves, and all of the last chunk.
         if index % 2 == 0 or index == 19:
             runs.set_run(held, index, 1)
-    tally = MatchSummary(10 * CHUNK, CHUNK)
+    tally = BlockMatchSummary(10 * CHUNK, CHUNK)
     tally.add(both, bytes(held))
-    tally.finish(10 * CHUNK)
+    tally.record_last_chunk(10 * CHUNK)
     assert tally.ranges(bytes(2)) == [(0, 500), (1000, 500), (2000, 500)]
     assert tally.whole_bytes(b"\xff\x03") == CHUNK

@@ -15,7 +15,7 @@ import pytest
 
 from novacron.dwcp import runs
 from novacron.dwcp.chunks import data_extents, take
-from novacron.dwcp.hde.blocks.chunking import Checksums, iter_blocks, load_chunker
+from novacron.dwcp.hde.blocks.chunking import ChunkChecksums, iter_blocks, load_chunker
 from novacron.dwcp.hde.blocks.core import SCHEME, Block
 from novacron.units import MIB
 
@@ -32,7 +32,7 @@ def opened(path: Path) -> Iterator[int]:
         os.close(descriptor)
 
 
-def cut(path: Path, checksums: Checksums | None = None) -> list[Block]:
+def cut(path: Path, checksums: ChunkChecksums | None = None) -> list[Block]:
     assert CUT is not None, WHY
     with opened(path) as descriptor:
         return list(iter_blocks(descriptor, path.stat().st_size, CUT, checksums=checksums))
@@ -97,7 +97,7 @@ def test_the_checksums_of_chunks_are_those_of_the_file_and_unknown_in_holes(
         file.write(noise(2 * MIB + 7))
         file.seek(8 * MIB + 50)
         file.write(b"x")
-    checksums = Checksums(8 * MIB + 100, CHUNK)
+    checksums = ChunkChecksums(8 * MIB + 100, CHUNK)
     cut(path, checksums)
     content = path.read_bytes()
     known = [index for index in range(9) if runs.is_set(checksums.bits, index)]

@@ -11,7 +11,7 @@ from typing import cast
 
 import pytest
 
-from novacron.dwcp.hde.blocks.core import Block, Stamp
+from novacron.dwcp.hde.blocks.core import Block, FileStamp
 from novacron.dwcp.hde.blocks.index import (
     MAX_CANDIDATES,
     BlockIndex,
@@ -20,7 +20,7 @@ from novacron.dwcp.hde.blocks.index import (
     read_tenant,
 )
 
-STAMP = Stamp(1000, 5, 6, 42)
+STAMP = FileStamp(1000, 5, 6, 42)
 
 
 @pytest.fixture
@@ -37,22 +37,22 @@ def some(count: int, seed: int = 0) -> list[Block]:
     ]
 
 
-def add(index: BlockIndex, path: bytes, blocks: list[Block], stamp: Stamp = STAMP) -> int:
+def add(index: BlockIndex, path: bytes, blocks: list[Block], stamp: FileStamp = STAMP) -> int:
     file = index.begin_file(path, stamp)
     index.add(file, blocks)
-    index.mark_complete(file)
+    index.mark_file_indexed(file)
     return file
 
 
 def has_path(index: BlockIndex, path: bytes) -> bool:
-    return bool(index._query("SELECT 1 FROM files WHERE path = ?", path))
+    return bool(index._run_sql_query("SELECT 1 FROM files WHERE path = ?", path))
 
 
 def test_blocks_are_found_where_they_were_put(index: BlockIndex) -> None:
-    assert index.empty
+    assert index.is_empty
     blocks = some(10)
     file = add(index, b"/a", blocks)
-    assert not index.empty
+    assert not index.is_empty
     found = index.find([digest for _, _, digest in blocks] + [b"\xff" * 32])
     assert [[(p.file, p.path, p.stamp, p.offset, p.size) for p in places] for places in found] == [
         *[[(file, b"/a", STAMP, offset, size)] for offset, size, _ in blocks],
@@ -65,7 +65,7 @@ def test_blocks_are_found_where_they_were_put(index: BlockIndex) -> None:
 
 def test_a_file_with_numbers_that_sqlite_does_not_hold_is_indexed(index: BlockIndex) -> None:
     found = {"st_size": 1000, "st_mtime_ns": 1 << 65, "st_ctime_ns": 6, "st_ino": (1 << 64) - 1}
-    stamp = Stamp.from_stat(cast(os.stat_result, SimpleNamespace(**found)))
+    stamp = FileStamp.from_stat(cast(os.stat_result, SimpleNamespace(**found)))
     add(index, b"/a", some(3), stamp)
     assert index.is_indexed(b"/a", stamp)
     assert not index.is_indexed(b"/a", STAMP)
@@ -95,9 +95,9 @@ def test_what_is_forgotten_is_not_found(index: BlockIndex) -> None:
     index.remove_blocks(places)
     assert [bool(p) for p in index.find([d for _, _, d in some(5)])] == [False] * 2 + [True] * 3
     index.remove_files([file])
-    assert index.empty
+    assert index.is_empty
     index.add(file, some(5))  # by whoever was indexing it
-    assert index.empty
+    assert index.is_empty
     assert not has_path(index, b"/a")
 
 
@@ -146,7 +146,7 @@ def test_one_that_is_damaged_is_begun_anew(tmp_path: Path, damage: bytes) -> Non
     index.close()
     index.path.write_bytes(damage)
     again = open_index(tmp_path, "acme")
-    assert again.empty
+    assert again.is_empty
     add(again, b"/a", some(3))
     again.close()
 
@@ -160,7 +160,7 @@ def test_one_of_another_version_is_begun_anew(tmp_path: Path) -> None:
         connection.execute("UPDATE facts SET value = '99' WHERE name = 'scheme'")
     connection.close()
     again = open_index(tmp_path, "acme")
-    assert again.empty
+    assert again.is_empty
     again.close()
 
 
@@ -171,7 +171,7 @@ def test_an_index_that_was_put_in_the_place_of_another_tenants_is_not_used(tmp_p
     os.rename(theirs.path, tmp_path / index_file_name("ours"))
     assert read_tenant(tmp_path / index_file_name("ours")) is None
     ours = open_index(tmp_path, "ours")
-    assert ours.empty
+    assert ours.is_empty
     ours.close()
 
 

@@ -14,7 +14,7 @@ import trio
 from novacron.config.schema import HdeSettings
 from novacron.dwcp.hde.blocks import library as library_module
 from novacron.dwcp.hde.blocks.chunking import load_chunker
-from novacron.dwcp.hde.blocks.core import Stamp
+from novacron.dwcp.hde.blocks.core import FileStamp
 from novacron.dwcp.hde.blocks.index import index_file_name
 from novacron.dwcp.hde.blocks.library import BlockLibrary
 from novacron.units import MIB
@@ -44,7 +44,9 @@ def make(path: Path, size: int, seed: int = 1) -> Path:
 
 def known(library: BlockLibrary, tenant: str, path: Path) -> bool:
     with library.tenant_index(tenant) as index:
-        return index is not None and (os.fsencode(path),) in index._query("SELECT path FROM files")
+        return index is not None and (os.fsencode(path),) in index._run_sql_query(
+            "SELECT path FROM files"
+        )
 
 
 async def test_a_received_file_is_indexed_for_its_tenant_alone(tmp_path: Path) -> None:
@@ -112,9 +114,9 @@ async def test_all_indexes_together_stay_below_their_limit(tmp_path: Path) -> No
         for number in range(3):
             with library.tenant_index(f"tenant-{number}") as index:
                 assert index is not None
-                file = index.begin_file(b"/big", Stamp.from_stat(paths[0].stat()))
+                file = index.begin_file(b"/big", FileStamp.from_stat(paths[0].stat()))
                 index.add(file, [(i * 100, 100, os.urandom(32)) for i in range(8000)])
-                index.mark_complete(file)
+                index.mark_file_indexed(file)
         library.queue_file("tenant-0", str(make(tmp_path / "last", 4 * MIB, 9)), 4 * MIB)
         await idle(library)
         assert library.statistics()["index_bytes"] <= MIB

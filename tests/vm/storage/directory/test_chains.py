@@ -84,7 +84,7 @@ async def test_a_chain_that_leaves_the_pool_is_not_read(driver, tmp_path):
         "rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", secret, driver.pool.path_of(owner.disk)
     )
     with pytest.raises(VmInvalidError, match="secret"):
-        await driver.copy_from(new_name("0b", "root"), Volume("local", owner.disk))
+        await driver.copy_disk_from(new_name("0b", "root"), Volume("local", owner.disk))
 
 
 async def test_a_pool_can_be_moved_and_needs_no_other(data_directory, tmp_path):
@@ -94,7 +94,7 @@ async def test_a_pool_can_be_moved_and_needs_no_other(data_directory, tmp_path):
     for pool in ("local", "fast"):
         image = await imported(pools, qcow2_disk(tmp_path / f"{pool}.qcow2"), pool)
         clone, overlay = new_name("0a", pool), new_name("0a", pool)
-        await driver.create_from_image(clone, image, 20 * MIB)
+        await driver.create_disk_from_image(clone, image, 20 * MIB)
         await driver.create_overlay(overlay, clone)
         overlays.append(overlay)
     shutil.rmtree(pools.get("local").path)

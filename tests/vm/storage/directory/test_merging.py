@@ -77,7 +77,7 @@ async def test_overwritten_blocks_are_freed_without_any_free_space(
         leave_free(monkeypatch, pools, 0)
         await owner.delete_snapshot(oldest)
     owner.check()
-    assert set(await driver.list_volumes(VM)) == owner.needed()
+    assert set(await driver.list_vm_volumes(VM)) == owner.needed()
     assert await driver.used_bytes(owner.needed()) <= before - 20 * BLOCK
 
 
@@ -91,11 +91,11 @@ async def test_a_merge_that_does_not_fit_is_not_begun(driver, pools, monkeypatch
         leave_free(monkeypatch, pools, 9 * BLOCK)
         with pytest.raises(VmCapacityError):
             await owner.delete_snapshot(snapshot)
-        assert await driver.has_unmerged(VM, owner.needed())
+        assert await driver.has_unmerged_overlays(VM, owner.needed())
         leave_free(monkeypatch, pools, 10 * BLOCK)
-        await driver.merge_unneeded(VM, owner)
+        await driver.merge_unneeded_overlays(VM, owner)
     owner.check()
-    assert list(await driver.list_volumes(VM)) == [owner.disk]
+    assert list(await driver.list_vm_volumes(VM)) == [owner.disk]
 
 
 @pytest.mark.parametrize("blocks", [(60, 9), (9, 60)], ids=["commit", "stream"])
@@ -105,7 +105,7 @@ async def test_an_offline_merge_may_be_killed_at_any_time(driver, blocks):
     snapshot = await owner.snapshot()
     await owner.write(4, blocks[1], 2)
     delay_seconds = 0.004
-    while len(await driver.list_volumes(VM)) > 1:
+    while len(await driver.list_vm_volumes(VM)) > 1:
         with trio.move_on_after(delay_seconds):
             await owner.delete_snapshot(snapshot)
         owner.check()
@@ -139,7 +139,7 @@ async def test_a_live_commit_may_be_interrupted_around_its_record(
         owner.check()
         await driver.reconcile(VM, owner, [owner.disk])
         await owner.write(40, 2, 3)
-        await driver.merge_unneeded(VM, owner)
+        await driver.merge_unneeded_overlays(VM, owner)
     owner.check()
     files = {f"machines/{VM}/{path.name}" for path in driver.pool.vms.glob("*/*")}
     assert files == owner.needed()

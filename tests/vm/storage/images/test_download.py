@@ -24,7 +24,7 @@ from novacron.vm.storage.images import download as module
 from novacron.vm.storage.images.download import (
     download,
     follow_redirect,
-    is_link_local,
+    is_link_local_address,
     parse,
 )
 from novacron.vm.storage.images.store import accept
@@ -342,7 +342,7 @@ async def test_an_address_that_is_refused_is_not_reached_through_a_proxy_either(
     server: Server, data_directory: DataDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pools = await ready_pools(data_directory)
-    monkeypatch.setattr(module, "is_link_local", lambda address: address == "127.0.0.2")
+    monkeypatch.setattr(module, "is_link_local_address", lambda address: address == "127.0.0.2")
     monkeypatch.setenv("http_proxy", server.url)
     with pytest.raises(VmInvalidError, match="link-local"):
         await download(pools, pools.get("local"), "http://127.0.0.2/a")
@@ -376,18 +376,18 @@ def test_a_redirect_to_http_requires_a_checksum() -> None:
 
 
 def test_link_local_addresses_are_recognised() -> None:
-    assert is_link_local("169.254.1.1")
-    assert is_link_local("::ffff:169.254.1.1")
-    assert is_link_local("fe80::1%eth0")
-    assert not is_link_local("127.0.0.1")
-    assert not is_link_local("192.168.1.1")
+    assert is_link_local_address("169.254.1.1")
+    assert is_link_local_address("::ffff:169.254.1.1")
+    assert is_link_local_address("fe80::1%eth0")
+    assert not is_link_local_address("127.0.0.1")
+    assert not is_link_local_address("192.168.1.1")
 
 
 async def test_the_connected_address_is_checked_before_a_request_is_sent(
     server: Server, data_directory: DataDirectory, monkeypatch: pytest.MonkeyPatch, no_leaks: None
 ) -> None:
     pools = await ready_pools(data_directory)
-    monkeypatch.setattr(module, "is_link_local", lambda address: address == "127.0.0.1")
+    monkeypatch.setattr(module, "is_link_local_address", lambda address: address == "127.0.0.1")
     with pytest.raises(VmInvalidError, match="link-local"):
         await download(pools, pools.get("local"), server.url.replace("127.0.0.1", "localhost"))
     assert server.asked == []
@@ -417,7 +417,7 @@ async def test_a_full_disk_is_not_retried_as_a_network_error(
 
     pools = await ready_pools(data_directory)
     monkeypatch.setattr(module, "CHUNK_BYTES", 1)
-    monkeypatch.setattr(module.Writer, "write", fail)
+    monkeypatch.setattr(module.SparseFileWriter, "write", fail)
     with pytest.raises(VmCapacityError):
         await download(pools, pools.get("local"), server.url + "/a")
     assert len(server.asked) == 1

@@ -12,7 +12,7 @@ import trio
 
 from novacron.dwcp.amst.links.wire import ErrorNumber
 from novacron.dwcp.errors import REFUSALS, LinkLostError, ObjectRefusedError
-from novacron.dwcp.hde.report import EMPTY_REPORT, CodingReport
+from novacron.dwcp.hde.report import EMPTY_REPORT, CompressionReport
 from novacron.dwcp.link import Progress
 from novacron.errors import DwcpError
 from novacron.rates import Bucket
@@ -26,29 +26,31 @@ SMALL_CREDIT_BYTES: Final = 64
 
 
 class SendQueue(Protocol):
-    def kick(self) -> None: ...
-    def sort(self) -> None: ...
-    def refuse(self, key: Key, number: ErrorNumber, os_errno: int) -> None: ...
+    def wake_sender(self) -> None: ...
+    def sort_by_priority(self) -> None: ...
+    def queue_refusal(self, key: Key, number: ErrorNumber, os_errno: int) -> None: ...
     def queue_read_ack(self, key: Key, offset: int) -> None:
         """Queue an ACK telling the sender that a byte stream was consumed up to *offset*."""
 
 
-class Carrier(Protocol):
+class TransmissionLink(Protocol):
     """What a transmission needs of its link."""
 
     @property
     def outbound(self) -> SendQueue:
         """The sending half of the link."""
 
-    def count_received(self, size: int) -> None: ...
-    def drop(self, transmission: V1Transmission) -> None: ...
+    def count_received_bytes(self, size: int) -> None: ...
+    def remove_transmission(self, transmission: V1Transmission) -> None: ...
     async def run_in_thread(self, function: Callable[..., T], *arguments: object) -> T: ...
 
 
 class V1Transmission:
     """The base class of protocol v1 transmissions (:class:`~novacron.dwcp.link.Transmission`)."""
 
-    def __init__(self, link: Carrier, key: Key, chunks: int, priority: int, limit_bps: int) -> None:
+    def __init__(
+        self, link: TransmissionLink, key: Key, chunks: int, priority: int, limit_bps: int
+    ) -> None:
         self.key = key
         self.priority = priority
         self.paused = False
@@ -58,7 +60,7 @@ class V1Transmission:
         self._link = link
         self._finished = trio.Event()
         self._users = 0
-        self._quiet = trio.lowlevel.ParkingLot()
+        self._idle = trio.lowlevel.ParkingLot()
         self._chunks = chunks
         self._done_bytes = 0
         self._moved_bytes = 0
@@ -84,24 +86,24 @@ class V1Transmission:
             self._chunks,
         )
 
-    def coding(self) -> CodingReport:
+    def coding(self) -> CompressionReport:
         """Return an empty compression report: protocol v1 does not compress."""
         return EMPTY_REPORT
 
     def pause(self, paused: bool) -> None:
         self.paused = paused
-        self._link.outbound.kick()
+        self._link.outbound.wake_sender()
 
     def limit(self, bytes_per_second: int) -> None:
         """Set the transmission's rate limit; 0 removes it."""
         if bytes_per_second != self.bucket.rate:
             # Use a new bucket, so that debt from a lower limit does not carry over.
             self.bucket = Bucket(bytes_per_second, trio.current_time())
-        self._link.outbound.kick()
+        self._link.outbound.wake_sender()
 
     def prioritise(self, priority: int) -> None:
         self.priority = priority
-        self._link.outbound.sort()
+        self._link.outbound.sort_by_priority()
 
     def bitmap(self) -> bytes:
         """Return the bitmap of completed chunks; empty unless a subclass tracks chunks."""
@@ -115,7 +117,7 @@ class V1Transmission:
         self.abort()
         with trio.CancelScope(shield=True):
             while self._users:
-                await self._quiet.park()
+                await self._idle.park()
         await trio.lowlevel.cancel_shielded_checkpoint()
 
     @property
@@ -132,10 +134,10 @@ class V1Transmission:
         """Abort the transmission: start no further I/O for it."""
         if not self.aborted:
             self.aborted = True
-            self._link.drop(self)
+            self._link.remove_transmission(self)
             self.finish(LinkLostError("the transmission did not complete", why="aborted locally"))
 
-    def ready(self) -> bool:
+    def has_data_to_send(self) -> bool:
         """Return whether this transmission has data to send now."""
         return False
 
@@ -157,9 +159,9 @@ class V1Transmission:
         try:
             yield
         finally:
-            self._release()
+            self._decrement_use_count()
 
-    def _release(self) -> None:
+    def _decrement_use_count(self) -> None:
         self._users -= 1
         if not self._users:
-            self._quiet.unpark_all()
+            self._idle.unpark_all()

@@ -9,10 +9,10 @@ from typing import Any, Final, Protocol
 import trio
 
 from novacron.dwcp.amst.links.metrics import CONNECTIONS_REFUSED
-from novacron.dwcp.amst.links.negotiation import Agreement
+from novacron.dwcp.amst.links.negotiation import LinkParameters
 from novacron.dwcp.amst.links.supervisor import IDLE_TIMEOUT_SECONDS
 from novacron.dwcp.amst.links.v1.link import V1Link
-from novacron.dwcp.amst.links.v1.outbound import NodeLimit
+from novacron.dwcp.amst.links.v1.outbound import NodeRateLimit
 from novacron.dwcp.amst.links.wire import LINK_ID_BYTES
 from novacron.dwcp.errors import LinkLostError
 from novacron.dwcp.link import Link
@@ -41,29 +41,29 @@ class V1Connections:
     def __init__(
         self, certificates: Certificates, nursery: trio.Nursery, limit_bps: int = 0
     ) -> None:
-        self.node_limit = NodeLimit(limit_bps)
+        self.node_limit = NodeRateLimit(limit_bps)
         self._certificates = certificates
         self._nursery = nursery
-        self._awaited: dict[bytes, V1Supervisor] = {}
+        self._awaited: dict[bytes, V1LinkSupervisor] = {}
 
     async def create_supervisor(
         self,
         peer: str,
-        agreement: Agreement,
+        agreement: LinkParameters,
         host: str,
         port: int,
         initiator: bool,
-    ) -> V1Supervisor:
+    ) -> V1LinkSupervisor:
         """Create the supervisor of a new v1 link, dialling the peer if this is the initiator.
 
         Raises:
           NetworkError: the initiator cannot connect.
           LinkLostError: the peer does not know the link, or the connection timed out.
         """
-        supervisor = V1Supervisor(peer, agreement, initiator, self._nursery, self.node_limit)
+        supervisor = V1LinkSupervisor(peer, agreement, initiator, self._nursery, self.node_limit)
         if initiator:
-            stream = await self._dial(host, port, agreement.link_id)
-            await self._verify_peer(stream, peer)
+            stream = await self._dial_tls_connection(host, port, agreement.link_id)
+            await self._verify_peer_certificate(stream, peer)
             supervisor.open(stream)
         else:
             self._awaited[agreement.link_id] = supervisor
@@ -105,7 +105,7 @@ class V1Connections:
         if supervisor is None:
             return "unknown_link"
         try:
-            await self._verify_peer(stream, supervisor.peer)
+            await self._verify_peer_certificate(stream, supervisor.peer)
         except NovaCronError:
             return "bad_proof"
         self._awaited.pop(supervisor.agreement.link_id, None)
@@ -115,7 +115,7 @@ class V1Connections:
         supervisor.open(stream, preamble[size:])
         return ""
 
-    async def _dial(self, host: str, port: int, link_id: bytes) -> TlsStream:
+    async def _dial_tls_connection(self, host: str, port: int, link_id: bytes) -> TlsStream:
         dialer = TlsDialer(self._certificates.client_context)
         stream: TlsStream | None = None
         welcome = b""
@@ -134,7 +134,7 @@ class V1Connections:
             raise LinkLostError("the link was lost", why=why)
         return stream
 
-    async def _verify_peer(self, stream: TlsStream, peer: str) -> None:
+    async def _verify_peer_certificate(self, stream: TlsStream, peer: str) -> None:
         found = await trio.to_thread.run_sync(
             self._certificates.identify, stream.peer_certificate, stream.peer_chain
         )
@@ -146,16 +146,16 @@ class V1Connections:
             )
 
 
-class V1Supervisor:
+class V1LinkSupervisor:
     """Supervises a v1 link, which ends when its single TLS connection is lost."""
 
     def __init__(
         self,
         peer: str,
-        agreement: Agreement,
+        agreement: LinkParameters,
         initiator: bool,
         nursery: trio.Nursery,
-        node_limit: NodeLimit,
+        node_limit: NodeRateLimit,
     ) -> None:
         self._node_limit = node_limit
         self.peer = peer
@@ -164,7 +164,7 @@ class V1Supervisor:
         self._initiator = initiator
         self._nursery = nursery
         self.link: V1Link | None = None
-        self._settled = trio.Event()
+        self._connected_or_ended = trio.Event()
         self._ended = trio.Event()
         self._reason: DwcpError | None = None
 
@@ -186,10 +186,10 @@ class V1Supervisor:
             received=received,
             node_limit=self._node_limit,
         )
-        self._settled.set()
+        self._connected_or_ended.set()
 
-    async def ready(self) -> Link:
-        await self._settled.wait()
+    async def wait_for_link(self) -> Link:
+        await self._connected_or_ended.wait()
         if self.link is None:
             assert self._reason is not None
             raise self._reason
@@ -200,22 +200,22 @@ class V1Supervisor:
         if self._reason is None:
             self._reason = reason
             self._ended.set()
-            self._settled.set()
+            self._connected_or_ended.set()
 
     async def run(self) -> DwcpError:
         """Wait for the connection, watch the link until it ends, and return the reason."""
         with trio.move_on_after(CONNECT_TIMEOUT_SECONDS):
-            await self._settled.wait()
+            await self._connected_or_ended.wait()
         if self.link is None:
             self.end(LinkLostError("the link was lost", why="the peer never connected"))
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._watch_link)
+            nursery.start_soon(self._wait_until_ended_or_idle)
             await self._ended.wait()
             nursery.cancel_scope.cancel()
         assert self._reason is not None
         return self._reason
 
-    async def _watch_link(self) -> None:
+    async def _wait_until_ended_or_idle(self) -> None:
         link = self.link
         if link is None:
             return

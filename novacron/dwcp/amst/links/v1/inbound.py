@@ -10,7 +10,7 @@ import trio
 from novacron.dwcp.amst.links import wire
 from novacron.dwcp.amst.links.v1.base import Key, V1Transmission
 from novacron.dwcp.amst.links.v1.objects import ReceivingObject
-from novacron.dwcp.amst.links.v1.outbound import SEED, ByteStream, Outbound
+from novacron.dwcp.amst.links.v1.outbound import SEED, ByteStream, LinkSender
 from novacron.dwcp.amst.links.v1.pipes import ReceivingPipe
 from novacron.dwcp.amst.links.wire import Ack, AckKind, ErrorNumber, Frame, FrameError, FrameType
 from novacron.dwcp.errors import LinkLostError
@@ -21,17 +21,17 @@ _MAX_QUEUED: Final = 65536
 """Reading pauses when this many frames await storing or ACKs await sending."""
 
 
-class Inbound:
+class LinkReceiver:
     def __init__(
         self,
         stream: ByteStream,
-        outbound: Outbound,
+        outbound: LinkSender,
         max_chunk_bytes: int,
         window_bytes: int,
         received: bytes,
     ) -> None:
         self.active: dict[Key, Receiving] = {}
-        self.in_frame = False
+        self.is_mid_frame = False
         self.last_received_at = trio.current_time()
         self.received_bytes = 0
         self.duplicate_bytes = 0
@@ -44,11 +44,11 @@ class Inbound:
         self._sequence = 1
         self._arrived: deque[tuple[ReceivingObject, Frame, bytearray]] = deque()
         self._delivered = trio.lowlevel.ParkingLot()
-        self._held_bytes = 0
+        self._unwritten_bytes = 0
 
-    def drop(self, moving: V1Transmission) -> None:
-        if self.active.get(moving.key) is moving:
-            del self.active[moving.key]
+    def remove_transmission(self, transmission: V1Transmission) -> None:
+        if self.active.get(transmission.key) is transmission:
+            del self.active[transmission.key]
 
     async def receive(self) -> None:
         """Read and dispatch frames until an error occurs.
@@ -66,46 +66,46 @@ class Inbound:
             await self._wait_for_space(frame)
             payload = await self._read_exactly(frame.wire_size)
             self.wire_bytes += len(header) + len(payload)
-            self._dispatch(frame, payload)
+            self._dispatch_frame(frame, payload)
 
     async def _wait_for_space(self, frame: Frame) -> None:
         """Wait for buffer space for *frame*; never blocks if the peer respects the window."""
         size = frame.raw_size if frame.type == FrameType.DATA else 0
         while (
-            (size and self._held_bytes and self._held_bytes + size > self._window_bytes)
+            (size and self._unwritten_bytes and self._unwritten_bytes + size > self._window_bytes)
             or len(self._arrived) >= _MAX_QUEUED
             or len(self._outbound.acks) >= _MAX_QUEUED
         ):
             await self._outbound.acks_taken.park()
 
     async def _read_exactly(self, size: int) -> bytearray:
-        taken = bytearray(size)
+        buffer = bytearray(size)
         filled = min(size, len(self._input))
-        taken[:filled] = self._input[:filled]
+        buffer[:filled] = self._input[:filled]
         del self._input[:filled]
         self.last_received_at = trio.current_time()
-        self.in_frame = filled > 0 or size != wire.HEADER_BYTES
+        self.is_mid_frame = filled > 0 or size != wire.HEADER_BYTES
         while filled < size:
             data = await self._stream.receive_some()
             if not data:
                 raise LinkLostError("the link was lost", why="the peer closed the connection")
             self.last_received_at = trio.current_time()
-            self.in_frame = True
+            self.is_mid_frame = True
             count = min(len(data), size - filled)
-            taken[filled : filled + count] = data[:count]
+            buffer[filled : filled + count] = data[:count]
             self._input += data[count:]
             filled += count
-        self.in_frame = False
-        return taken
+        self.is_mid_frame = False
+        return buffer
 
-    def _dispatch(self, frame: Frame, payload: bytearray) -> None:
+    def _dispatch_frame(self, frame: Frame, payload: bytearray) -> None:
         match frame.type:
             case FrameType.DATA:
-                self._handle_chunk(frame, payload)
+                self._handle_chunk_frame(frame, payload)
             case FrameType.ZERO:
-                self._handle_zeros(frame, payload)
+                self._handle_zero_run_frame(frame, payload)
             case FrameType.SEGMENT | FrameType.END:
-                self._handle_segment(frame, payload)
+                self._handle_byte_stream_frame(frame, payload)
             case FrameType.ACK:
                 for ack in wire.read_acks(payload):
                     self._outbound.handle_ack(ack)
@@ -118,59 +118,61 @@ class Inbound:
 
     def _find_receiver(self, frame: Frame) -> Receiving | None:
         """Return the transmission that *frame* belongs to, or refuse the frame and return None."""
-        moving = self.active.get((frame.object, frame.generation))
-        if moving is None:
-            self._send_refusal(frame, ErrorNumber.NOT_FOUND)
-        elif moving.error is not None:
-            self._send_refusal(frame, ErrorNumber.SYSTEM)
+        transmission = self.active.get((frame.object, frame.generation))
+        if transmission is None:
+            self._refuse_frame(frame, ErrorNumber.NOT_FOUND)
+        elif transmission.error is not None:
+            self._refuse_frame(frame, ErrorNumber.SYSTEM)
             return None
-        return moving
+        return transmission
 
-    def _handle_chunk(self, frame: Frame, payload: bytearray) -> None:
-        moving = self._find_receiver(frame)
-        if moving is None:
+    def _handle_chunk_frame(self, frame: Frame, payload: bytearray) -> None:
+        transmission = self._find_receiver(frame)
+        if transmission is None:
             return
-        if not isinstance(moving, ReceivingObject) or not moving.expects(
+        if not isinstance(transmission, ReceivingObject) or not transmission.expects(
             frame.offset, frame.raw_size
         ):
-            self._reject_mismatch(moving, frame)
-        elif moving.claim_chunk(frame.offset):
-            self._held_bytes += frame.raw_size
-            self._arrived.append((moving, frame, payload))
+            self._reject_invalid_frame(transmission, frame)
+        elif transmission.claim_chunk(frame.offset):
+            self._unwritten_bytes += frame.raw_size
+            self._arrived.append((transmission, frame, payload))
             self._delivered.unpark_all()
         else:
             self.duplicate_bytes += frame.raw_size
             self._send_ack(AckKind.CHUNK, frame, frame.raw_size)
 
-    def _handle_zeros(self, frame: Frame, payload: bytearray) -> None:
+    def _handle_zero_run_frame(self, frame: Frame, payload: bytearray) -> None:
         size = wire.read_zero_run(frame, payload)
-        moving = self._find_receiver(frame)
-        if moving is None:
+        transmission = self._find_receiver(frame)
+        if transmission is None:
             return
-        if not isinstance(moving, ReceivingObject) or not moving.expects_zeros(frame.offset, size):
-            self._reject_mismatch(moving, frame)
+        if not isinstance(transmission, ReceivingObject) or not transmission.is_valid_zero_run(
+            frame.offset, size
+        ):
+            self._reject_invalid_frame(transmission, frame)
             return
-        self._arrived.append((moving, frame, payload))
+        self._arrived.append((transmission, frame, payload))
         self._delivered.unpark_all()
 
-    def _handle_segment(self, frame: Frame, payload: bytearray) -> None:
+    def _handle_byte_stream_frame(self, frame: Frame, payload: bytearray) -> None:
         content = bytes(wire.check_content(payload)) if frame.type == FrameType.SEGMENT else b""
-        moving = self._find_receiver(frame)
-        if moving is None:
+        transmission = self._find_receiver(frame)
+        if transmission is None:
             return
-        if not isinstance(moving, ReceivingPipe):
-            self._reject_mismatch(moving, frame)
+        if not isinstance(transmission, ReceivingPipe):
+            self._reject_invalid_frame(transmission, frame)
             return
-        moving.on_segment(frame.offset, content)
+        transmission.on_segment(frame.offset, content)
         self._send_ack(AckKind.SEGMENT, frame, len(content))
 
-    def _reject_mismatch(self, moving: V1Transmission, frame: Frame) -> None:
+    def _reject_invalid_frame(self, transmission: V1Transmission, frame: Frame) -> None:
         why = "the offset or size does not match the object"
-        moving.finish(FrameError("the peer sent an invalid frame", why=why))
-        self._send_refusal(frame, ErrorNumber.PROTOCOL)
+        transmission.finish(FrameError("the peer sent an invalid frame", why=why))
+        self._refuse_frame(frame, ErrorNumber.PROTOCOL)
 
-    def _send_refusal(self, frame: Frame, number: ErrorNumber, os_errno: int = 0) -> None:
-        self._outbound.refuse((frame.object, frame.generation), number, os_errno)
+    def _refuse_frame(self, frame: Frame, number: ErrorNumber, os_errno: int = 0) -> None:
+        self._outbound.queue_refusal((frame.object, frame.generation), number, os_errno)
 
     def _send_ack(self, kind: AckKind, frame: Frame, size: int) -> None:
         self._outbound.queue_ack(Ack(kind, frame.object, frame.generation, frame.offset, size))
@@ -181,29 +183,31 @@ class Inbound:
             if not self._arrived:
                 await self._delivered.park()
                 continue
-            moving, frame, payload = self._arrived.popleft()
+            transmission, frame, payload = self._arrived.popleft()
             try:
-                await self._store_frame(moving, frame, payload)
+                await self._write_and_ack_chunk(transmission, frame, payload)
             finally:
                 if frame.type == FrameType.DATA:
-                    self._held_bytes -= frame.raw_size
+                    self._unwritten_bytes -= frame.raw_size
 
-    async def _store_frame(self, moving: ReceivingObject, frame: Frame, payload: bytearray) -> None:
-        if moving.aborted:
-            self._send_refusal(frame, ErrorNumber.NOT_FOUND)
+    async def _write_and_ack_chunk(
+        self, transmission: ReceivingObject, frame: Frame, payload: bytearray
+    ) -> None:
+        if transmission.aborted:
+            self._refuse_frame(frame, ErrorNumber.NOT_FOUND)
             return
-        if moving.error is not None:
-            self._send_refusal(frame, ErrorNumber.SYSTEM)
+        if transmission.error is not None:
+            self._refuse_frame(frame, ErrorNumber.SYSTEM)
             return
         if frame.type == FrameType.DATA:
             kind, size = AckKind.CHUNK, frame.raw_size
-            failure = await moving.store(frame.offset, payload)
+            failure = await transmission.store(frame.offset, payload)
             self.received_bytes += 0 if failure else size
         else:
             kind, size = AckKind.ZERO, wire.read_zero_run(frame, payload)
-            failure = await moving.store_zeros(frame.offset, size)
+            failure = await transmission.store_zeros(frame.offset, size)
         if failure:
-            self._send_refusal(frame, ErrorNumber.SYSTEM, failure)
+            self._refuse_frame(frame, ErrorNumber.SYSTEM, failure)
             return
         self._send_ack(kind, frame, size)
-        moving.finish_if_done()
+        transmission.finish_if_done()

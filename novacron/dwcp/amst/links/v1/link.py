@@ -19,9 +19,9 @@ from typing import ClassVar, Final, TypeVar
 import trio
 
 from novacron.dwcp.amst.links.v1.base import Key, V1Transmission
-from novacron.dwcp.amst.links.v1.inbound import Inbound
+from novacron.dwcp.amst.links.v1.inbound import LinkReceiver
 from novacron.dwcp.amst.links.v1.objects import BLOCK_BYTES, ReceivingObject, SendingObject
-from novacron.dwcp.amst.links.v1.outbound import ByteStream, NodeLimit, Outbound
+from novacron.dwcp.amst.links.v1.outbound import ByteStream, LinkSender, NodeRateLimit
 from novacron.dwcp.amst.links.v1.pipes import ReceivingPipe, SendingPipe
 from novacron.dwcp.amst.links.wire import Frame, FrameType
 from novacron.dwcp.errors import LinkLostError
@@ -71,7 +71,7 @@ class V1Link:
         nursery: trio.Nursery,
         received: bytes = b"",
         stall_seconds: float = STALL_TIMEOUT_SECONDS,
-        node_limit: NodeLimit | None = None,
+        node_limit: NodeRateLimit | None = None,
     ) -> None:
         self.peer = peer
         self.link_id = link_id
@@ -79,15 +79,19 @@ class V1Link:
         self._stream = stream
         self._stall_seconds = stall_seconds
         self._threads = trio.CapacityLimiter(_STORE_TASKS + 1)
-        self.outbound = Outbound(stream, max_chunk_bytes, send_window, node_limit or NodeLimit())
-        self.inbound = Inbound(stream, self.outbound, max_chunk_bytes, receive_window, received)
+        self.outbound = LinkSender(
+            stream, max_chunk_bytes, send_window, node_limit or NodeRateLimit()
+        )
+        self.inbound = LinkReceiver(
+            stream, self.outbound, max_chunk_bytes, receive_window, received
+        )
         self._nursery = nursery
         self._scope = trio.CancelScope()
         self._reason: DwcpError | None = None
         self._ended = trio.Event()
         self._stopped = trio.Event()
         self._bad_frames = 0
-        nursery.start_soon(self._run)
+        nursery.start_soon(self._run_io_tasks)
 
     @property
     def busy(self) -> bool:
@@ -105,9 +109,9 @@ class V1Link:
         limit_bps: int = 0,
         have: Have | None = None,
     ) -> SendingObject:
-        key = self._validate_new_object((number, generation), self.outbound.active, chunk_bytes)
+        key = self._check_transmission_args((number, generation), self.outbound.active, chunk_bytes)
         transmission = SendingObject(self, key, source, chunk_bytes, have, priority, limit_bps)
-        self.outbound.add(transmission)
+        self.outbound.add_transmission(transmission)
         return transmission
 
     def receive_object(
@@ -119,7 +123,7 @@ class V1Link:
         chunk_bytes: int,
         have: Have | None = None,
     ) -> ReceivingObject:
-        key = self._validate_new_object((number, generation), self.inbound.active, chunk_bytes)
+        key = self._check_transmission_args((number, generation), self.inbound.active, chunk_bytes)
         transmission = ReceivingObject(self, key, target, chunk_bytes, have)
         self.inbound.active[key] = transmission
         return transmission
@@ -128,17 +132,17 @@ class V1Link:
         self, number: int, fd: int, *, chunk_bytes: int, priority: int = 0, window_bytes: int
     ) -> SendingPipe:
         """Start sending the bytes read from *fd* to the peer as an ordered stream."""
-        self._validate_new_object((number, 0), self.outbound.active, None)
+        self._check_transmission_args((number, 0), self.outbound.active, None)
         if not 0 < chunk_bytes <= self.max_chunk_bytes or window_bytes <= 0:
             raise LinkMisuseError("cannot send a byte stream", why="invalid chunk or window size")
         transmission = SendingPipe(self, number, fd, chunk_bytes, priority, window_bytes)
-        self.outbound.add(transmission)
+        self.outbound.add_transmission(transmission)
         self._nursery.start_soon(transmission.run)
         return transmission
 
     def receive_pipe(self, number: int, fd: int, *, window_bytes: int) -> ReceivingPipe:
         """Start writing an ordered byte stream from the peer to *fd*."""
-        self._validate_new_object((number, 0), self.inbound.active, None)
+        self._check_transmission_args((number, 0), self.inbound.active, None)
         if window_bytes <= 0:
             raise LinkMisuseError(
                 "cannot receive a byte stream", why="the window size must be positive"
@@ -150,7 +154,7 @@ class V1Link:
 
     def limit(self, bytes_per_second: int) -> None:
         """Set the link's sending rate limit; 0 removes it."""
-        self.outbound.limit(bytes_per_second)
+        self.outbound.set_rate_limit(bytes_per_second)
 
     def statistics(self) -> LinkStatistics:
         """Return the link's traffic counters and the statistics of its single stream."""
@@ -187,8 +191,8 @@ class V1Link:
             self._reason = reason
             self._ended.set()
             self._scope.cancel()
-            for transmission in self._transmissions():
-                transmission.finish(self._lost_error())
+            for transmission in self._active_transmissions():
+                transmission.finish(self._link_lost_error())
 
     async def wait_ended(self) -> DwcpError:
         await self._ended.wait()
@@ -199,7 +203,7 @@ class V1Link:
         self.end(LinkLostError("the link was closed locally"))
         with trio.CancelScope(shield=True):
             await self._stopped.wait()
-            for transmission in self._transmissions():
+            for transmission in self._active_transmissions():
                 await transmission.aclose()
         await trio.lowlevel.cancel_shielded_checkpoint()
 
@@ -207,18 +211,18 @@ class V1Link:
         """Run blocking object I/O in a worker thread."""
         return await trio.to_thread.run_sync(function, *arguments, limiter=self._threads)
 
-    def count_received(self, size: int) -> None:
+    def count_received_bytes(self, size: int) -> None:
         self.inbound.received_bytes += size
 
-    def drop(self, transmission: V1Transmission) -> None:
+    def remove_transmission(self, transmission: V1Transmission) -> None:
         """Forget an object or byte stream that was aborted."""
-        self.outbound.drop(transmission)
-        self.inbound.drop(transmission)
+        self.outbound.remove_transmission(transmission)
+        self.inbound.remove_transmission(transmission)
 
-    def _transmissions(self) -> list[V1Transmission]:
+    def _active_transmissions(self) -> list[V1Transmission]:
         return [*self.outbound.active.values(), *self.inbound.active.values()]
 
-    async def _run(self) -> None:
+    async def _run_io_tasks(self) -> None:
         try:
             with self._scope:
                 async with trio.open_nursery() as nursery:
@@ -228,16 +232,16 @@ class V1Link:
                         self.outbound.prefetch_loop,
                         self._detect_stalls,
                     ):
-                        nursery.start_soon(self._run_or_end_link, task)
+                        nursery.start_soon(self._end_link_if_task_fails, task)
                     for _ in range(_STORE_TASKS):
-                        nursery.start_soon(self._run_or_end_link, self.inbound.store_loop)
+                        nursery.start_soon(self._end_link_if_task_fails, self.inbound.store_loop)
         finally:
             self.end(LinkLostError("the link ended", why="aborted locally"))
             with trio.CancelScope(shield=True):
                 await self._send_bye_and_close()
             self._stopped.set()
 
-    async def _run_or_end_link(self, task: Callable[[], Awaitable[None]]) -> None:
+    async def _end_link_if_task_fails(self, task: Callable[[], Awaitable[None]]) -> None:
         try:
             await task()
         except DwcpError as exc:
@@ -252,12 +256,14 @@ class V1Link:
             # BYE cannot follow a partly sent frame.
             if self.outbound.sending_since is None:
                 with contextlib.suppress(NovaCronError):
-                    await self.outbound.send(Frame(FrameType.BYE), b"")
+                    await self.outbound.send_frame(Frame(FrameType.BYE), b"")
         await self._stream.aclose()
 
-    def _validate_new_object(self, key: Key, taken: Container[Key], chunk_bytes: int | None) -> Key:
+    def _check_transmission_args(
+        self, key: Key, taken: Container[Key], chunk_bytes: int | None
+    ) -> Key:
         if self._reason is not None:
-            raise self._lost_error()
+            raise self._link_lost_error()
         if not key[0] or key in taken:
             raise LinkMisuseError(
                 "cannot start the transmission", why=f"object number {key[0]} is reserved or in use"
@@ -270,7 +276,7 @@ class V1Link:
             )
         return key
 
-    def _lost_error(self) -> LinkLostError:
+    def _link_lost_error(self) -> LinkLostError:
         return LinkLostError("the link ended", why=str(self._reason))
 
     async def _detect_stalls(self) -> None:
@@ -279,7 +285,10 @@ class V1Link:
             now, since = trio.current_time(), self.outbound.sending_since
             if since is not None and now - since > self._stall_seconds:
                 raise self._stalled_error("read no data")
-            if self.inbound.in_frame and now - self.inbound.last_received_at > self._stall_seconds:
+            if (
+                self.inbound.is_mid_frame
+                and now - self.inbound.last_received_at > self._stall_seconds
+            ):
                 raise self._stalled_error("stalled mid-frame")
             if (
                 self.outbound.has_unacked

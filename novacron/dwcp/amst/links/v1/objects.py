@@ -9,7 +9,7 @@ from typing import Any, Final
 from zlib import crc32
 
 from novacron.dwcp import runs
-from novacron.dwcp.amst.links.v1.base import Carrier, Key, V1Transmission
+from novacron.dwcp.amst.links.v1.base import Key, TransmissionLink, V1Transmission
 from novacron.dwcp.amst.links.wire import CHECKSUM_BYTES, HEADER_BYTES, check_content
 from novacron.dwcp.chunks import read_exactly
 from novacron.dwcp.errors import SOURCE_TRUNCATED, source_read_error, target_write_error
@@ -39,7 +39,7 @@ class Piece(Record):
 class V1Object(V1Transmission):
     def __init__(
         self,
-        link: Carrier,
+        link: TransmissionLink,
         key: Key,
         size: int,
         chunk_bytes: int,
@@ -95,7 +95,7 @@ class V1Object(V1Transmission):
 class SendingObject(V1Object):
     def __init__(
         self,
-        link: Carrier,
+        link: TransmissionLink,
         key: Key,
         source: Source,
         chunk_bytes: int,
@@ -109,15 +109,15 @@ class SendingObject(V1Object):
         # A single ordered stream never needs retransmission.
         self._todo = runs.missing_runs(bytes(self._bits), 0, self._chunks)
         self._run: runs.Run = (0, 0)
-        self._advance(0)
+        self._advance_chunk_cursor(0)
 
-    def _advance(self, count: int) -> None:
+    def _advance_chunk_cursor(self, count: int) -> None:
         first, left = self._run
         self._run = (first + count, left - count)
         if not self._run[1]:
             self._run = next(self._todo, (0, 0))
 
-    def ready(self) -> bool:
+    def has_data_to_send(self) -> bool:
         return self._run[1] > 0 and not (self.paused or self.finished or self.aborted)
 
     @property
@@ -130,7 +130,7 @@ class SendingObject(V1Object):
         first, count = self._run
         with self.in_use():
             try:
-                piece = await self._link.run_in_thread(self._read_piece, first, count)
+                piece = await self._link.run_in_thread(self._read_chunk_or_hole, first, count)
             except EOFError:
                 self.finish(source_read_error(SOURCE_TRUNCATED))
                 return None
@@ -141,10 +141,10 @@ class SendingObject(V1Object):
             self._set_zero_leaves(first, piece.chunks)
         else:
             self._leaves[first] = int.from_bytes(piece.frame[-CHECKSUM_BYTES:], "big")
-        self._advance(piece.chunks)
+        self._advance_chunk_cursor(piece.chunks)
         return piece
 
-    def _read_piece(self, first: int, count: int) -> Piece:
+    def _read_chunk_or_hole(self, first: int, count: int) -> Piece:
         offset, size = first * self.chunk_bytes, self.chunk_size(first)
         descriptor = self._source.fd
         if self._sparse and descriptor is not None:
@@ -192,7 +192,7 @@ class SendingObject(V1Object):
 
 class ReceivingObject(V1Object):
     def __init__(
-        self, link: Carrier, key: Key, target: Target, chunk_bytes: int, have: Have | None
+        self, link: TransmissionLink, key: Key, target: Target, chunk_bytes: int, have: Have | None
     ) -> None:
         super().__init__(link, key, target.size, chunk_bytes, have)
         self._target = target
@@ -203,7 +203,7 @@ class ReceivingObject(V1Object):
         index, rest = divmod(offset, self.chunk_bytes)
         return not rest and index < self._chunks and size == self.chunk_size(index)
 
-    def expects_zeros(self, offset: int, size: int) -> bool:
+    def is_valid_zero_run(self, offset: int, size: int) -> bool:
         return (
             offset % self.chunk_bytes == 0
             and offset < self.size

@@ -37,7 +37,7 @@ class _InFlight(Record):
     """A frame that is sent but not yet acknowledged."""
 
     source: Sending
-    credit: int
+    window_bytes: int
     size: int
     """The size in bytes that its acknowledgement will carry."""
     piece: Piece | None
@@ -49,25 +49,25 @@ class _Prefetched(Record):
     credit: int
 
 
-class NodeLimit:
+class NodeRateLimit:
     """``dwcp.amst.limit_bps`` for all links of version 1 together. 0: no limit."""
 
     def __init__(self, limit_bps: int = 0) -> None:
         self.bucket = Bucket(limit_bps, 0.0)
-        self.senders: WeakSet[Outbound] = WeakSet()
+        self.senders: WeakSet[LinkSender] = WeakSet()
 
     def set_rate(self, limit_bps: int) -> None:
         # Use a new bucket, so that debt from a lower limit does not carry over.
         self.bucket = Bucket(limit_bps, trio.current_time())
         for sender in self.senders:
-            sender.kick()
+            sender.wake_sender()
 
 
-class Outbound:
+class LinkSender:
     """The sending half of a v1 link; only :meth:`prefetch_loop` waits for the disk."""
 
     def __init__(
-        self, stream: ByteStream, max_chunk_bytes: int, window_bytes: int, node_limit: NodeLimit
+        self, stream: ByteStream, max_chunk_bytes: int, window_bytes: int, node_limit: NodeRateLimit
     ) -> None:
         self._node_limit = node_limit
         node_limit.senders.add(self)
@@ -101,36 +101,36 @@ class Outbound:
         """Whether any frame is unacknowledged."""
         return bool(self._in_flight)
 
-    def kick(self) -> None:
+    def wake_sender(self) -> None:
         """Wake the sending tasks: there may be work."""
         self._work.unpark_all()
 
-    def add(self, source: Sending) -> None:
+    def add_transmission(self, source: Sending) -> None:
         self.active[source.key] = source
         self._queue.append(source)
-        self.sort()
+        self.sort_by_priority()
 
-    def drop(self, source: V1Transmission) -> None:
+    def remove_transmission(self, source: V1Transmission) -> None:
         """Remove a transmission; its in-flight frames hold window space until acknowledged."""
-        for mine in [mine for mine in self._queue if mine is source]:
-            self._queue.remove(mine)
-            del self.active[mine.key]
-        self.kick()
+        for queued in [queued for queued in self._queue if queued is source]:
+            self._queue.remove(queued)
+            del self.active[queued.key]
+        self.wake_sender()
 
-    def sort(self) -> None:
+    def sort_by_priority(self) -> None:
         """Reorder the send queue after a priority change."""
         self._queue.sort(key=lambda source: source.priority)
-        self.kick()
+        self.wake_sender()
 
-    def limit(self, bytes_per_second: int) -> None:
+    def set_rate_limit(self, bytes_per_second: int) -> None:
         self._bucket = Bucket(bytes_per_second, trio.current_time())
-        self.kick()
+        self.wake_sender()
 
     def queue_ack(self, ack: Ack) -> None:
         self.acks.append(ack)
-        self.kick()
+        self.wake_sender()
 
-    def refuse(self, key: Key, number: ErrorNumber, os_errno: int = 0) -> None:
+    def queue_refusal(self, key: Key, number: ErrorNumber, os_errno: int = 0) -> None:
         """Queue a REFUSED acknowledgement for an incoming object."""
         offset = min(max(os_errno, 0), wire.MAX_ERRNO)
         self.queue_ack(Ack(AckKind.REFUSED, *key, offset, number))
@@ -138,7 +138,7 @@ class Outbound:
     def queue_read_ack(self, key: Key, offset: int) -> None:
         """Queue an ACK telling the sender that a byte stream was consumed up to *offset*."""
         self._reads[key] = offset
-        self.kick()
+        self.wake_sender()
 
     def handle_ack(self, ack: Ack) -> None:
         """Process an acknowledgement from the peer; raise FrameError if it is invalid."""
@@ -149,20 +149,20 @@ class Outbound:
                 source.on_read_ack(ack.offset)
         elif ack.kind == AckKind.REFUSED:
             for place in [place for place in self._in_flight if place[0] == key]:
-                self.in_flight_bytes -= self._in_flight.pop(place).credit
+                self.in_flight_bytes -= self._in_flight.pop(place).window_bytes
             if source is not None:
                 source.on_refused(ack.value, ack.offset)
         else:
-            self._complete_in_flight(key, ack)
+            self._mark_frame_acked(key, ack)
         self.progress_at = trio.current_time()
-        self.kick()
+        self.wake_sender()
 
-    def _complete_in_flight(self, key: Key, ack: Ack) -> None:
+    def _mark_frame_acked(self, key: Key, ack: Ack) -> None:
         flight = self._in_flight.get((key, ack.offset))
         if flight is None or flight.size != ack.value:
             return
         del self._in_flight[key, ack.offset]
-        self.in_flight_bytes -= flight.credit
+        self.in_flight_bytes -= flight.window_bytes
         if ack.kind != AckKind.ZERO:
             self.sent_bytes += flight.size
         if isinstance(flight.source, SendingPipe):
@@ -181,7 +181,7 @@ class Outbound:
             return None, wait, "limited"
         shortest = math.inf
         for source in self._queue:
-            if isinstance(source, SendingPipe) != pipes or not source.ready():
+            if isinstance(source, SendingPipe) != pipes or not source.has_data_to_send():
                 continue
             wait = source.bucket.wait(now)
             if not wait:
@@ -189,7 +189,7 @@ class Outbound:
             shortest = min(shortest, wait)
         return None, shortest, "starved" if shortest == math.inf else "limited"
 
-    def _charge_limits(self, source: Sending, size: int, credit: int) -> None:
+    def _charge_rate_and_window(self, source: Sending, size: int, credit: int) -> None:
         self.in_flight_bytes += credit
         for bucket in (self._node_limit.bucket, self._bucket, source.bucket):
             bucket.take(size, trio.current_time())
@@ -219,36 +219,36 @@ class Outbound:
                 continue
             self._rotate(source)
             size = source.next_size
-            self._charge_limits(source, size, size)
+            self._charge_rate_and_window(source, size, size)
             piece = await source.next_piece()
             if piece is None or source.aborted:
-                self._charge_limits(source, -size, -size)
+                self._charge_rate_and_window(source, -size, -size)
                 continue
             if piece.zeros:
-                self._charge_limits(source, -size, SMALL_CREDIT_BYTES - size)
+                self._charge_rate_and_window(source, -size, SMALL_CREDIT_BYTES - size)
             credit = SMALL_CREDIT_BYTES if piece.zeros else size
             self._prefetched = _Prefetched(source, piece, credit)
-            self.kick()
+            self.wake_sender()
 
     async def send_loop(self) -> None:
         """Send queued frames, acknowledgements first, until cancelled."""
         while True:
             if self.acks or self._reads:
-                await self.send(Frame(FrameType.ACK), wire.write_acks(self._next_ack_batch()))
+                await self.send_frame(Frame(FrameType.ACK), wire.write_acks(self._next_ack_batch()))
                 self.acks_taken.unpark_all()
                 continue
             pipe, wait, _ = self._pick_next(pipes=True)
             loaded = self._prefetched
-            if isinstance(pipe, SendingPipe) and self._pipe_goes_first(pipe, loaded):
+            if isinstance(pipe, SendingPipe) and self._pipe_outranks_chunk(pipe, loaded):
                 self._objects_turn = True
-                await self._send_segment(pipe)
+                await self._send_pipe_segment(pipe)
             elif loaded is not None:
                 self._objects_turn = False
-                await self._send_piece(loaded)
+                await self._send_prefetched_chunk(loaded)
             else:
                 await self._wait_for_work(wait, "")
 
-    def _pipe_goes_first(self, pipe: SendingPipe, loaded: _Prefetched | None) -> bool:
+    def _pipe_outranks_chunk(self, pipe: SendingPipe, loaded: _Prefetched | None) -> bool:
         if loaded is None or pipe.priority < loaded.source.priority:
             return True
         return pipe.priority == loaded.source.priority and not self._objects_turn
@@ -262,40 +262,40 @@ class Outbound:
             batch.append(Ack(AckKind.READ, *key, offset))
         return batch
 
-    async def _send_segment(self, pipe: SendingPipe) -> None:
+    async def _send_pipe_segment(self, pipe: SendingPipe) -> None:
         self._rotate(pipe)
         offset, segment = pipe.next_segment()
         credit = len(segment) or SMALL_CREDIT_BYTES
-        self._charge_limits(pipe, len(segment), credit)
-        self._track_in_flight(offset, _InFlight(pipe, credit, len(segment), None))
+        self._charge_rate_and_window(pipe, len(segment), credit)
+        self._track_unacked_frame(offset, _InFlight(pipe, credit, len(segment), None))
         if segment:
             frame = _build_frame(FrameType.SEGMENT, pipe.key, offset, len(segment))
-            await self.send(frame, segment + wire.content_checksum(segment))
+            await self.send_frame(frame, segment + wire.content_checksum(segment))
         else:
-            await self.send(_build_frame(FrameType.END, pipe.key, offset), b"")
+            await self.send_frame(_build_frame(FrameType.END, pipe.key, offset), b"")
 
-    async def _send_piece(self, loaded: _Prefetched) -> None:
+    async def _send_prefetched_chunk(self, loaded: _Prefetched) -> None:
         source, piece, credit = loaded
         self._prefetched = None
-        self.kick()
+        self.wake_sender()
         if source.aborted:
             self.in_flight_bytes -= credit
             return
         offset = piece.first * source.chunk_bytes
-        self._track_in_flight(
+        self._track_unacked_frame(
             offset, _InFlight(source, credit, piece.size, piece._replace(frame=bytearray()))
         )
         if piece.zeros:
             frame = _build_frame(FrameType.ZERO, source.key, offset)
-            await self.send(frame, wire.write_zero_run(piece.size))
+            await self.send_frame(frame, wire.write_zero_run(piece.size))
         else:
             frame = _build_frame(FrameType.DATA, source.key, offset, piece.size)
             await self._send_buffer(frame, piece.frame)
 
-    def _track_in_flight(self, offset: int, flight: _InFlight) -> None:
+    def _track_unacked_frame(self, offset: int, flight: _InFlight) -> None:
         self._in_flight[flight.source.key, offset] = flight
 
-    async def send(self, frame: Frame, payload: bytes) -> None:
+    async def send_frame(self, frame: Frame, payload: bytes) -> None:
         await self._send_buffer(frame, bytearray(wire.HEADER_BYTES) + payload)
 
     async def _send_buffer(self, frame: Frame, buffer: bytearray) -> None:

@@ -10,7 +10,7 @@ from abc import abstractmethod
 
 import trio
 
-from novacron.dwcp.amst.links.v1.base import Carrier, V1Transmission
+from novacron.dwcp.amst.links.v1.base import TransmissionLink, V1Transmission
 from novacron.dwcp.amst.links.wire import ErrorNumber, FrameError
 from novacron.dwcp.errors import source_read_error, target_write_error
 from novacron.errors import DwcpError
@@ -20,7 +20,7 @@ class V1Pipe(V1Transmission):
     """A v1 byte stream, with one task that copies between a descriptor and the link."""
 
     def __init__(
-        self, link: Carrier, number: int, descriptor: int, priority: int, window_bytes: int
+        self, link: TransmissionLink, number: int, descriptor: int, priority: int, window_bytes: int
     ) -> None:
         super().__init__(link, (number, 0), 0, priority, 0)
         self.window_bytes = window_bytes
@@ -38,7 +38,7 @@ class V1Pipe(V1Transmission):
                 await self._pump()
         finally:
             os.close(self._descriptor)
-            self._release()
+            self._decrement_use_count()
 
     @abstractmethod
     async def _pump(self) -> None:
@@ -58,7 +58,7 @@ class V1Pipe(V1Transmission):
 class SendingPipe(V1Pipe):
     def __init__(
         self,
-        link: Carrier,
+        link: TransmissionLink,
         number: int,
         descriptor: int,
         chunk_bytes: int,
@@ -68,23 +68,23 @@ class SendingPipe(V1Pipe):
         super().__init__(link, number, descriptor, priority, window_bytes)
         self._chunk_bytes = chunk_bytes
         self._segment = b""
-        self._taken = 0
-        self._read = 0
+        self._sent_offset = 0
+        self._delivered_offset = 0
         self._ended = False
         self._end_taken = False
         self._end_acknowledged = False
 
-    def ready(self) -> bool:
+    def has_data_to_send(self) -> bool:
         if self.paused or self.finished or self.aborted:
             return False
         return bool(self._segment) or (self._ended and not self._end_taken)
 
     def next_segment(self) -> tuple[int, bytes]:
         """Return the next segment with its offset; an empty segment marks end of stream."""
-        offset, segment = self._taken, self._segment
+        offset, segment = self._sent_offset, self._segment
         if not segment:
             self._end_taken = True
-        self._taken += len(segment)
+        self._sent_offset += len(segment)
         self._segment = b""
         self.signal.unpark_all()
         return offset, segment
@@ -99,23 +99,23 @@ class SendingPipe(V1Pipe):
 
     def on_read_ack(self, offset: int) -> None:
         """Advance the window after a READ ack; raise FrameError if *offset* was never sent."""
-        if offset > self._taken:
+        if offset > self._sent_offset:
             raise FrameError(
                 "protocol violation by the peer", why="acknowledged more data than was sent"
             )
-        self._read = max(self._read, offset)
-        self._done_bytes = self._read
+        self._delivered_offset = max(self._delivered_offset, offset)
+        self._done_bytes = self._delivered_offset
         self.signal.unpark_all()
         self._finish_if_done()
 
     def _finish_if_done(self) -> None:
-        if self._end_acknowledged and self._read == self._taken:
+        if self._end_acknowledged and self._delivered_offset == self._sent_offset:
             self.finish()
 
     async def _pump(self) -> None:
         """Read segments from the descriptor for the link to send, within the window."""
         while not self._ended:
-            room = self.window_bytes - (self._taken - self._read)
+            room = self.window_bytes - (self._sent_offset - self._delivered_offset)
             if self._segment or room <= 0:
                 await self.signal.park()
                 continue
@@ -129,11 +129,13 @@ class SendingPipe(V1Pipe):
                 self.finish(source_read_error(exc.strerror or str(exc)))
                 return
             self._ended = not self._segment
-            self._link.outbound.kick()
+            self._link.outbound.wake_sender()
 
 
 class ReceivingPipe(V1Pipe):
-    def __init__(self, link: Carrier, number: int, descriptor: int, window_bytes: int) -> None:
+    def __init__(
+        self, link: TransmissionLink, number: int, descriptor: int, window_bytes: int
+    ) -> None:
         super().__init__(link, number, descriptor, 0, window_bytes)
         self._waiting = bytearray()
         """Received data awaiting a write; one buffer, so tiny segments add no overhead."""
@@ -167,11 +169,11 @@ class ReceivingPipe(V1Pipe):
                     await self.signal.park()
                     continue
                 segment, self._waiting = self._waiting, bytearray()
-                await self._write(segment)
-                self._send_read_ack()
+                await self._write_to_descriptor(segment)
+                self._ack_written_bytes()
         except OSError as exc:
             self.finish(target_write_error(exc.strerror or str(exc), exc.errno))
-            self._link.outbound.refuse(self.key, ErrorNumber.SYSTEM, exc.errno or 0)
+            self._link.outbound.queue_refusal(self.key, ErrorNumber.SYSTEM, exc.errno or 0)
             return
         if stat.S_ISSOCK(os.fstat(self._descriptor).st_mode):
             with (
@@ -182,7 +184,7 @@ class ReceivingPipe(V1Pipe):
         self.finish()
         self._link.outbound.queue_read_ack(self.key, self._written)
 
-    async def _write(self, segment: bytearray) -> None:
+    async def _write_to_descriptor(self, segment: bytearray) -> None:
         view = memoryview(segment)
         while view:
             await trio.lowlevel.checkpoint()
@@ -195,11 +197,11 @@ class ReceivingPipe(V1Pipe):
             self._written += count
             self._done_bytes += count
             self._moved_bytes += count
-            self._link.count_received(count)
+            self._link.count_received_bytes(count)
             if self._written - self._acked_offset >= self.window_bytes // 4:
-                self._send_read_ack()
+                self._ack_written_bytes()
 
-    def _send_read_ack(self) -> None:
+    def _ack_written_bytes(self) -> None:
         if self._written != self._acked_offset:
             self._acked_offset = self._written
             self._link.outbound.queue_read_ack(self.key, self._written)
