@@ -36,7 +36,7 @@ class Terminal:
     def type(self, keys: bytes) -> None:
         os.write(self.ours, keys)
 
-    def valid_until(self) -> int:
+    def wait_exit(self) -> int:
         status = self.process.wait(60)
         while select.select([self.ours], [], [], 0.2)[0]:
             self.shown += os.read(self.ours, 65536)

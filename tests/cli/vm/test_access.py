@@ -61,7 +61,7 @@ def test_the_console_takes_every_key_but_one_and_gives_the_terminal_back(
     console.until(b"B\x1a")
     assert b"Ctrl-] to detach" in console.shown
     console.type(b"\x1d")
-    assert console.valid_until() == 0
+    assert console.wait_exit() == 0
     assert console.restored
     assert b"\x1b[?1049l" in console.shown, "the guest had switched to the other screen"
 
@@ -73,7 +73,7 @@ def test_a_signal_leaves_the_terminal_as_it_was(
     console = terminal("vm", "console", "web")
     console.until(b"login: ")
     console.process.send_signal(number)
-    assert console.valid_until() == 128 + number
+    assert console.wait_exit() == 128 + number
     assert console.restored
 
 
@@ -94,7 +94,7 @@ def test_a_console_is_opened_again_when_the_node_is_back(
     console.until(b"meanwhile")
     assert b"login: " not in console.shown, "a console that resumes repeats nothing"
     console.type(b"\x1d")
-    assert console.valid_until() == 0
+    assert console.wait_exit() == 0
     assert console.restored
 
 
@@ -105,7 +105,7 @@ def test_a_machine_that_stops_ends_its_console(
     console = terminal("vm", "console", "web")
     console.until(b"login: ")
     console.type(b"off\r")
-    assert console.valid_until() == 0
+    assert console.wait_exit() == 0
     assert console.restored
     assert b"the console of web was closed" in console.shown
 

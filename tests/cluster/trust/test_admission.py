@@ -56,7 +56,9 @@ async def test_unknown_join_tokens_do_not_pile_up_behind_the_shared_state(
         reads.append(args)
         await trio.sleep_forever()
 
-    security: Any = SimpleNamespace(certificates=None, join_tokens=SimpleNamespace(find_by_id={}.get))
+    security: Any = SimpleNamespace(
+        certificates=None, join_tokens=SimpleNamespace(find_by_id={}.get)
+    )
     service: Any = SimpleNamespace(collections=SimpleNamespace(read=read))
     records = CaRecordSync(security, service, service, set())
     monkeypatch.setattr(records, "_shares_records_with_voters", lambda: True)

@@ -35,7 +35,7 @@ LOSSY = {
 SHARED = {
     "gigabit": Path(rtt=0.004, capacity=119 * MB),
     "deep_queue": Path(rtt=0.004, capacity=119 * MB, buffer=0.1),
-    "queue_for_each_flow": Path(rtt=0.004, capacity=119 * MB, status=40_000),
+    "queue_for_each_flow": Path(rtt=0.004, capacity=119 * MB, standing=40_000),
     "shallow_queue": Path(rtt=0.01, capacity=119 * MB, buffer=0.002),
     "noisy": Path(rtt=0.004, capacity=119 * MB, noise=0.06),
     "wide_area": Path(rtt=0.04, capacity=37 * MB, buffer=0.08),

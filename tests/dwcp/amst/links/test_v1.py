@@ -136,9 +136,7 @@ async def test_what_was_given_up_stays_in_the_window_until_it_is_acknowledged() 
         with trio.move_on_after(0.2) as scope:
             await peer.hear()
         assert scope.cancelled_caught
-        await peer.acknowledge(
-            *(Ack(AckKind.CHUNK, 1, 0, n * CHUNK, CHUNK) for n in range(4))
-        )
+        await peer.acknowledge(*(Ack(AckKind.CHUNK, 1, 0, n * CHUNK, CHUNK) for n in range(4)))
         assert (await peer.hear())[0].offset == 0
 
 
