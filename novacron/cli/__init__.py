@@ -1,11 +1,8 @@
 """The ``novacron`` command line: parses arguments, calls the API and prints the response.
 
-To add a command, list it in ``parser.COMMANDS`` and ``manual.COMMAND_GROUPS``; ``storage/pool.py``
-is a short example. ``actions`` builds its parser, ``client`` calls an operation of
-:mod:`novacron.api.operations`, and ``output`` prints the response.
-
-Only the module of the command that was asked for is imported: ``novacron version`` must not pay
-for what ``novacron audit`` needs.
+To add a command, list it in ``parser.COMMANDS`` and ``manual.COMMAND_GROUPS``; see
+``storage/pool.py``. Only the requested command's module is imported, so that the others cost no
+start-up time.
 """
 
 from __future__ import annotations
@@ -103,6 +100,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 def _dispatch_cli_command(
     args: argparse.Namespace, leading: Sequence[str], typed: Sequence[str]
 ) -> int:
+    """Check the parsed command's context, run it as the proper user and return its exit status."""
     from novacron import rights
     from novacron.cli.admin import dispatch
     from novacron.cli.context_file import check_local

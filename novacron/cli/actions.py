@@ -49,10 +49,7 @@ def add_node_action(
 
 
 def add_shared_options(actions: Subparsers, *, forwardable: bool = True) -> None:
-    """Add the node selection options to every subcommand in *actions*, after its own.
-
-    *forwardable* offers ``--node``, which forwards the request to another node.
-    """
+    """Add the node selection options last to each subcommand; ``--node`` only if *forwardable*."""
     for parser in actions.choices.values():
         if parser.get_default("run") is not None:
             add_client_options(parser, forwardable=forwardable)

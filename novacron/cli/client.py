@@ -27,15 +27,13 @@ if TYPE_CHECKING:
     import http.client
 
 
-TIMEOUT_SECONDS = 10.0  # Per response; a full health check takes up to five seconds.
+TIMEOUT_SECONDS = 10.0  # Per response; a full health check takes up to 5 s.
 
-WRITE_TIMEOUT_SECONDS = 35.0
-"""Slightly above ``api.request_timeout``: the node may have to contact a peer first."""
+WRITE_TIMEOUT_SECONDS = 35.0  # Just above api.request_timeout: the node may have to ask a peer.
 
 UPLOAD_TIMEOUT_SECONDS = 300.0  # Per step; in the last one the node flushes everything to disk.
 
-MAX_RESPONSE_BYTES = 16 * 1024 * 1024
-"""The largest legitimate response, a large node's boot report, is far smaller."""
+MAX_RESPONSE_BYTES = 16 * 1024 * 1024  # Far above the largest response, a big node's boot report.
 
 _READ_ONLY_POSTS = ("/plan", "cluster/backup", "cluster/restore/parts", "node/doctor")
 """Suffixes of the paths at which a POST changes nothing in the cluster."""
@@ -48,13 +46,11 @@ _OUTCOME_HINTS = (
 
 
 def add_node_options(parser: argparse.ArgumentParser) -> None:
-    """Add the options for the node's address and credentials, and ``--json``."""
     add_address_options(parser)
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
 
 
 def add_address_options(parser: argparse.ArgumentParser) -> None:
-    """Add the options for the node's address and credentials."""
     group = parser.add_argument_group("connection")
     group.add_argument(
         "--context",
@@ -286,7 +282,6 @@ class _UploadInterruptedError(NodeUnreachableError):
 
 
 def _parse_json(body: bytes) -> Any:
-    """Parse *body* as JSON; return None if it is invalid."""
     try:
         return json.loads(body)
     except (ValueError, RecursionError):
@@ -294,6 +289,7 @@ def _parse_json(body: bytes) -> Any:
 
 
 def _outcome_unknown_error(cause: ApiError, path: str) -> OutcomeUnknownError:
+    """Return the error for an API write request that may or may not have taken effect."""
     hint = next(
         (
             advice
@@ -313,8 +309,7 @@ def _outcome_unknown_error(cause: ApiError, path: str) -> OutcomeUnknownError:
 def client_for(args: argparse.Namespace) -> NodeClient:
     """Return a client for the node that the options in *args* select.
 
-    Raises ConfigInvalidError, ContextError or, without an address or a local node,
-    NodeNotRunningError.
+    Raises ConfigInvalidError, ContextError or, with no address or local node, NodeNotRunningError.
     """
     # Resolve once, so that a concurrent `context use` cannot redirect a running command.
     args.context = selected_context(args)

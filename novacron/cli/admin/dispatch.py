@@ -19,8 +19,7 @@ from novacron.cli.stored import WrongUserError
 from novacron.config.options import default_files, find_data_directory
 from novacron.data_directory import DataDirectory
 
-_CONFIGURATION_ONLY = ("config", "hde show")
-"""Commands that need only read access to the configuration."""
+_CONFIGURATION_ONLY = ("config", "hde show")  # Commands that only read the configuration.
 
 _SHOW_SETTINGS = ("config show", "config explain")
 """Commands that also show cluster settings if the caller can access the data directory."""
@@ -157,4 +156,5 @@ def _create_data_directory(root: Path) -> None:
 
 
 def _is_command_in(args: argparse.Namespace, names: Sequence[str]) -> bool:
+    """Return whether the parsed CLI command, alone or with its action, is one of *names*."""
     return args.command in names or f"{args.command} {getattr(args, 'action', '')}" in names

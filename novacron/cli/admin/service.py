@@ -89,6 +89,7 @@ def _describe_node_access(options: dict[str, Any]) -> dict[str, Any]:
 def _run_on_client_streams(
     connection: socket.socket, request: dict[str, Any], streams: Sequence[int]
 ) -> int:
+    """Run the requested command on the client's stdin, stdout and stderr; return its status."""
     for number, stream in enumerate(streams):
         os.dup2(stream, number)
         os.close(stream)

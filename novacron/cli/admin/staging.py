@@ -24,8 +24,8 @@ from novacron.cli.context_file import LOCAL, selected_context
 from novacron.cli.stored import ArgumentError
 from novacron.config.options import find_data_directory
 
+# By ProtectHome= and PrivateTmp= of novacron.service.
 _HIDDEN_FROM_SERVICE = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
-"""By ProtectHome= and PrivateTmp= of novacron.service."""
 
 _BLOCK_BYTES = 8 * 1024 * 1024
 
@@ -113,6 +113,7 @@ class FileStaging:
         return find_data_directory(self._args, os.environ)
 
     def _may_need_staging(self, path: Path) -> bool:
+        """Return whether *path* may have to be copied via staging, as the node does not own it."""
         return self._enabled and not rights.belongs_to_node(path)
 
     def _shares_data_directory(self) -> bool:
@@ -128,6 +129,7 @@ class FileStaging:
         )
 
     def _is_hidden_by_sandbox(self, path: Path) -> bool:
+        """Return whether systemd's sandbox hides *path* (in /home, /tmp, …) from the node."""
         with rights.as_caller():
             real = Path(os.path.realpath(path))
         hidden = any(real.is_relative_to(one) for one in _HIDDEN_FROM_SERVICE)

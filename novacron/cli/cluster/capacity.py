@@ -192,6 +192,7 @@ def _format_drain_plan(migrations: Sequence[Mapping[str, Any]]) -> str:
 
 
 def _format_migration_time(migrations: Sequence[Mapping[str, Any]]) -> str | None:
+    """Format the estimated total duration of *migrations*; None if one has no estimate."""
     if any(move.get("seconds_high") is None for move in migrations):
         return None
     return format_estimate(
