@@ -115,6 +115,7 @@ def _iso_member_name(drive: Disk) -> str:
 
 
 def _media_member_names(vm: Vm) -> list[str]:
+    """Return the archive member names of the VM's ISOs, kernel and initrd."""
     return [
         *map(_iso_member_name, registry.cdrom_drives(vm)),
         *(part for part in BOOT_PARTS if getattr(vm, part)),
@@ -198,21 +199,20 @@ def _read_and_hash_chunk(file: BinaryIO, size: int, digest: Any) -> bytes:
 
 
 class UnpackedVm(Record):
-    vm: Vm
-    """Under its new id, with its files in place."""
-    images: tuple[Image, ...]
-    """The VM's ISOs, kernel and initrd, not yet registered."""
+    vm: Vm  # under its new id, with its files in place
+    images: tuple[Image, ...]  # the VM's ISOs, kernel and initrd, not yet registered
 
 
 StoredUpload = dict[str, str | int]
-"""An uploaded archive in the form that a task stores."""
 
 
 def upload_to_dict(received: Received) -> StoredUpload:
+    """Convert an uploaded VM archive's details to the JSON form that a task stores."""
     return received._asdict() | {"path": str(received.path)}
 
 
 def upload_from_dict(stored: StoredUpload) -> Received:
+    """Rebuild an uploaded VM archive's details from the form that a task stored."""
     return Received._read({**stored, "path": Path(str(stored["path"]))})
 
 
@@ -404,6 +404,7 @@ def _relocate_vm(
     original = contents.vm
 
     def make_image_record(member: str, use: str, kind: Literal["iso", "boot"]) -> Image:
+        """Return the image record for an ISO, kernel or initrd in the VM archive."""
         size_bytes = contents.members[member][1]
         return Image(
             id=_image_id(id, use),

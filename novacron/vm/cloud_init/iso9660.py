@@ -6,11 +6,9 @@ import struct
 from collections.abc import Mapping
 
 SECTOR_BYTES = 2048
-PRIMARY, JOLIET, END = 16, 17, 18
-"""Sectors of the volume descriptors. Four path tables and two directories follow."""
+PRIMARY, JOLIET, END = 16, 17, 18  # volume descriptor sectors; 4 path tables, 2 directories follow
 FIRST_TABLE, PRIMARY_DIRECTORY, JOLIET_DIRECTORY, FIRST_FILE = 19, 23, 24, 25
-PADDING_SECTORS = 150
-"""Guests probing for labels read past the files, and some (busybox) reject a shorter disk."""
+PADDING_SECTORS = 150  # guests probing for labels read past the files; busybox rejects a short disk
 NO_DATE = b"0" * 16 + b"\0"
 EPOCH = bytes((70, 1, 1, 0, 0, 0, 0))
 
@@ -95,8 +93,7 @@ def _iso_directory_sector(
         _iso_directory_record(b"\1", at, SECTOR_BYTES, directory=True),
     ]
     for name in sorted(extents):
-        # Linux shows the plain ISO name in lower case and without its suffix, so it finds the files
-        # even without Joliet support.
+        # Without Joliet support, Linux still finds these names, in lower case and without suffix.
         identifier = name.encode("utf-16-be") if joliet else f"{name.upper()}.;1".encode("ascii")
         records.append(_iso_directory_record(identifier, *extents[name]))
     data = b"".join(records)

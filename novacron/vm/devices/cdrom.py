@@ -1,8 +1,4 @@
-"""An IDE CD-ROM drive that shows an ISO image.
-
-IDE cannot be unplugged. After an eject the drive stays, empty, in the running VM and in its memory
-snapshots.
-"""
+"""An IDE CD-ROM drive. IDE cannot be unplugged: an ejected drive stays in the VM and its snapshots."""
 
 from __future__ import annotations
 

@@ -22,17 +22,14 @@ class LaunchContext(Record):
     qemu_version: tuple[int, int]
     accelerator: str  # kvm or tcg
     pools: Pools
-    images: Mapping[str, Image]
-    """By id; at least those that the VM requires."""
+    images: Mapping[str, Image]  # by id; at least those that the VM requires
 
 
 class StateFile(Record):
     """A small file in which QEMU keeps a device's state. Every copy of the VM includes it."""
 
-    name: str
-    """Unique in the VM, and the same on every host; its name in an archive."""
-    node: str
-    """QEMU's block node, through which a live migration mirrors it."""
+    name: str  # unique in the VM, the same on every host; also its name in an archive
+    node: str  # QEMU's block node, through which a live migration mirrors it
     pool: str
     file: str  # relative to the pool
 
@@ -76,6 +73,7 @@ class Device(ABC):
         return None
 
     def sandbox_directories(self, vm: Vm, context: LaunchContext) -> Sandbox:
+        """Return the host directories that the sandboxed QEMU needs for this device."""
         return Sandbox()
 
     def required_image_ids(self) -> Collection[str]:

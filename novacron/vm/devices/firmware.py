@@ -56,6 +56,7 @@ def _uefi_variables_file(vm: Vm) -> StateFile:
 
 
 def _firmware_flash_blockdev(node: str, path: str, *, read_only: bool) -> dict[str, Any]:
+    """Return QEMU's ``-blockdev`` arguments for a UEFI code or variables file."""
     return {
         "driver": "raw",
         "node-name": node,

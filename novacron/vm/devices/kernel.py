@@ -24,8 +24,7 @@ class DirectKernel(Device):
             options.append((option, str(context.pools.get(image.pool).path_of(image_file(image)))))
         append = self._append
         if context.accelerator == "tcg":
-            # On a busy host emulated timer interrupts arrive late, and Linux's timer check at boot
-            # panics. Under KVM, Linux skips the check by itself.
+            # Linux's timer check (skipped under KVM) panics if a busy host delays timer interrupts.
             append = f"{append} no_timer_check".strip()
         return [*options, ("append", append)] if append else options
 

@@ -75,6 +75,7 @@ def state_files(vm: Vm) -> list[StateFile]:
 
 
 def migration_blockers(hardware: Hardware, known_images: Container[str]) -> list[str]:
+    """Return the reasons why the VM's devices prevent its migration."""
     reasons = (device.why_not_migratable(known_images) for device in devices_of(hardware))
     return [reason for reason in reasons if reason]
 

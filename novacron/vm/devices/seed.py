@@ -13,6 +13,7 @@ from novacron.vm.storage.volumes import directory_of
 
 
 def cloud_init_seed_disk(vm_id: str, pool: str) -> Disk:
+    """Return the spec of the disk that holds a VM's cloud-init seed ISO."""
     return Disk(
         name="seed",
         pool=pool,
