@@ -42,8 +42,7 @@ from novacron.vm.spec import Disk, Hardware, Image, Vm
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
-START_TIMEOUT_SECONDS = 30.0
-"""How long a new QEMU may make no progress before it responds."""
+START_TIMEOUT_SECONDS = 30.0  # how long a new QEMU may make no progress before it responds
 HARDWARE_FILE = "hardware.json"
 MIGRATED_HISTORY_FILE = "carried.json"
 """The history received with a migration; removed when the VM's next QEMU starts."""

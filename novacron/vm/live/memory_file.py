@@ -62,6 +62,7 @@ async def copying(
             ours.shutdown(socket.SHUT_RDWR)
 
     async def run_copier_in_thread() -> None:
+        """Copy QEMU's migration stream to or from the file, in a worker thread."""
         try:
             await trio.to_thread.run_sync(copier, ours, file)
         except OSError as exc:

@@ -22,12 +22,9 @@ FD_NAME = "moving"
 CAPABILITIES = ("return-path", "pause-before-switchover", "events", "auto-converge")
 UNLIMITED_BYTES_PER_SECOND = 2**40
 """QEMU's default, 128 MiB/s, assumes a shared network, and also counts pages that we skip."""
-FIRST_POLL_SECONDS = 0.2
-"""For the first round, whose end QEMU signals with an event."""
-FAST_POLL_SECONDS = 0.005
-"""For when the VM may already be paused."""
-INITIAL_DOWNTIME_RATIO = 0.25
-"""Most guests need less downtime than the operator allows."""
+FIRST_POLL_SECONDS = 0.2  # for the first round, whose end QEMU signals with an event
+FAST_POLL_SECONDS = 0.005  # for when the VM may already be paused
+INITIAL_DOWNTIME_RATIO = 0.25  # most guests need less downtime than the operator allows
 DOWNTIME_GROWTH_FACTOR = 1.5
 STALL_RATIO = 0.9
 """A round that leaves more than this fraction of the best round's remainder made no progress."""
@@ -41,10 +38,8 @@ STALL_SECONDS = 120.0
 
 
 class MigrationLimits(Record):
-    downtime: float
-    """Maximum downtime in seconds, as estimated by QEMU."""
-    limit_bps: int
-    """Bytes per second; 0 means unlimited."""
+    downtime: float  # the maximum in seconds, as estimated by QEMU
+    limit_bps: int  # bytes per second; 0 means unlimited
 
 
 class RamProgress(Record):
@@ -240,6 +235,7 @@ async def send(
 
 
 async def _set_downtime_limit(guest: Guest, downtime: float) -> None:
+    """Set the maximum downtime of the VM's live migration in QEMU, from seconds."""
     limit = max(1, round(downtime * 1000))
     await guest.execute("migrate-set-parameters", {"downtime-limit": limit}, within=STALL_SECONDS)
 

@@ -22,8 +22,7 @@ from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.storage import block_nodes, nbd
 
-SOCKET = "nbd"
-"""In the destination VM's run directory."""
+SOCKET = "nbd"  # in the destination VM's run directory
 JOB_PREFIX = "mirror-"
 CHUNK_BYTES = 1 << 20
 
@@ -113,6 +112,7 @@ async def proxy_socket(
     listener.listen(64)
 
     async def proxy_to_destination(connection: trio.SocketStream) -> None:
+        """Relay one NBD connection from QEMU to the migration's destination node."""
         # QEMU reports the closed connection, which fails the migration with a reason.
         with contextlib.suppress(NovaCronError, trio.BrokenResourceError, trio.ClosedResourceError):
             async with connection, await dial() as far:
@@ -229,6 +229,7 @@ async def relay(one: trio.abc.HalfCloseableStream, other: trio.abc.HalfCloseable
     async def copy_one_direction(
         source: trio.abc.HalfCloseableStream, target: trio.abc.HalfCloseableStream
     ) -> None:
+        """Copy data from one stream to the other; end the whole relay at EOF."""
         with contextlib.suppress(trio.BrokenResourceError, trio.ClosedResourceError):
             while data := await source.receive_some(CHUNK_BYTES):
                 await target.send_all(data)

@@ -31,8 +31,7 @@ from novacron.vm.storage.directory import files
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
-NODE_PREFIX: Final = "past-"
-"""Also the prefix of jobs and exports."""
+NODE_PREFIX: Final = "past-"  # also the prefix of jobs and exports
 BITMAP_PREFIX: Final = "since-"
 CHANGED_BITMAP: Final = "changed"
 MAX_SNAPSHOTS_TO_LIST: Final = 20
@@ -172,10 +171,12 @@ async def release(pools: Pools, vm: Vm, guest: Guest | None) -> None:
 
 
 def _scratch_node_name(disk: Disk) -> str:
+    """Return the QEMU block node name of a disk's copy-before-write scratch file."""
     return f"{NODE_PREFIX}{disk.slot}"
 
 
 def _scratch_file_path(disk: Disk) -> str:
+    """Return the path of the file that saves a disk's old blocks during a backup."""
     return f"{disk.file}.scratch"
 
 

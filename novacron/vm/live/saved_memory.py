@@ -18,10 +18,8 @@ from novacron.vm.storage.driver import PoolDriver
 from novacron.vm.storage.qemu_img import Progress
 
 FD_NAME = "memory"
-MAX_DOWNTIME_MS = 50
-"""As estimated by QEMU."""
-MAX_PRECOPY_ROUNDS = 4
-"""After these the VM is paused to finish the save."""
+MAX_DOWNTIME_MS = 50  # as estimated by QEMU
+MAX_PRECOPY_ROUNDS = 4  # after these the VM is paused to finish the save
 FAST_POLL_SECONDS = 0.002
 
 

@@ -16,8 +16,7 @@ from novacron.vm.errors import VmUnavailableError
 from novacron.vm.networks import messages
 from novacron.vm.networks.messages import UNIT, OpenTap, Ping, Request, Status
 
-RESTART_WAIT_SECONDS = 5.0
-"""How long to wait for an absent service, which may be starting."""
+RESTART_WAIT_SECONDS = 5.0  # for an absent service, which may be starting
 RESPONSE_TIMEOUT_SECONDS = 30.0
 RETRY_SECONDS = 0.1
 
@@ -71,7 +70,7 @@ class NetworkServiceClient:
                 packet, descriptors = await _receive_packet_and_fds(connection)
         try:
             if not packet:
-                raise ConnectionResetError("the service closed the connection")
+                raise ConnectionResetError("the network service closed the connection")
             return messages.decode_response(packet), descriptors
         except BaseException:
             for descriptor in descriptors:
