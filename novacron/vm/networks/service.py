@@ -26,8 +26,7 @@ from novacron.vm.networks.messages import UNIT, OpenTap, Ping, Request, Status
 
 log = logging.getLogger("novacron.network-service")
 
-REQUEST_TIMEOUT_SECONDS = 5.0
-"""Bounds how long an idle client can block the others."""
+REQUEST_TIMEOUT_SECONDS = 5.0  # bounds how long an idle client can block the others
 
 _CREDENTIALS = struct.Struct("iII")  # struct ucred: pid, uid, gid
 
@@ -45,7 +44,7 @@ def respond(request: Request, node_arguments: Sequence[str]) -> tuple[dict[str, 
             if bridge not in allowed:
                 raise _bridge_not_allowed_error(bridge[:64], allowed)
             descriptor = tap.open_tap(bridge)
-            log.info("created a tap on %s", bridge)
+            log.info("created a tap on %s (bridge)", bridge)
             return {}, [descriptor]
 
 
@@ -91,6 +90,7 @@ def _serve_one(connection: socket.socket, allowed_uid: int, node_arguments: Sequ
 def serve_requests_forever(
     listener: socket.socket, allowed_uid: int, node_arguments: Sequence[str]
 ) -> NoReturn:
+    """Accept connections to the network service and serve them one at a time."""
     while True:
         connection, _ = listener.accept()
         with connection, contextlib.suppress(OSError):
@@ -114,7 +114,7 @@ def main() -> int:
         prog="python -m novacron.vm.networks.service",
         description="Create tap devices for a NovaCron node that has no privileges.",
     )
-    parser.add_argument("--allow", required=True, metavar="USER", help="the node's user")
+    parser.add_argument("--allow", required=True, metavar="USER", help="user allowed to connect")
     parser.add_argument(
         "socket", type=Path, metavar="SOCKET", help="path of the Unix socket to listen on"
     )

@@ -14,8 +14,7 @@ from novacron.vm.errors import VmError
 from novacron.vm.qemu.launcher import PROGRAM, Launcher
 
 KVM_DEVICE = "/dev/kvm"
-PROBE_TIMEOUT_SECONDS = 5.0
-"""A healthy KVM needs a few milliseconds for the whole probe."""
+PROBE_TIMEOUT_SECONDS = 5.0  # a healthy KVM needs a few milliseconds for the whole probe
 MAX_PROBE_MICROSECONDS = 5000
 """For the probe's 20,000 steps: a CPU takes tens, an emulated KVM (slower than TCG) over 10,000."""
 
@@ -68,6 +67,7 @@ def parse_probe_output(output: str) -> Accelerator:
 
 
 def _fall_back_to_emulation(why: str) -> Accelerator:
+    """Return the TCG accelerator, with the reason why KVM cannot be used."""
     return Accelerator("tcg", why)
 
 

@@ -28,8 +28,7 @@ _UNRELATED_THREADS = (b"CPU ", b"ALL CPUs", b"kvm-")
 class Activity(Record):
     """A sample of QEMU's threads, excluding vCPUs."""
 
-    counter: int
-    """Changes whenever one of them runs."""
+    counter: int  # changes whenever one of them runs
     waiting: bool
     """Whether one of them waits for a disk or a CPU, rather than sleeping or being stopped."""
 

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from novacron.units import GIB, MIB
 
-QEMU_BYTES = 512 * MIB
-"""For QEMU itself; emulation keeps translated code."""
-VCPU_BYTES = 8 * MIB
-"""For a vCPU's thread, its queues and KVM's state."""
+QEMU_BYTES = 512 * MIB  # for QEMU itself; emulation keeps translated code
+VCPU_BYTES = 8 * MIB  # for a vCPU's thread, its queues and KVM's state
 GUEST_BYTES_PER_TABLE_BYTE = 128
 """For each GiB that a guest has touched, the kernel keeps 2 MiB of page tables, 2.5 MiB of index for
 shared memory and 2 MiB of KVM's tables. This rounds them up to 8 MiB."""
-SECONDS_PER_GIB = 1.0
-"""To map or free a guest's memory, page by page, on a busy host."""
+SECONDS_PER_GIB = 1.0  # to map or free a guest's memory, page by page, on a busy host
 
 
 def memory_limit_bytes(guest_bytes: int, vcpus: int) -> int:

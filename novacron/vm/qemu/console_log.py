@@ -13,8 +13,7 @@ from pathlib import Path
 from novacron.units import MIB
 from novacron.vm.qemu.command_line import CONSOLE_LOG
 
-RETAINED_BYTES = 4 * MIB
-"""A log is trimmed to this size when it reaches twice that."""
+RETAINED_BYTES = 4 * MIB  # a log is trimmed to this size when it reaches twice that
 PREPENDED_MARK = "console.prepended"
 
 _rewriting = threading.Lock()

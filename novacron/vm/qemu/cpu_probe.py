@@ -104,7 +104,7 @@ class CpuProbe:
                 raise _QemuRefusedError(_summarize_qemu_errors(output))
             return parse_cpu_query_results(results)
         except (AttributeError, KeyError, TypeError, ValueError) as exc:
-            raise CpuProbeError(f"unexpected response: {exc}") from exc
+            raise CpuProbeError(f"unexpected response from QEMU: {exc}") from exc
 
     async def _query_qemu(
         self, argv: Sequence[str], queries: Sequence[tuple[str, JsonObject]]

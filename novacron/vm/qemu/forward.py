@@ -118,6 +118,7 @@ async def _add_loopback_port_forward(guest: Guest, port: int) -> int:
 
 
 async def _forwarded_tcp_state(guest: Guest, entry: int, port: int) -> str | None:
+    """Return the TCP state of a connection forwarded to a guest port; None if it is gone."""
     for state, _, source, _, target in await _usernet_table(guest):
         if (int(source), int(target)) == (entry, port) and state != "HOST_FORWARD":
             return state

@@ -20,8 +20,7 @@ log = logging.getLogger("novacron.vm")
 
 MARKER = "frozen"
 STATUS_TIMEOUT_SECONDS = 10.0
-FREEZE_TIMEOUT_SECONDS = 60.0
-"""The guest first writes out its page cache."""
+FREEZE_TIMEOUT_SECONDS = 60.0  # the guest first writes out its page cache
 THAW_TIMEOUT_SECONDS = 10.0
 RETRY_INTERVAL_SECONDS = 1.0
 

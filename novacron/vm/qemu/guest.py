@@ -38,8 +38,7 @@ MAX_START_SECONDS = 300.0
 """For a QEMU that is still opening its disks and mapping its memory; more for a large guest."""
 KILL_GRACE_SECONDS = 30.0
 """A killed process frees its memory before it exits; more for a large guest."""
-RECONNECT_SECONDS = 0.05
-"""The initial back-off; it doubles up to 2 s."""
+RECONNECT_SECONDS = 0.05  # the initial back-off; it doubles up to 2 s
 LONG_PAUSE_SECONDS = 1.0
 """A shorter pause, as for a snapshot, costs the guest's clock less than setting it would."""
 CLOCK_RETRY_SECONDS = (0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0)
@@ -243,6 +242,7 @@ class Guest:
         self._set_state_and_notify(_STATES.get(status, "paused"), why)
 
     async def _find_disk_out_of_space(self, monitor: QmpMonitor) -> str | None:
+        """Return the name of the VM disk whose host storage is full, if any."""
         for block in await monitor.execute("query-block"):
             if block.get("io-status") == "nospace":
                 return _disk_name(block)
@@ -294,6 +294,7 @@ class Guest:
         self._set_state_from_qemu_status(self._status)
 
     def _set_state_and_notify(self, state: str, why: str) -> None:
+        """Set the VM's run state and reason, and call the change callback if they differ."""
         if self.freeze_reason:
             state, why = "paused", self.freeze_reason
         if (state, why) != (self.state, self.why):
