@@ -1,6 +1,5 @@
-"""Implements ``novacron database``: status, verify, migrate, backup, restore and copy.
+"""Implements ``novacron database``; everything blocks, and a running node imports none of it.
 
-``operations`` is the interface; ``sqlite`` and ``postgresql`` implement it. Rows go from a snapshot
-(``tables``) into a backup file (``writer``, ``reader``) or a database (``loader``). Everything
-blocks, and a running node imports none of it.
+``sqlite`` and ``postgresql`` implement ``operations``. Rows go from a snapshot (``tables``) into a
+backup file (``writer``, ``reader``) or a database (``loader``).
 """

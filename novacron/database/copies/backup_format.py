@@ -62,8 +62,7 @@ class BackupHeader(Record):
     revision: str
     engine: str
     owner: Owner | None
-    created: float
-    """Seconds since the epoch."""
+    created: float  # seconds since the epoch
     tables: tuple[Table, ...]
 
     @property
@@ -93,18 +92,18 @@ def decode_header(packed: bytes) -> BackupHeader:
     try:
         document = msgpack.unpackb(packed, max_array_len=MAX_ITEMS, max_map_len=32, max_ext_len=0)
     except (ValueError, msgpack.UnpackException) as error:
-        raise ValueError("the header cannot be decoded") from error
+        raise ValueError("the backup header cannot be decoded") from error
     if not isinstance(document, dict):
-        raise ValueError("the header is not a map")
+        raise ValueError("the backup header is not a map")
     revision = _parse_header_string(document, "revision")
     if not _DIGITS.fullmatch(revision):
-        raise ValueError("the header has no valid revision")
+        raise ValueError("the backup header has no valid revision")
     engine = _parse_header_string(document, "engine")
     if engine not in _ENGINES:
-        raise ValueError("the header names an unknown engine")
+        raise ValueError("the backup header names an unknown engine")
     created = document.get("created")
     if not isinstance(created, float) or not 0 <= created < 1e11:
-        raise ValueError("the header has no valid creation time")
+        raise ValueError("the backup header has no valid creation time")
     return BackupHeader(
         _parse_header_string(document, "novacron"),
         revision,
@@ -116,9 +115,10 @@ def decode_header(packed: bytes) -> BackupHeader:
 
 
 def _parse_header_string(document: dict[Any, Any], name: str) -> str:
+    """Return the string field *name* of a backup header. Raises ValueError."""
     value = document.get(name)
     if not isinstance(value, str) or len(value) > 200:
-        raise ValueError(f"the header has no valid “{name}”")
+        raise ValueError(f"the backup header has no valid “{name}”")
     return value
 
 
@@ -128,12 +128,12 @@ def _parse_backup_owner(value: Any) -> Owner | None:
             return None
         case [str(kind), str(id)] if kind in _OWNERS and len(id) <= 200:
             return Owner(kind, id)
-    raise ValueError("the header has an invalid owner")
+    raise ValueError("the backup header has an invalid owner")
 
 
 def _parse_backup_table_list(value: Any) -> tuple[Table, ...]:
     if not isinstance(value, list):
-        raise ValueError("the header has no table list")
+        raise ValueError("the backup header has no table list")
     tables = []
     for entry in value:
         match entry:
@@ -142,14 +142,14 @@ def _parse_backup_table_list(value: Any) -> tuple[Table, ...]:
             ):
                 tables.append(Table(name, tuple(map(_parse_column_definition, columns)), rows))
             case _:
-                raise ValueError("the header has an invalid table")
+                raise ValueError("the backup header has an invalid table")
     names = [table.name for table in tables]
     if len(set(names)) != len(names):
-        raise ValueError("the header lists a table twice")
+        raise ValueError("the backup header lists a table twice")
     for table in tables:
         columns = [column.name for column in table.columns]
         if len(set(columns)) != len(columns):
-            raise ValueError("the header lists a column twice")
+            raise ValueError("the backup header lists a column twice")
     return tuple(tables)
 
 
@@ -157,4 +157,4 @@ def _parse_column_definition(value: Any) -> Column:
     match value:
         case [str(name), str(kind)] if _NAME.fullmatch(name) and kind in KINDS:
             return Column(name, kind)
-    raise ValueError("the header has an invalid column")
+    raise ValueError("the backup header has an invalid column")

@@ -24,7 +24,6 @@ class LoadedTable(Record):
     table: str
     rows: int
     checksum: str
-    """Independent of row order; see :class:`~novacron.database.copies.tables.RowChecksum`."""
 
 
 def check_revision(snapshot: DatabaseSnapshot) -> None:

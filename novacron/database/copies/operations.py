@@ -46,8 +46,7 @@ class ExistingContent(Record):
     revision: str | None
     owner: str | None
     rows: int
-    size: int
-    """Bytes."""
+    size: int  # bytes
     fault: str
     """Why it could not be read; empty if it could."""
 

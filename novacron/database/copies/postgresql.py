@@ -55,6 +55,7 @@ class PostgresqlAdmin(DatabaseAdmin):
     key = "database.postgresql.name"
 
     def _name_and_backup_directory(self) -> tuple[str, Path]:
+        """Return the database's display name and the default backup directory."""
         settings = self._settings
         self._target = PgTarget(settings.postgresql, query_timeout=settings.query_timeout)
         place = f"PostgreSQL database {settings.postgresql.name} at {self._target.addresses}"
@@ -127,10 +128,8 @@ class PostgresqlAdmin(DatabaseAdmin):
         return ExistingContent(revision, owner, rows, _database_size_bytes(session), fault)
 
     def restore(self, snapshot: DatabaseSnapshot, report: Report, *, keep: bool) -> RestoreResult:
-        """Restore *snapshot* in one transaction, which includes backing up the old content.
-
-        After any error except DatabaseOutcomeUnknownError, nothing has changed.
-        """
+        """Restore *snapshot* in one transaction; only DatabaseOutcomeUnknownError may leave
+        changes."""
         check_revision(snapshot)
         session, authority = self._session, self.owner.id
         seconds = self._settings.postgresql.migrate_timeout

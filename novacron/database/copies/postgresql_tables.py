@@ -42,10 +42,7 @@ SNAPSHOT_MODE: Final = "ISOLATION LEVEL REPEATABLE READ READ ONLY"
 
 
 class PostgresqlSnapshot:
-    """The database as the open transaction of *session* sees it; :meth:`close` closes *session*.
-
-    Raises DatabaseError if the database has no NovaCron schema or cannot be read.
-    """
+    """The database as *session*'s transaction sees it; closes *session*. Raises DatabaseError."""
 
     engine = "postgresql"
 
@@ -121,6 +118,7 @@ class PostgresqlDestination:
             ) from error
 
     def rows(self, table: Table) -> Iterator[Row]:
+        """Read back the rows that were loaded into *table*."""
         yield from copy_out(self._session, table)
 
     def finish(self, authority: str) -> None:

@@ -39,10 +39,7 @@ _INTEGERS: Final = range(-(2**63), 2**63)
 
 
 class BackupFile:
-    """An open backup file. Use :attr:`tables` only after :meth:`verify`.
-
-    The file stays open in between, so that what was verified is what is read.
-    """
+    """A backup file, held open so that what was verified is read. :meth:`verify` it before use."""
 
     def __init__(self, path: Path) -> None:
         """Open the file and check its header. Raises BackupInvalidError or DatabaseError."""

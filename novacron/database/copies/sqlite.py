@@ -44,6 +44,7 @@ class SqliteAdmin(DatabaseAdmin):
     key = "database.path"
 
     def _name_and_backup_directory(self) -> tuple[str, Path]:
+        """Return the database's display name and the default backup directory."""
         self._path = Path(self._settings.path or self._data.database / "novacron.db")
         return str(self._path), backup_directory(self._path)
 
