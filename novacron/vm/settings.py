@@ -336,6 +336,7 @@ class Declaration(Record):
 
 
 def _collect_vm_settings() -> dict[str, Declaration]:
+    """Return the declarations of all VM hardware and policy settings, by name."""
     found = {}
     for owner in (HardwareSettings, PolicySettings):
         for name, hint in get_type_hints(owner, include_extras=True).items():

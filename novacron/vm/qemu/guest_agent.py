@@ -29,15 +29,11 @@ from novacron.vm.errors import VmConflictError, VmError, VmOutputError, VmUnresp
 TIMEOUT_SECONDS = 5.0
 STALL_SECONDS = 30.0
 """How long the agent may be silent while a command's input or output is transferred."""
-MAX_INPUT_BYTES = 32 * MIB
-"""For a command's stdin. The agent parses at most 64 MiB, in base64."""
-MAX_OUTPUT_BYTES = 16 * MIB
-"""For each of stdout and stderr: the agent discards the rest."""
+MAX_INPUT_BYTES = 32 * MIB  # for a command's stdin; the agent parses at most 64 MiB, in base64
+MAX_OUTPUT_BYTES = 16 * MIB  # for each of stdout and stderr: the agent discards the rest
 MAX_RESPONSE_BYTES = 4 * MIB
-MAX_RESULT_BYTES = 3 * MAX_OUTPUT_BYTES
-"""For the response with both outputs, in base64."""
-MAX_STALE_LINES = 100
-"""Skipped at the start of a session. An abandoned session leaves two."""
+MAX_RESULT_BYTES = 3 * MAX_OUTPUT_BYTES  # for the response with both outputs, in base64
+MAX_STALE_LINES = 100  # skipped at the start of a session; an abandoned session leaves two
 MAX_SYNC_BYTES = 100
 CHUNK_BYTES = 65536
 MAX_JSON_VALUES = 100_000
@@ -302,6 +298,7 @@ class _AgentSession:
         self._scope: trio.CancelScope | None = None
 
     def time_out_only_on_stall(self, scope: trio.CancelScope) -> None:
+        """Replace the guest agent session's deadline by one that each transfer extends."""
         self._scope = scope
         self._reset_stall_timeout()
 
@@ -323,7 +320,7 @@ class _AgentSession:
             with suppress(ValueError):
                 if _parse_response(line.rpartition(b"\xff")[2]).get("return") == number:
                     return
-        raise ValueError("no response to the handshake")
+        raise ValueError("no response to the guest agent handshake")
 
     async def request(
         self, command: str, arguments: JsonObject, max_bytes: int = MAX_RESPONSE_BYTES
@@ -338,7 +335,7 @@ class _AgentSession:
                 raise VmError(f"the guest agent rejected {command}", why="".join(shown))
             case {"return": result}:
                 return result
-        raise ValueError("the response has neither a result nor an error")
+        raise ValueError("the guest agent's response has neither a result nor an error")
 
     async def send_command(self, command: str, arguments: JsonObject) -> None:
         message = memoryview(_encode_agent_command(command, arguments))
@@ -354,7 +351,7 @@ class _AgentSession:
             line += piece
             length += len(piece)
             if length > max_bytes:
-                raise ValueError("the response is too long")
+                raise ValueError("the guest agent's response is too long")
             if keep_bytes:
                 del line[:-keep_bytes]
             if newline:
@@ -393,13 +390,13 @@ def _encode_agent_command(command: str, arguments: JsonObject) -> bytes:
 def _parse_response(line: bytes) -> JsonObject:
     """Parse a response. Raises ValueError unless it is a JSON object of reasonable size."""
     if sum(map(line.count, (b",", b"[", b"{"))) > MAX_JSON_VALUES:
-        raise ValueError("the response has too many values")
+        raise ValueError("the guest agent's response has too many values")
     try:
         response = json.loads(line)
     except RecursionError:
-        raise ValueError("the response is nested too deeply") from None
+        raise ValueError("the guest agent's JSON response is nested too deeply") from None
     if not isinstance(response, dict):
-        raise ValueError("the response is not a JSON object")
+        raise ValueError("the guest agent's response is not a JSON object")
     return response
 
 

@@ -28,10 +28,8 @@ class Qemu(Record):
     path: str
     version: tuple[int, int]
     text: str  # the full version string
-    machine_type: str
-    """The newest versioned ``pc`` machine type."""
-    machine_types: tuple[str, ...] = ()
-    """All versioned ``pc`` machine types."""
+    machine_type: str  # the newest versioned `pc` machine type
+    machine_types: tuple[str, ...] = ()  # all versioned `pc` machine types
 
 
 class QemuLocator:
@@ -79,6 +77,7 @@ class QemuLocator:
 
 
 async def _read_qemu_version_and_types(path: str) -> Qemu:
+    """Query a QEMU binary for its version and machine types; reject one that is too old."""
     text = await _capture_qemu_output(path, "-version")
     found = re.search(r"version (\d+)\.(\d+)[.\d]*", text)
     if found is None:

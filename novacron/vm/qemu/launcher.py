@@ -47,8 +47,7 @@ LINGER_SECONDS = 10
 MAX_REQUEST_BYTES = 131072
 MAX_RESPONSE_BYTES = 262144
 MAX_IDS_PER_REQUEST = 1000
-MAX_LOG_BYTES = 2 * 1024**2
-"""A larger log is rotated, replacing the previous one."""
+MAX_LOG_BYTES = 2 * 1024**2  # a larger log is rotated, replacing the previous one
 
 
 class Launch(Record):
@@ -82,8 +81,7 @@ class Child(Record):
     """Clock ticks since boot; with the pid it identifies a process uniquely."""
     ended: bool
     status: str  # "exit 1" or "signal 9"; empty while it runs
-    limited: bool
-    """Whether the requested limits are enforced."""
+    limited: bool  # whether the requested limits are enforced
 
     def is_before_exec(self) -> bool:
         """Return whether the process is still a fork of the launcher, before exec."""
@@ -372,6 +370,7 @@ async def _receive(connection: trio.socket.SocketType) -> tuple[bytes, list[Any]
 
 
 def _parse_child_processes(fields: Sequence[str]) -> list[Child]:
+    """Parse the launcher's response into records of the processes that it started."""
     return [
         Child(id, int(pid), int(started), ended == "1", status, limited == "1")
         for _, id, pid, started, ended, status, limited in zip(*[iter(fields)] * 7, strict=True)
