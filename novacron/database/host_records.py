@@ -1,7 +1,4 @@
-"""This host's local records of VMs, images and tasks.
-
-They are in a local file regardless of ``database.engine``, so VMs can start while a database server
-is unavailable.
+"""This host's records of VMs, images and tasks: a local file, so VMs start in a database outage.
 
 A record is JSON text keyed by kind and id, with a name that is unique within its kind, ignoring
 case. Each kind's owner defines its fields and handles formats from earlier releases.
@@ -17,8 +14,6 @@ from novacron.record import Record
 
 
 class Put(Record):
-    """Add or replace a record."""
-
     kind: str
     id: str
     name: str | None
@@ -26,8 +21,6 @@ class Put(Record):
 
 
 class Remove(Record):
-    """Remove a record."""
-
     kind: str
     id: str
 

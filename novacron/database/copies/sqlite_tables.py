@@ -120,6 +120,7 @@ class SqliteDestination:
             ) from error
 
     def rows(self, table: Table) -> Iterator[Row]:
+        """Read back the rows that were loaded into *table*."""
         return _read_table_rows(self._raw, table, self._path)
 
     def finish(self) -> None:

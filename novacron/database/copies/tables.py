@@ -53,8 +53,7 @@ class DatabaseNotEmptyError(DatabaseError, ConflictError):
 
 class Column(Record):
     name: str
-    kind: str
-    """One of :data:`KINDS`."""
+    kind: str  # one of KINDS
 
 
 class Table(Record):
@@ -66,8 +65,7 @@ class Table(Record):
 class Owner(Record):
     """The owner of a database: a node (its ID) or a cluster (the SHA-256 of its CA's key)."""
 
-    kind: str
-    """``node`` or ``cluster``."""
+    kind: str  # "node" or "cluster"
     id: str
 
     def __str__(self) -> str:
@@ -87,8 +85,7 @@ class Report(Protocol):
 class DatabaseSnapshot(Protocol):
     """A point-in-time view of a database. The caller must :meth:`close` it."""
 
-    place: str
-    """For messages."""
+    place: str  # for messages
     engine: str
     revision: str
     owner: Owner | None

@@ -44,8 +44,7 @@ ZSTD_LEVEL = 3
 class Backup(Record):
     path: Path
     header: BackupHeader
-    size: int
-    """Bytes."""
+    size: int  # bytes
     sha256: str
     """The checksum at the end of the file, over everything before it."""
 
@@ -88,6 +87,7 @@ def _write_backup_contents(
     done = 0
 
     def write_and_hash(data: bytes) -> None:
+        """Write *data* to the backup file and add it to the file's checksum."""
         hashed.update(data)
         file.write(data)
 
@@ -119,6 +119,7 @@ def _batches(index: int, table: Table, rows: Iterator[Row]) -> Iterator[tuple[by
     size = 0
 
     def pack_frame() -> bytes:
+        """Return the uncompressed content of a backup frame with the collected rows."""
         head = packer.pack_array_header(2) + packer.pack(index)
         return bytes(head + packer.pack_array_header(len(parts)) + b"".join(parts))
 

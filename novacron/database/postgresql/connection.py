@@ -45,8 +45,7 @@ CANCEL_TIMEOUT_SECONDS = 2.0
 
 PREPARE_AFTER_USES = 2
 """Per connection; a statement that runs only once is not worth preparing."""
-MAX_PREPARED_STATEMENTS = 200
-"""Per connection; each costs the server a few kilobytes."""
+MAX_PREPARED_STATEMENTS = 200  # per connection; each costs the server a few kilobytes
 CHUNK_ROWS = 512
 """Rows that libpq returns at a time, so that an oversized result is detected early."""
 
@@ -66,12 +65,10 @@ class PgConnection:
     """An open PostgreSQL connection, used by one task at a time. The owner must close it."""
 
     def __init__(self, raw: pq.abc.PGconn, endpoint: PgEndpoint, pinned: Mapping[str, str]) -> None:
-        """*pinned* holds the settings that the session was started with."""
-        self.pinned = pinned
+        self.pinned = pinned  # the settings that the session was started with
         self.endpoint = endpoint
         self.where = endpoint.address
-        self.mode: SessionMode | None = None
-        """The session's mode; None if it is unknown."""
+        self.mode: SessionMode | None = None  # None if unknown
         self.busy_since: float | None = None
         """Trio time of the last server activity while a statement is in progress."""
         self.idle_since = 0.0
@@ -183,7 +180,7 @@ class PgConnection:
         assert error is not None
         if is_fatal(error):
             self.close()
-            raise ConnectionLostError("the server ended the session")
+            raise ConnectionLostError("the PostgreSQL server ended the session")
         if sqlstate(error) in STALE_STATEMENT and self._prepared:
             # Prepare again on next use, under new names. Whatever dropped the statements (DISCARD
             # ALL) also reset the session's mode.

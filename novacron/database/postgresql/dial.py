@@ -100,6 +100,7 @@ async def _dial_any(
     failures: dict[PgEndpoint, NovaCronError] = {}
 
     async def try_connect(endpoint: PgEndpoint) -> None:
+        """Connect to one PostgreSQL server, and record the connection or the failure."""
         try:
             found[endpoint] = await dial_one(target, endpoint, verify=verify)
         except NovaCronError as error:
@@ -139,6 +140,7 @@ async def _close_stale_primaries(found: dict[PgEndpoint, PgConnection], seconds:
 
 
 def _pick_connect_error(failures: list[NovaCronError], target: PgTarget) -> NovaCronError:
+    """Return the most informative of the errors from connecting to each server."""
     # In order: a superseded primary, a specific server error, a standby, a server that is down.
     less = (DatabaseUnreachableError, DatabaseReadOnlyError)
     for kinds, expected in (
@@ -206,6 +208,7 @@ async def identify(connection: PgConnection, seconds: float, *more: str) -> Call
         raise server_unavailable_error(where, error.why) from error
 
     def get_query_row(sql: str) -> Row:
+        """Return the result row of the batched query *sql*, or raise its error."""
         index = queries.index(sql)
         if index in response.refused:
             raise map_result(response.refused[index], where, reading=True, timeout_seconds=seconds)
@@ -217,6 +220,7 @@ async def identify(connection: PgConnection, seconds: float, *more: str) -> Call
 
 
 def build_settings_query(pinned: Mapping[str, str]) -> str:
+    """Return the SQL that reads the values of the *pinned* session settings."""
     return "SELECT " + ", ".join(f"current_setting('{name}')" for name in pinned)
 
 
