@@ -84,6 +84,7 @@ def connection_lost_error(where: str, why: str = "") -> RetryableError:
 
 
 def commit_unknown_error(where: str, why: str = "") -> DatabaseOutcomeUnknownError:
+    """Return the error for a commit that may or may not have been applied."""
     return DatabaseOutcomeUnknownError(
         f"the outcome of a commit to PostgreSQL at {where} is unknown",
         why=(why or "the connection was lost before the commit was acknowledged"),

@@ -88,8 +88,7 @@ class PendingResult:
     ) -> None:
         self.first = first
         self.kept = 0
-        self.rows = rows
-        """-1: a synchronisation point."""
+        self.rows = rows  # -1: a synchronisation point
         self.key = key
         """Set if this result is for preparing a statement."""
         self.name = name

@@ -1,7 +1,4 @@
-"""Polls the servers that are not in use, and switches the pool to a newly promoted primary.
-
-A writable server on a newer timeline was promoted while the old primary kept running.
-"""
+"""Polls the unused servers, and switches the pool to a primary promoted while the old one runs."""
 
 from __future__ import annotations
 
@@ -78,10 +75,7 @@ class FailoverMonitor:
         self.rival = rival
 
     async def _is_second_primary(self, found: Timeline, current: PgEndpoint) -> bool:
-        """Return whether *found* is a second primary rather than an alias of the one in use.
-
-        The server in use is queried again, since it may have restarted.
-        """
+        """Return whether *found* is a second primary; requeries the one in use, which may restart."""
         try:
             connection = await dial_one(self._target, current)
         except NovaCronError:

@@ -64,6 +64,7 @@ def translate(sql: str) -> tuple[bytes, tuple[str, ...]]:
     numbers: dict[str, int] = {}
 
     def to_positional_parameter(match: re.Match[str]) -> str:
+        """Return ``$N`` for a matched ``:name``; leave strings and comments unchanged."""
         name = match["name"]
         if name is None:
             return match[0]
@@ -143,4 +144,3 @@ class _Context:
 
 
 CONTEXT: AdaptContext = _Context()
-"""For a :class:`psycopg.adapt.Transformer`."""

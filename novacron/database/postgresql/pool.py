@@ -38,8 +38,7 @@ CONNECTIONS = Gauge("novacron_database_connections", "Connections to the databas
 
 TICK_SECONDS = 0.5
 """The supervisor's interval, and the retry delay after a refused connection."""
-IDLE_TIMEOUT_SECONDS = 300.0
-"""Applies to connections above ``pool_min``."""
+IDLE_TIMEOUT_SECONDS = 300.0  # for connections above pool_min
 
 
 class Outage:
@@ -251,10 +250,7 @@ class PgConnectionPool:
             other.close()
 
     def _prefer_server(self, connection: PgConnection) -> None:
-        """Prefer the server of *connection*, and close connections to primaries that it supersedes.
-
-        Writes to those must not be acknowledged, even if they respond.
-        """
+        """Prefer *connection*'s server; close superseded primaries, whose writes must not count."""
         self.preferred = connection.endpoint
         if connection.timeline is None:
             return

@@ -47,8 +47,7 @@ from novacron.database.store import (
 )
 from novacron.errors import DatabaseError
 
-MIN_CONNECT_TIMEOUT_SECONDS: Final = 2.0
-"""The driver's minimum."""
+MIN_CONNECT_TIMEOUT_SECONDS: Final = 2.0  # the driver's minimum
 
 
 class PgSession:
@@ -255,7 +254,7 @@ def _pick_newest_primary_session(sessions: list[PgSession]) -> PgSession | None:
     for session, timeline in timelines.items():
         if timeline is None or not any(timeline.is_older(other) for other in timelines.values()):
             return session
-    raise AssertionError("no session has the newest timeline")
+    raise AssertionError("no PostgreSQL session has the newest timeline")
 
 
 def _open_psycopg_connection(target: PgTarget, endpoint: PgEndpoint) -> psycopg.Connection[Any]:
@@ -301,6 +300,7 @@ def _diagnose_tls(target: PgTarget) -> None:
     """Connect as a node would, to raise a more detailed certificate error."""
 
     async def connect_and_close() -> None:
+        """Open and close a PostgreSQL connection, only to raise its TLS error."""
         (await dial(target)).close()
 
     trio.run(connect_and_close)
