@@ -24,8 +24,7 @@ thousand attempts per second, which a starting server can handle."""
 PROBE_AFTER_SECONDS = 1.0
 """Silence after which the server is probed. Long statements are rare and are not affected."""
 
-PROBE_INTERVAL_SECONDS = 10.0
-"""Between probes during the same statement."""
+PROBE_INTERVAL_SECONDS = 10.0  # between probes during the same statement
 
 
 async def supervise(pool: PgConnectionPool) -> None:

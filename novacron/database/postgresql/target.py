@@ -139,6 +139,7 @@ class PgTarget:
 
     @property
     def has_password_or_key(self) -> bool:
+        """Whether a PostgreSQL password or client private key is configured."""
         return self.settings.password is not None or self.settings.private_key is not None
 
     def parameters(self, endpoint: PgEndpoint, address: str | None) -> dict[str, str]:

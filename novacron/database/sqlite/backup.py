@@ -1,7 +1,4 @@
-"""SQLite backups: taken before a migration, restored after corruption or a failed boot.
-
-All functions block; call them in a worker thread.
-"""
+"""SQLite backups, taken before a migration and restored after a failure. All functions block."""
 
 from __future__ import annotations
 
@@ -33,6 +30,7 @@ COPY_PAGES = 1024
 
 
 def backup_directory(database: Path) -> Path:
+    """Return the directory for the backups of the SQLite file *database*."""
     return database.parent / "backups"
 
 

@@ -243,6 +243,7 @@ class SqliteConnection:
             raw.close()
 
     def _set_current_call(self, call: StatementCall, latest: float = math.inf) -> None:
+        """Make *call* the running statement and set its deadline; raise if it was cancelled."""
         self._timed_out = False
         if self._closing or call.cancelled:
             raise StatementInterruptedError
@@ -250,10 +251,7 @@ class SqliteConnection:
         self._deadline = min(call.deadline, latest)
 
     def _should_interrupt(self) -> bool:
-        """Return whether SQLite should interrupt the current call.
-
-        Never true outside a call, so that the outcome of a commit or rollback is always known.
-        """
+        """Return whether to interrupt the call; never outside one, so a commit's outcome is known."""
         call = self._call
         if call is None:
             return False

@@ -196,10 +196,12 @@ class SqliteEngine(DatabaseEngine[SqliteStore]):
             raise corrupt_error(store.path, "; ".join(findings[:3]))
 
     def _report_thread_progress(self, message: str) -> None:
+        """Report boot progress from a worker thread."""
         trio.from_thread.run_sync(self._report_boot_progress, message)
 
 
 def _mark_possibly_corrupt(path: Path) -> None:
+    """Create the marker that makes the next boot check the whole database file."""
     # If the disk is full, this process still remembers, and a new one runs its own check.
     with contextlib.suppress(OSError):
         suspect_marker(path).touch(mode=0o600)

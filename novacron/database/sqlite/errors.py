@@ -43,15 +43,12 @@ def primary_code(error: sqlite3.Error) -> int:
 
 
 def is_lock_error(error: sqlite3.Error) -> bool:
+    """Return whether the SQLite error means that the database is busy or locked."""
     return primary_code(error) in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED)
 
 
 def is_corruption(error: Exception) -> bool:
-    """Return whether *error*, raised in normal operation, means that the file is corrupt.
-
-    Invalid UTF-8 counts: NovaCron writes only UTF-8, and the driver reports it without a result
-    code.
-    """
+    """Return whether *error* means a corrupt file, as invalid UTF-8 (no result code) also does."""
     if isinstance(error, sqlite3.Error) and hasattr(error, "sqlite_errorcode"):
         return primary_code(error) in CORRUPTION_CODES
     return isinstance(error, UnicodeDecodeError) or (
@@ -60,10 +57,7 @@ def is_corruption(error: Exception) -> bool:
 
 
 def map_error(error: Exception, path: Path, *, read_only: bool = False) -> DatabaseError:
-    """Convert an exception from a statement on the database *path* to a DatabaseError.
-
-    Messages never include parameter values, which may be secrets.
-    """
+    """Convert a statement's exception to a DatabaseError, without parameter values (secrets)."""
     if isinstance(error, sqlite3.Error) and hasattr(error, "sqlite_errorcode"):
         return _error_for_sqlite_code(error, path, read_only)
     if is_corruption(error):

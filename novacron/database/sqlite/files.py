@@ -25,10 +25,7 @@ def replacement_path(path: Path) -> Path:
 
 
 def suspect_marker(path: Path) -> Path:
-    """Return the path of the marker that records corruption seen in *path* at run time.
-
-    If it exists, the next open checks every page first, whatever the size and configuration.
-    """
+    """Return the path of the marker that forces a full check of *path* when it is next opened."""
     return path.with_name(f"{path.name}.suspect")
 
 

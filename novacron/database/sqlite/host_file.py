@@ -22,10 +22,7 @@ T = TypeVar("T")
 
 
 class HostFile:
-    """A node-local SQLite file whose calls run one at a time in a worker thread.
-
-    A cancelled call still finishes, so that its caller knows the outcome.
-    """
+    """A node-local SQLite file. Calls run singly in a thread, and finish even if cancelled."""
 
     SCHEMA: ClassVar[str]
     """One transaction that creates the tables and sets ``user_version`` to :attr:`VERSION`."""
@@ -139,6 +136,7 @@ class HostFile:
             os.replace(temporary, self._backup_path)
 
     def _replace_corrupt_file(self) -> str:
+        """Quarantine the corrupt SQLite file, restore its backup if any, and return a warning."""
         quarantined = self._data.quarantine(self.path)
         for part in side_files(self.path):
             with contextlib.suppress(FileNotFoundError):
