@@ -37,8 +37,6 @@ MEMBERS: Final = Collection("members", MemberRecord)
 
 
 class CertificateRecord(SharedRecord):
-    """An issued certificate, as stored in the cluster state."""
-
     serial: str
     node_id: str
     key: str
@@ -137,6 +135,7 @@ class MemberSync:
         return member is not None and record is not None and record.since >= member.since
 
     def _merge_record_into_members(self, node_id: str) -> None:
+        """Apply a node's record in the cluster state to the local member list."""
         members = self._network.members
         record = self._collections.view(MEMBERS).get(node_id)
         if record is None or len(node_id) > MAX_TEXT_CHARS:

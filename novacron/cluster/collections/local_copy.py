@@ -1,7 +1,6 @@
 """The file that holds this node's replica of the collections. All methods block.
 
-It uses SQLite so that changing one record writes one row. The replica can always be fetched again,
-so a corrupt file is replaced.
+In SQLite, changing a record writes one row. A corrupt file is replaced and fetched again.
 """
 
 from __future__ import annotations
@@ -62,7 +61,6 @@ class ReplicaFile:
         self.save({key: records.get(key) for key in keys if stored.get(key) != records.get(key)})
 
     def close(self) -> None:
-        """Close the replica's SQLite connection."""
         connection, self._connection = self._connection, None
         if connection is not None:
             with contextlib.suppress(sqlite3.Error):

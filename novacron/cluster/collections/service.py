@@ -237,6 +237,7 @@ class Collections:
             _notify(reloaded)
 
     def _advance_watch_revision(self, position: Revision) -> None:
+        """Record that the replica has every change up to *position*."""
         self._position = position
         self._ahead = {key: ahead for key, ahead in self._ahead.items() if ahead > position}
 
@@ -262,6 +263,7 @@ class Collections:
             _notify(partial(changed, key.removeprefix(prefix)))
 
     def _decode_record_into_view(self, key: str, value: bytes | None) -> None:
+        """Update a record in its collection's decoded view; omit it if deleted or unreadable."""
         collection, records = self._views[prefix_of(key)]
         name = key.removeprefix(collection.prefix)
         records.pop(name, None)
@@ -307,20 +309,21 @@ class Collections:
                     nursery.start_soon(self._publish_pending_updates, pending)
 
     async def _publish_pending_updates(self, pending: list[str]) -> None:
+        """Write the *pending* records to the cluster state, retrying while it is unavailable."""
         while pending:
             key = pending.pop()
             update = self._publications[key]
             try:
                 await update()
             except StateInvalidError as exc:
-                logger.warning("cannot publish %s: %s", key, exc)
+                logger.warning("cannot publish cluster record %s: %s", key, exc)
             except StateError as exc:
-                logger.debug("cannot publish %s, will retry: %s", key, exc)
+                logger.debug("cannot publish cluster record %s, will retry: %s", key, exc)
                 pending.insert(0, key)
                 await trio.sleep(RETRY_SECONDS)
                 continue
             except Exception:
-                logger.exception("cannot publish %s", key)
+                logger.exception("cannot publish cluster record %s", key)
             if self._publications[key] is update:
                 del self._publications[key]
 

@@ -191,6 +191,5 @@ class FailureDetector:
 
 
 def _parse_lease_seconds(value: bytes) -> float:
-    """Return the lease duration encoded in a heartbeat *value*."""
     _, space, seconds = value.partition(b" ")
     return float(seconds) if space else LEASE_SECONDS

@@ -1,7 +1,6 @@
 """Ownership of resources that only one node may run, such as VMs.
 
-The revision at which a node became the owner is its fencing token. Tokens only increase, so an
-action that carries an older token is rejected.
+The fencing token is the revision at which a node became owner; older tokens are rejected.
 """
 
 from __future__ import annotations

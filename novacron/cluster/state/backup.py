@@ -106,10 +106,7 @@ class ClusterBackups:
         return id
 
     async def restore(self, id: str, *, dry_run: bool, with_tokens: bool) -> JsonObject:
-        """Restore the missing records from upload *id* and start a new epoch.
-
-        Raises StateError. An interrupted restore can be repeated.
-        """
+        """Restore missing records from upload *id* and start a new epoch; safe to repeat."""
         if id not in self._uploads:
             raise _backup_transfer_lost_error()
         backup = await trio.to_thread.run_sync(backup_file.decode, bytes(self._uploads[id]))
@@ -226,6 +223,7 @@ def _token_expiry_time(token: Mapping[str, Any]) -> float:
 
 
 def _split_into_batches(puts: Sequence[Put]) -> Iterator[list[Put]]:
+    """Split the writes of a restore into batches that each fit in one commit."""
     batch: list[Put] = []
     size = 0
     for put in puts:
