@@ -62,6 +62,7 @@ class StateClient(StateStore):
         eventual = reads == "eventual"
 
         async def get_from_engine(engine: StateEngine) -> Entry | None:
+            """Read the key from one state endpoint, rejecting a stale result."""
             entry, revision = await engine.get(key, eventual=eventual)
             self._check_not_stale(engine, revision, eventual=eventual)
             return entry
@@ -109,6 +110,7 @@ class StateClient(StateStore):
             raise StateUnavailableError(f"{engine.name} returned a stale revision")
 
     def _record_latest_revision(self, revision: Revision) -> None:
+        """Track the highest cluster state revision seen, and signal when its epoch changes."""
         before, self._latest = self._latest, max(self._latest, revision)
         if before != ZERO_REVISION and revision.epoch > before.epoch:
             self._new_epoch()

@@ -1,7 +1,4 @@
-"""The component that connects a node to the cluster state (ASS).
-
-It stays idle, and imports nothing, until the node has a peer or the state is used.
-"""
+"""The component for the cluster state (ASS); loaded and run only on the first peer or first use."""
 
 from __future__ import annotations
 
@@ -167,6 +164,7 @@ class StateComponent(Announcer, ObservableComponent):
         await service.run()
 
     async def _start_on_first_peer(self) -> None:
+        """Request the start of the cluster state service once this node has a peer."""
         await self._network.wait_for_member()
         self._start_requested.set()
 

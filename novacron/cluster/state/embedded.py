@@ -282,6 +282,7 @@ def _prefix_end(prefix: str) -> str:
 
 
 def _revision_matches(raw: sqlite3.Connection, head: Head, item: Expect) -> bool:
+    """Return whether a key has the revision that the commit condition *item* expects."""
     row = raw.execute("SELECT number FROM entry WHERE key = ?", (item.key,)).fetchone()
     return item.revision == (Revision(head.epoch, row[0]) if row else None)
 

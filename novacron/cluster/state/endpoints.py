@@ -1,7 +1,6 @@
 """Tries the state's endpoints in turn until one responds.
 
-Each attempt has its own deadline, since a request to a leader that has just died takes seven
-seconds to fail, if it ever does.
+Each attempt has its own deadline: a request to a just-dead leader fails after 7 s, if ever.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """The interface of a state endpoint: a local file, etcd or a peer. Each call is one attempt.
 
-:class:`~novacron.cluster.state.client.StateClient` combines several engines, any of which may fail,
-into a store that applies each request once.
+``StateClient`` combines several fallible engines into a store that applies each request once.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Maps etcd's error responses to this package's errors.
-
-One gRPC code covers both transient and permanent errors, so the message text decides.
-"""
+"""Maps etcd's errors to ours by their text, as one gRPC code can be transient or permanent."""
 
 from __future__ import annotations
 
