@@ -53,7 +53,6 @@ class VoterSet(Record):
     """``embedded`` or ``etcd``."""
     nodes: tuple[str, ...]
     copies: tuple[str, ...] = ()
-    """Node ids of the learners."""
     origin: int = 0
     """The epoch in which this file or etcd cluster was created; 0 from older releases."""
     replaces_from: int = 0
@@ -93,8 +92,6 @@ class VoterReport(Record):
 
 
 class MemberConfig(Record):
-    """The start-up settings of a new etcd member."""
-
     url: str
     cluster: str
     """The value of etcd's --initial-cluster."""
@@ -129,7 +126,6 @@ def build_error_response(error: NovaCronError) -> dict[str, Any]:
 
 
 def raise_for_error(response: Mapping[str, Any]) -> None:
-    """Raise the error in a peer's *response*, if it has one."""
     if "error" in response:
         kind = _ERRORS_BY_CODE.get(response["error"], StateError)
         raise kind(str(response["what"]), why=str(response["why"]), remedy=str(response["remedy"]))

@@ -80,6 +80,7 @@ class GossipMode:
         ]
 
     async def _set_and_publish_reason(self, why: str) -> None:
+        """Set and gossip the reason why this node is in gossip mode; empty when it is not."""
         self.gossip_reason = why
         _GOSSIP_MODE.set(float(bool(why)))
         key = self._gossip.own_prefix + MODE_KEY

@@ -131,6 +131,7 @@ async def _reset_embedded_state(
 
 
 async def _reset_external_state(service: ClusterStateService) -> None:
+    """Rebuild a lost cluster state in the external etcd from this node's replica."""
     entries = [*service.collections.records().items(), (STARTED_OVER_KEY, _new_reset_marker())]
     failure = None
     for engine in service.external:

@@ -44,8 +44,7 @@ MAX_WATCHES: Final = 4096
 class StateServer:
     """Handles peers' read, write and watch requests on *engine*, which is None on a non-voter.
 
-    Only voters may change the records that grant access. Learners may publish the voter list, since
-    they may lead once promoted.
+    Only voters may change records that grant access; learners, as future leaders, the voter list.
     """
 
     def __init__(
@@ -73,6 +72,7 @@ class StateServer:
         async def poll_session_watch(
             engine: StateEngine, request: Mapping[str, Any]
         ) -> dict[str, Any]:
+            """Wait for cluster state changes on a watch that the peer has open."""
             return await self._long_poll_changes(session, engine, request)
 
         return await self._decode_and_run_request(body, poll_session_watch)
@@ -192,7 +192,6 @@ class StateServer:
                 await watch.aclose()
 
     async def aclose(self) -> None:
-        """Close all watches that are held open for peers."""
         self._closed = True
         watches, self._watches = self._watches, {}
         for watch, _ in watches.values():
@@ -200,7 +199,6 @@ class StateServer:
 
 
 def _count_fitting(entries: Sequence[Entry | Change]) -> int:
-    """Return how many of *entries* fit in one response."""
     total = 0
     for number, entry in enumerate(entries):
         total += len(entry.value or b"") + len(entry.key)

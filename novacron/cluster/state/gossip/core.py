@@ -69,8 +69,6 @@ class Message(Record):
 
 
 class Members:
-    """The ids of all nodes, as a set and as a sorted list for sampling."""
-
     def __init__(self, ids: Iterable[str]) -> None:
         self.ids = frozenset(ids)
         self.ordered = sorted(self.ids)
@@ -88,6 +86,7 @@ class _OwnerRecords:
         self.size_bytes = 0
 
     def replace_or_drop_row(self, key: str, row: Row | None) -> None:
+        """Store a gossip record, or remove it if *row* is None, updating size and tombstones."""
         if (old := self.rows.pop(key, None)) is not None:
             self.size_bytes -= _record_size_bytes(key, old.value)
             self.tombstones.pop(key, None)
@@ -169,6 +168,7 @@ class GossipReplica:
             self._apply_local_writes({}, max(numbers))
 
     def _apply_local_writes(self, changes: Changes, collected: int) -> None:
+        """Apply this node's own *changes* to the gossip replica as one new version."""
         last = self._own.version.number
         rows = [Row(key, value, last + 1) for key, value in changes.items()]
         self._apply_delta(Delta(self.node, Revision(self._epoch, last + 1), last, collected, rows))
@@ -301,6 +301,7 @@ def _record_size_bytes(key: str, value: bytes | None) -> int:
 
 
 def _hash_owner_version(owner: str, version: Revision) -> int:
+    """Return one node's contribution to the gossip digest: a hash of its id and version."""
     if version == ZERO_VERSION:
         return 0
     text = f"{owner} {version.epoch} {version.number}"

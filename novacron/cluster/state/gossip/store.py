@@ -40,7 +40,6 @@ MAX_RETAINED_COMMITS: Final = 256
 
 
 def prefix_of(node: str) -> str:
-    """Return the prefix of a node's gossip keys."""
     return f"{PREFIX}{node}/"
 
 
@@ -129,6 +128,7 @@ class GossipStore(StateStore):
         return self._entries.get(owner_of_gossip_key(key), {}).get(key)
 
     async def _sync_with_owners(self, prefix: str, reads: Reads, within: float) -> None:
+        """Fetch the gossip records under *prefix* from their owners, unless reads are eventual."""
         await trio.lowlevel.checkpoint()
         if reads == "eventual":
             return
