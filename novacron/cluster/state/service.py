@@ -206,6 +206,7 @@ class ClusterStateService:
         return self.active_file is not None and self.voter_list.current is not None
 
     def _state_belongs_in_local_file(self) -> bool:
+        """Return whether this node alone should store the cluster state, in a file, not etcd."""
         voter_set = self.voter_list.current
         if voter_set is not None:
             return voter_set.engine == "embedded" and voter_set.nodes == (self.node_id,)
@@ -411,6 +412,7 @@ class ClusterStateService:
             self._crl_failure = ""
 
     def _position_in_restart_order(self) -> int:
+        """Return this node's index among the voters, which staggers their etcd restarts."""
         voter_set = self.voter_list.current
         nodes = voter_set.nodes if voter_set is not None else ()
         return nodes.index(self.node_id) if self.node_id in nodes else len(nodes)

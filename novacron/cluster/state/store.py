@@ -94,9 +94,8 @@ class Watch(Protocol):
     async def next(self) -> Sequence[Change]:
         """Wait for changes; those of one commit arrive together. Safe to cancel and call again.
 
-        Raises:
-          StateCompactedError: the next revision has been compacted.
-          StateUnavailableError: no endpoint was available for a while; call again to resume.
+        Raises StateCompactedError if history is lost; on StateUnavailableError, call again to
+        resume.
         """
 
     async def __aenter__(self) -> Self: ...
@@ -112,8 +111,7 @@ class Watch(Protocol):
 class StateStore(Protocol):
     """The cluster's key-value store; *within* is a call's total timeout in seconds.
 
-    Every call raises StateUnavailableError on a timeout, or StateUnknownError if a write may have
-    been applied.
+    A timeout raises StateUnavailableError, or StateUnknownError if a write may have been applied.
     """
 
     async def get(
@@ -145,11 +143,8 @@ class StateStore(Protocol):
     ) -> Revision | None:
         """Atomically apply *changes* if all *expected* revisions match; otherwise return None.
 
-        A commit is applied at most once, however often it is resent.
-
-        Raises:
-          StateInvalidError: the commit is too large, repeats a key, or has an invalid key.
-          StateFullError: the state is out of space.
+        A commit is applied at most once, however often it is resent. Raises StateFullError, or
+        StateInvalidError if it is too large, repeats a key, or has an invalid key.
         """
 
     def watch(self, prefix: str, after: Revision) -> Watch:

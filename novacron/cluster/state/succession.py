@@ -39,6 +39,7 @@ def same_store(one: VoterSet, other: VoterSet) -> bool:
 
 
 def _list_replaces_earlier_state(later: VoterSet, earlier: VoterSet) -> bool:
+    """Return whether voter list *later* declares that it replaces the state of *earlier*."""
     if not earlier.origin and (earlier.engine, later.engine) == ("embedded", "etcd"):
         # An older release has relayed the file's list without its origin.
         return True
@@ -47,7 +48,6 @@ def _list_replaces_earlier_state(later: VoterSet, earlier: VoterSet) -> bool:
 
 
 def initial_list(file_epoch: int, node: str) -> VoterSet:
-    """Return the first voter list of a new cluster."""
     origin = next_epoch(file_epoch)
     return VoterSet(file_epoch, 0, "embedded", (node,), (), origin, origin, origin)
 

@@ -38,8 +38,8 @@ MAX_CONFIRM_NODES: Final = 16
 class VoterList:
     """Stores the voter list and exchanges it with peers.
 
-    *clusters* are this cluster's CA hashes, the original first. *replacing* is awaited before a
-    peer's list replaces the current one.
+    *clusters* are our CA hashes, original first. *replacing* is awaited before adopting a peer's
+    list.
     """
 
     def __init__(
@@ -191,6 +191,7 @@ class VoterList:
         return same_store(theirs, known) and len(known.nodes) > 1
 
     async def _store_report_and_adopt_list(self, session: PeerSession, report: VoterReport) -> None:
+        """Store a peer's status report, and adopt its voter list if newer and authorized."""
         self.reports[session.node_id] = report, trio.current_time()
         self._report_sessions[session.node_id] = session
         offered = report.keepers
