@@ -185,6 +185,7 @@ def _plan_learner_promotion(
 def _plan_return_to_odd_voters(
     own: str, voters: Sequence[MemberState], even_seconds: float
 ) -> Step:
+    """Plan the removal of a voter once the voter count has been even for too long."""
     if even_seconds < MAX_EVEN_SECONDS:
         return _no_membership_change(f"{len(voters)} voters; waiting for one more")
     why = f"{len(voters)} voters tolerate no more failures than one fewer"
@@ -200,6 +201,7 @@ def _voter_to_remove(own: str, voters: Sequence[MemberState]) -> str:
 def _why_no_more_voters(
     nodes: Sequence[Node], member_ids: set[str], voters: int, max_voters: int
 ) -> str:
+    """Return why the other nodes cannot become voters, or "" if there are enough voters."""
     if voters >= max_voters:
         return ""
     cannot = [f"{node.name}: {node.why_not}" for node in nodes if node.why_not]

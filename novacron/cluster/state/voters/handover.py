@@ -14,10 +14,7 @@ BATCH_KEYS: Final = 64
 
 
 async def copy_to_etcd(state: EmbeddedState, member: Member) -> None:
-    """Copy the frozen *state* into the empty etcd of *member*.
-
-    The epoch is written last, so a partial copy is never mistaken for a complete state.
-    """
+    """Copy the frozen *state* into *member*'s empty etcd; the epoch goes last, marking completion."""
     after = ""
     while True:
         page = await state.page("", after, None, eventual=False)
@@ -40,6 +37,7 @@ async def write_entries(member: Member, entries: Sequence[tuple[str, bytes]]) ->
 
 
 def _split_into_batches(entries: Sequence[tuple[str, bytes]]) -> Iterator[list[tuple[str, bytes]]]:
+    """Split key-value pairs into batches that each fit in one etcd transaction."""
     batch: list[tuple[str, bytes]] = []
     size = 0
     for key, value in entries:

@@ -278,10 +278,7 @@ class EtcdProcess:
             shutil.rmtree(self.directory / "data")
 
     def _run_process(self, alone: bool) -> str:
-        """Run etcd until it exits and return the reason.
-
-        The kernel terminates etcd when this thread ends, and so however the node ends.
-        """
+        """Run etcd and return why it exited; the kernel ends it if this thread or the node ends."""
         config = self.member_config
         if config is None:
             return "this node is no longer an etcd member"

@@ -1,7 +1,6 @@
 """Reconciles etcd's membership on the leader, one change at a time.
 
-etcd's member list is the source of truth. Each pass reads it again, so a new leader resumes
-whatever a crash interrupted.
+Each pass rereads etcd's member list, the source of truth, so a new leader resumes after a crash.
 """
 
 from __future__ import annotations
@@ -56,8 +55,6 @@ REQUEST_TIMEOUT_SECONDS: Final = 40.0
 
 
 class LocalEtcd(Protocol):
-    """The operations on this node's own etcd."""
-
     @property
     def member(self) -> Member | None:
         """The local etcd client; None while the state is in the node's file."""
@@ -334,6 +331,7 @@ class MembershipReconciler:
                     )
 
     async def _ask_node_to_start_or_leave(self, node: str, config: MemberConfig | None) -> None:
+        """Ask a node to start an etcd member with *config*, or to remove its member if None."""
         session = self._network.session(node) or await self._network.reach(node)
         body = encode_message_body({"seating": None if config is None else config._asdict()})
         raise_for_error(
