@@ -9,8 +9,7 @@ the fingerprint: notified nodes drop the token at once, others within the TTL. S
 can write to the cache can force a lookup or keep a revoked token alive for the TTL, but not forge
 one.
 
-During a database outage, locally cached tokens keep working unless they are known to have changed.
-Others get 503.
+In a database outage, locally cached tokens work unless known to have changed; others get 503.
 """
 
 from __future__ import annotations
@@ -67,8 +66,6 @@ class _CachedToken(Record):
 
 
 class TokenCache(Protocol):
-    """The part of the cache that is used here."""
-
     async def get(self, key: str) -> bytes | None:
         """Return the cached value for *key*, or None."""
 

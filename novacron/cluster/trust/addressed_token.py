@@ -73,7 +73,6 @@ def parse(text: str) -> AddressedToken:
 
 
 def parse_join_token(text: str) -> JoinTokenText:
-    """Parse the join token in *text*, ignoring any addresses."""
     return _split(text)[0]
 
 

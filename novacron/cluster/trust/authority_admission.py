@@ -173,7 +173,6 @@ class NodeAdmission:
         return notes
 
     def _ids_by_name(self, name: str) -> list[str]:
-        """Return the ids of the members named *name*."""
         rows = self._network.nodes()
         return [row["node_id"] for row in rows if name and row["name"].lower() == name.lower()]
 

@@ -52,6 +52,7 @@ async def query_holders(
     responses: dict[str, Holder | None] = {}
 
     async def ask_peer_for_held_keys(session: PeerSession) -> None:
+        """Ask a peer which CA keys it holds, and record its response."""
         try:
             body = await session.request(HOLDER, b"", within=seconds + 1.0)
             responses[session.node_id] = unpack(Holder, body)

@@ -97,6 +97,7 @@ class CaKeyExchange:
         )
 
     async def _reason_to_withhold_key(self, node_id: str) -> str:
+        """Return why a node may not have the CA key, or "" if it may."""
         if not self._certificates.holds_authority_key:
             return "this node does not hold the key"
         if self._security.master_key_in_hsm:
@@ -159,6 +160,7 @@ class CaKeyExchange:
         return {node for node in self._issuers if self._network.session(node) is not None}
 
     async def _try_sync_key_with_role(self) -> bool:
+        """Fetch or delete this node's CA key copy to match its voter role; return if settled."""
         try:
             settled = await self._reconcile()
         except Exception as exc:
