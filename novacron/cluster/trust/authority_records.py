@@ -181,6 +181,7 @@ class CaRecordSync:
         )
 
     async def _sync_and_log_failure(self, work: Callable[[], Any]) -> bool:
+        """Run *work* to sync CA records with the voters; return whether it succeeded."""
         try:
             await work()
         except (StateError, NetworkError) as exc:
@@ -259,9 +260,7 @@ class CaRecordSync:
     async def claim_token(self, id: str, node_id: str, key: str) -> None:
         """Mark a join token as used by *key*, cluster-wide and in the local file.
 
-        Raises:
-          JoinTokenError: the token is used, revoked or expired.
-          AuthorityUnreachableError: there is no quorum.
+        Raises JoinTokenError if used, revoked or expired; AuthorityUnreachableError without quorum.
         """
         tokens = self._security.join_tokens
         known = tokens.find_by_id(id)

@@ -68,8 +68,7 @@ Proven = TypeVar("Proven", Sign, Report)
 class AuthorityRequests:
     """Sends, serves and forwards certificate renewals and CA rotation reports.
 
-    *issuers* are the known CA key holders, which are tried first. *etcd_lags* returns whether the
-    local etcd has yet to trust a new CA.
+    *issuers* (CA key holders) are tried first. *etcd_lags* is whether local etcd lacks a new CA.
     """
 
     def __init__(
@@ -122,10 +121,8 @@ class AuthorityRequests:
     async def renew(self) -> None:
         """Obtain a new node certificate from a peer and install it.
 
-        Raises:
-          RenewalError: no peer issued one; includes each peer's response.
-          NotAuthorityError: this node has not joined.
-          StorageFailedError: the certificate cannot be written.
+        Raises RenewalError (with each peer's response) if none issued one, NotAuthorityError if
+        this node has not joined, or StorageFailedError.
         """
         async with self._renew_lock:
             joined = self._security.certificates.joined

@@ -57,6 +57,7 @@ class CaBundleExchange:
         return self._security.certificates.material.roots_number
 
     def record_initial_bundle(self) -> None:
+        """Note the trust bundle and issuing CA in use at start-up, to detect later changes."""
         material = self._security.certificates.material
         self._stamp = documents.file_stamp(material.authority)
         self._in_use, self._issuer = self.number, material.issuer
@@ -66,11 +67,8 @@ class CaBundleExchange:
         """Fetch and install a peer's trust bundle if its *number* is newer than ours.
 
         *other_holders* is whether other nodes hold the CA key and so may have created the bundle.
-
-        Raises:
-          TrustBundleError: the bundle failed verification.
-          NetworkError: the peer did not respond.
-          StorageFailedError: the bundle could not be saved, and is not in use.
+        Raises TrustBundleError, NetworkError, or StorageFailedError (the bundle is then not in
+        use).
         """
         certificates = self._security.certificates
         if number <= self.number:

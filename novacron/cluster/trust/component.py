@@ -233,6 +233,7 @@ class ClusterTrust(ObservableComponent):
     async def _handle_renewal_or_report(
         self, method: str, session: PeerSession, body: bytes
     ) -> bytes:
+        """Handle a peer's certificate renewal request or CA rotation report."""
         response = await self._get_requests().handle_request(method, session, body)
         if self._records is not None and method == messages.SIGN:
             # Before the node has its certificate, so that any voter can revoke it.
@@ -242,9 +243,7 @@ class ClusterTrust(ObservableComponent):
     async def renew(self) -> None:
         """Renew and install this node's certificate now.
 
-        Raises:
-          RenewalError: no peer issued one.
-          SecurityError: it cannot be issued locally.
+        Raises RenewalError if no peer issued one, or SecurityError if local issuance fails.
         """
         if self._security.certificates.joined is not None:
             await self._get_requests().renew()
@@ -290,6 +289,7 @@ class ClusterTrust(ObservableComponent):
         }
 
     def _own_trust_state(self) -> State:
+        """Return this node's CRL number, trust bundle number and CA status, to announce to peers."""
         certificates = self._security.certificates
         return State(
             certificates.revocations.current.number,
@@ -345,6 +345,7 @@ class ClusterTrust(ObservableComponent):
             self._nursery.start_soon(self._drain_peer_trust_states, session)
 
     async def _drain_peer_trust_states(self, session: PeerSession) -> None:
+        """Process a peer's latest trust announcement until no newer one has arrived."""
         try:
             state = None
             while state is not self._latest[session]:
@@ -421,8 +422,7 @@ class ClusterTrust(ObservableComponent):
     async def _merge_peer_crl(self, session: PeerSession, number: int = 0) -> None:
         """On a CA key holder, merge in entries that only a peer's CRL has, once per CRL.
 
-        Even one with the same or a lower *number* can have some: another voter signed it, or this
-        node was restored from a backup.
+        Even an equal or lower *number* can have some: another voter signed it, or we were restored.
         """
         if not self._security.certificates.holds_authority_key:
             return

@@ -22,8 +22,7 @@ def choose_settings(
 ) -> dict[str, Any]:
     """Return the cluster settings for a node reachable at *host* with peer port *port*.
 
-    The operator's *configured* values win; if they would break the cluster, raise
-    HostSettingsError.
+    The operator's *configured* values win; HostSettingsError if they would break the cluster.
     """
     own = configured.settings.network.advertise_address
     if own and host_of(own) == host:
@@ -59,6 +58,7 @@ def is_explicitly_configured(configured: LoadedConfiguration, key: str) -> bool:
 
 
 def _is_compatible_setting(key: str, actual: Any, required: Any, local: bool) -> bool:
+    """Return whether a configured value is compatible with running in a cluster."""
     if key.endswith(".listen_address"):
         return local or not is_loopback(actual)
     if key == "api.tls":
