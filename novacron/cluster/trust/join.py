@@ -146,6 +146,7 @@ def join(
         request = create_csr(key, node_id, every)  # type: ignore[arg-type]
 
         def refuse_other_cluster(presented: Sequence[Any]) -> None:
+            """Refuse the join if this node already belongs to a different cluster."""
             _check_same_cluster(directory, token.authority, presented, force, now())
 
         response, authority = request_join(

@@ -126,8 +126,7 @@ RULES: dict[str, Rule] = {
     "join_token.create": Rule(Role.ADMIN, changes=True),
     "certificate.renew": Rule(Role.ADMIN, changes=True),
     "certificate.revoke": Rule(Role.ADMIN, changes=True),
-    # CRL exchange between nodes, and renewal of a node's own certificate. The CA signs the CRL, so
-    # any peer may relay it.
+    # CRL exchange (any peer may relay it, as the CA signs it) and renewal of one's own certificate.
     "trust.state": Rule(None, node=True),
     "trust.crl": Rule(None, node=True),
     "trust.authority": Rule(None, node=True),
@@ -203,8 +202,7 @@ RULES: dict[str, Rule] = {
     "image.hold": Rule(None, node=True),
     "image.release": Rule(None, node=True),
     "peers.rest": Rule(None, node=True),
-    # Forwarded calls. The handling node authorizes and audits the original caller; these rules only
-    # allow nodes to forward.
+    # These only let nodes forward calls; the handling node authorizes and audits the caller.
     "vm.obstacles": Rule(None, node=True),
     "operation.call": Rule(None, node=True),
     "operation.stream": Rule(None, node=True),
@@ -212,8 +210,6 @@ RULES: dict[str, Rule] = {
 
 
 class Decision(Record):
-    """The result of an authorization check."""
-
     allowed: bool
     action: str
     why: str

@@ -1,7 +1,6 @@
 """``kind:name`` patterns that restrict a token to certain tenants and directories.
 
-A pattern matches one resource, a directory tree, or a prefix if it ends in ``*``. A lone ``*``
-matches everything.
+A pattern matches one resource, a directory tree, or a prefix ending in ``*`` (alone: everything).
 """
 
 from __future__ import annotations
@@ -23,7 +22,6 @@ KINDS = ("tenant", "directory")  # the resource kinds that a token can be restri
 
 
 def tenant(name: str) -> str:
-    """Return the resource name of the tenant *name*."""
     return f"tenant:{name}"
 
 

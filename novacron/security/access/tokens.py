@@ -158,8 +158,6 @@ class TokenFile(ABC, Generic[T]):
 
 
 class NodeTokens(TokenFile[Token]):
-    """The API tokens of one node."""
-
     file_name = "tokens.json"
     versions = (1, 2)
     kind = "API token"
@@ -253,6 +251,7 @@ class NodeTokens(TokenFile[Token]):
             remove_durably(self.admin_path)
 
     def _is_admin_file_token(self, id: str) -> bool:
+        """Return whether *id* is that of the token in ``secrets/admin.token``."""
         try:
             return parse_token_id(self.admin_path.read_text("ascii", "replace").strip()) == id
         except OSError:
