@@ -170,8 +170,7 @@ class AuditLog:
                     try:
                         await trio.to_thread.run_sync(self._write, batch)
                     except trio.Cancelled:
-                        # Cancelled while waiting for a thread, so nothing was written: requeue the
-                        # batch for the other callers.
+                        # Cancelled before any write: requeue the batch for the other callers.
                         self._waiting = batch + self._waiting
                         raise
         except trio.Cancelled:

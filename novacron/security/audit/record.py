@@ -100,15 +100,15 @@ def parse(line: bytes) -> dict[str, Any]:  # *line* has no newline
     except (ValueError, RecursionError):
         raise ValueError("invalid JSON") from None
     if not isinstance(record, dict) or record.keys() != _FIELDS:
-        raise ValueError("the record has missing or unexpected fields")
+        raise ValueError("the audit record has missing or unexpected fields")
     if type(record["seq"]) is not int or not isinstance(record["hash"], str):
-        raise ValueError("a field has the wrong type")
+        raise ValueError("an audit record field has the wrong type")
     try:
         same = canonical_json(record) == line
     except (ValueError, RecursionError):
         same = False
     if not same:
-        raise ValueError("the record was rewritten in a non-canonical encoding")
+        raise ValueError("the audit record was rewritten in a non-canonical encoding")
     bare = {name: value for name, value in record.items() if name != "hash"}
     if hashlib.sha256(canonical_json(bare)).hexdigest() != record["hash"]:
         raise ValueError("the record was modified: hash mismatch")

@@ -23,8 +23,6 @@ MAX_FILES_PER_PRUNE = 100
 
 
 class ExpiredFile(Record):
-    """An audit log file that is due for deletion."""
-
     path: Path
     last_seq: int
     last_hash: str

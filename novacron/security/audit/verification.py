@@ -23,8 +23,6 @@ _MAX_PROBLEMS = 100
 
 
 class AuditProblem(Record):
-    """A problem found while verifying the audit log."""
-
     file: str
     line: int  # 1-based; 0 for the whole file
     seq: int | None
@@ -56,7 +54,6 @@ class AuditVerification:
 
     @property
     def ok(self) -> bool:
-        """Whether the verification found no problems."""
         return not self.problems
 
     def add_problem(self, file: str, line: int, seq: int | None, text: str) -> None:
@@ -188,6 +185,7 @@ def _verify_log_once(
 def _check_missing_start_was_pruned(
     result: AuditVerification, path: Path, first: dict[str, Any], pruned_ends: set[tuple[int, str]]
 ) -> None:
+    """Report missing first audit records as a problem, unless retention deleted them."""
     before = first["seq"] - 1
     if (before, first["prev"]) in pruned_ends:
         result.pruned_through = before
@@ -221,6 +219,7 @@ def _check_hash_chain_link(
 
 
 def _read_audit_head(head: AuditHead | None) -> tuple[HeadSlot | None, str]:
+    """Return the audit log's recorded end position, or why it cannot be read."""
     if head is None:
         return None, ""
     try:
