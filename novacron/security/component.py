@@ -487,6 +487,7 @@ class Security(ObservableComponent, ReloadableComponent):
             await trio.to_thread.run_sync(self._audit_stop_and_close, opened)
 
     def _audit_stop_and_close(self, opened: bool) -> None:
+        """Record the node stop in the audit log, then close the log, certificates and keyring."""
         try:
             if opened:
                 self.audit.flush_denials_blocking()

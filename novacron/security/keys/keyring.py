@@ -130,6 +130,7 @@ class Keyring(StoredKeyring):
             self._source.read()
 
     def _has_booted_before(self) -> bool:
+        """Return whether an earlier boot left a CA key or tokens, so a keyring should exist."""
         # The order of the first boot: master key, keyring, then anything that needs it.
         return any(
             path.exists()
@@ -242,10 +243,7 @@ class Keyring(StoredKeyring):
             return self.rotate() if self.is_rotation_due() else None
 
     def status(self) -> dict[str, Any]:
-        """Return the key ids and creation times, without key material.
-
-        Takes no lock, so the event loop can call it while a thread waits for the HSM.
-        """
+        """Return key ids and creation times, no secrets; lock-free, so safe on the event loop."""
         view = self._view
         return {
             "path": str(self.path),

@@ -39,6 +39,7 @@ class DataKey:
         return f"DataKey({self.id})"
 
     def associated_data(self) -> bytes:
+        """Return the AES-GCM associated data that binds this wrapped data key to its id."""
         return b"novacron data key " + self.id.encode()
 
     def rewrap(self, old: RingKey, new: RingKey) -> DataKey:
@@ -67,7 +68,7 @@ class KeyringContent:
     def __init__(self, body: dict[str, Any]) -> None:
         version = body.get("version")
         if version not in (1, FORMAT_VERSION):
-            raise ValueError(f"unsupported format version, expected {FORMAT_VERSION}")
+            raise ValueError(f"unsupported keyring format version, expected {FORMAT_VERSION}")
         self.mac = str(body.pop("mac", ""))
         self.signed = documents.canonical_json(body)
         self.active = str(body["active"])
@@ -85,10 +86,10 @@ class KeyringContent:
                 int(entry["reserved"]),
             )
             if len(bytes.fromhex(key.id)) != 8:
-                raise ValueError("a key id has the wrong length")
+                raise ValueError("a data key id has the wrong length")
             self.keys[key.id] = key
         if self.active not in self.keys:
-            raise ValueError("the active key is missing")
+            raise ValueError("the active data key is missing")
 
     def has_valid_mac(self, ring: RingKey) -> bool:
         return ring.verify_mac(self.signed, self.mac)

@@ -1,7 +1,6 @@
 """Loading and creating the master key named by a reference.
 
-``file:``, ``env:`` and ``credential:`` keys are read into memory; a ``pkcs11:`` key stays in the
-HSM.
+``file:``, ``env:`` and ``credential:`` keys are read into memory; ``pkcs11:`` stays in the HSM.
 """
 
 from __future__ import annotations

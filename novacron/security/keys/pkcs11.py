@@ -80,10 +80,7 @@ class Pkcs11Client:
         return base64.b64decode(sealed)
 
     def decrypt(self, sealed: Sequence[bytes], context: str) -> list[bytes | None]:
-        """Decrypt each ciphertext in the HSM, giving None for those not encrypted by this key.
-
-        Raises like :meth:`encrypt`.
-        """
+        """Decrypt each ciphertext in the HSM (None if not this key's); raises like :meth:`encrypt`."""
         operations = [
             {"do": "decrypt", "data": base64.b64encode(one).decode(), "context": context}
             for one in sealed
