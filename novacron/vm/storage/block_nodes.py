@@ -12,10 +12,8 @@ from collections.abc import Mapping
 from typing import Any, Protocol
 from weakref import WeakKeyDictionary
 
-DISK_TIMEOUT_SECONDS = 60.0
-"""How long QEMU may make no progress during a command that waits for a disk."""
-LOCKED_FILE_PREFIX = "locked-"
-"""Of file nodes that were added to give a running QEMU its image lock."""
+DISK_TIMEOUT_SECONDS = 60.0  # without progress, during a QEMU command that waits for a disk
+LOCKED_FILE_PREFIX = "locked-"  # of file nodes added to give a running QEMU its image lock
 
 
 class RunningVm(Protocol):

@@ -63,6 +63,7 @@ class DirectoryDriver(PoolDriver):
     async def _creating_volume_file(
         self, name: str, size_bytes: int, what: str
     ) -> AsyncIterator[Path]:
+        """Check for space, and yield a temporary path that becomes the volume on success."""
         await self._pools.require_space(self.pool, size_bytes, what)
         async with self._changing(), files.creating(self.pool, name) as path:
             yield path
@@ -141,6 +142,7 @@ class DirectoryDriver(PoolDriver):
         image: Image | None = None,
         progress: Progress | None = None,
     ) -> None:
+        """Copy a disk volume from any pool to the new volume *name* in this pool."""
         what, origin = "copy a disk", self._pools.get(source.pool)
         await self._pools.require_present([origin.name])
         links = await merging.prepare_chain(origin, source.name)
@@ -348,6 +350,7 @@ class DirectoryDriver(PoolDriver):
             await guest.execute("change-backing-file", arguments, within=DISK_TIMEOUT_SECONDS)
 
     async def is_volume_locked(self, name: str) -> bool:
+        """Return whether a QEMU process on any host has the volume's file open."""
         return await self._pools.in_thread(
             self.pool, lambda pool: qcow2.is_in_use(pool.path_of(name))
         )
@@ -449,6 +452,7 @@ class DirectoryDriver(PoolDriver):
     async def _rebase_received_overlay(
         self, path: Path, name: str, backing: str, image: Image | None
     ) -> None:
+        """Replace the backing file name in an overlay from another node with a local one."""
         what = "receive a snapshot's overlay"
         if (await trio.to_thread.run_sync(qcow2.read_header, path)).has_external_data_file:
             raise VmInvalidError(f"cannot {what}", why="the overlay uses an external data file")

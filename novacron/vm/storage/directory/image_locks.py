@@ -45,6 +45,7 @@ async def acquire(
 async def _reopen_with_file_lock(
     guest: RunningVm, node: dict[str, Any], path: str, backing: str | None
 ) -> None:
+    """Make a running QEMU reopen a disk file, this time with its image lock."""
     # An option that is left out returns to its default.
     inherited = {
         "cache": {"direct": node["cache"]["direct"]},

@@ -143,6 +143,7 @@ class OverlayMerger:
         self._nodes = {name: opened[path] for name, path in paths.items() if path in opened}
 
     def _base_image_files(self) -> list[str]:
+        """Return the paths of the images at the bottom of the VM's backing chains."""
         roots = [name for name, backing in self._tree.items() if not backing]
         references = {name: qcow2.read_header(self._pool.path_of(name)).backing for name in roots}
         return [chains.resolve_backing(name, one) for name, one in references.items() if one]
@@ -276,10 +277,8 @@ class OverlayMerger:
         await guest.refresh_disks()
 
     async def _commit_live(self, guest: RunningVm, merge: Merge) -> None:
-        """Commit a snapshot's overlay under a running guest.
-
-        QEMU reopens files by name, so the merged file retains its name and the record is updated.
-        """
+        """Commit a snapshot's overlay under a running guest; QEMU reopens by name, so nothing is
+        renamed."""
         overlays = overlays_of(self._tree)
         top = merge.upper
         while opened := [name for name in overlays[top] if name in self._nodes]:
@@ -305,6 +304,7 @@ class OverlayMerger:
         """Point the record at the lower file, and mark the committed overlay for deletion."""
 
         def write_merged_marker() -> None:
+            """Create the marker file that says an overlay was committed and can be deleted."""
             # Without a marker, as in a pool with no inode left, a crash only leaves an orphan.
             with contextlib.suppress(OSError):
                 self._pool.path_of(merge.upper + MARKER_SUFFIX).touch()
@@ -323,6 +323,7 @@ async def prepare_chain(pool: Pool, name: str) -> list[chains.ChainLink]:
     """Check and return a volume's backing chain, shortening long backing names where unlocked."""
 
     def shorten_backing_names() -> list[chains.ChainLink]:
+        """Read the backing chain, and strip long path prefixes from its qcow2 headers."""
         links = chains.read_chain(pool, name)
         for link in chains.links_to_shorten(pool, links):
             qcow2.strip_backing_prefix(pool.path_of(link.name), chains.long_prefix(link.name))

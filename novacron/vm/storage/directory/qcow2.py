@@ -79,10 +79,7 @@ def _parse_qcow2_header(file: BinaryIO, path: Path) -> Qcow2Header:
 
 
 def strip_backing_prefix(path: Path, prefix: str) -> bool:
-    """Remove *prefix* from the backing file name; return False if a QEMU has the file open.
-
-    Only the name's offset and length change: one write to the first sector, so it is crash-safe.
-    """
+    """Strip *prefix* from the backing file name in one crash-safe write; False if QEMU has it open."""
     with open(path, "r+b") as file:
         if _is_locked_by_qemu(file, fcntl.F_OFD_SETLK):
             return False
@@ -116,10 +113,7 @@ def _is_locked_by_qemu(file: BinaryIO, command: int) -> bool:
 
 
 def growth_bytes(source: Path, target: Path, *, overwrite: bool) -> int:
-    """Return how much *target* grows when the qcow2 clusters of *source* are copied into it.
-
-    With *overwrite*, clusters that it already has are copied too, as in a commit.
-    """
+    """Return how much qcow2 *target* grows by a stream from *source*, or a commit (*overwrite*)."""
     with open(source, "rb") as source_file, open(target, "rb") as target_file:
         ours, theirs = (
             _parse_qcow2_header(source_file, source),
@@ -153,6 +147,7 @@ def _read_qcow2_table(file: BinaryIO, offset: int, entries: int) -> tuple[int, .
 
 
 def _cluster_has_data(entry: int) -> bool:
+    """Return whether a qcow2 L2 entry refers to stored data, not a hole or zeros."""
     return bool(entry & _COMPRESSED or (entry & _OFFSET_MASK and not entry & _ZERO))
 
 

@@ -13,6 +13,7 @@ SUFFIX = ".json"
 
 
 def read_vm_records(pool: Pool, vm_id: str) -> dict[str, bytes]:
+    """Read each node's record of a VM from the pool; return them by node id."""
     found = {}
     for path in _list_vm_record_files(pool, vm_id):
         with contextlib.suppress(FileNotFoundError):
@@ -21,6 +22,7 @@ def read_vm_records(pool: Pool, vm_id: str) -> dict[str, bytes]:
 
 
 def write_vm_record(pool: Pool, vm_id: str, node: str, content: bytes) -> None:
+    """Durably write one node's record of a VM into the pool."""
     directory = _vm_records_directory(pool, vm_id)
     for path in (directory.parent, directory):
         if not path.is_dir():
@@ -30,6 +32,7 @@ def write_vm_record(pool: Pool, vm_id: str, node: str, content: bytes) -> None:
 
 
 def delete_vm_records(pool: Pool, vm_id: str, node: str | None) -> None:
+    """Delete one node's record of a VM from the pool, or all of them if *node* is None."""
     for path in _list_vm_record_files(pool, vm_id):
         if node in (None, unquote(path.stem)):
             remove_durably(path)
