@@ -27,10 +27,7 @@ _RETRYABLE_ERRORS = frozenset(
 
 
 def is_retryable(response: Response) -> bool:
-    """Return whether a failed PKCS#11 request may succeed in a new session.
-
-    A rejected PIN is never retried, because the token would lock.
-    """
+    """Return whether a new PKCS#11 session may help; not for a bad PIN, which would lock the token."""
     kind = response.get("failed")
     return kind == "token-absent" or (
         kind == "error" and response.get("error") in _RETRYABLE_ERRORS

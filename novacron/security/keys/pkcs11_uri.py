@@ -148,6 +148,7 @@ def _parse_pkcs11_slot_id(text: str | None) -> int | None:
 
 
 def _pin_source_to_reference(text: str | None) -> str | None:
+    """Convert a PKCS#11 ``pin-source`` path to a ``file:`` secret reference."""
     # RFC 7512 allows a path; everywhere else a reference is written file:PATH.
     return f"file:{text}" if text is not None and text.startswith("/") else text
 

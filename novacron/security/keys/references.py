@@ -1,7 +1,6 @@
 """Secret references: ``file:PATH``, ``env:NAME``, ``credential:NAME``.
 
-The configuration refers to secrets and never contains them. See systemd.exec(5) for
-``$CREDENTIALS_DIRECTORY``.
+The configuration never contains secrets. See systemd.exec(5) for ``$CREDENTIALS_DIRECTORY``.
 """
 
 from __future__ import annotations
@@ -30,8 +29,7 @@ _variables: set[str] = set()
 def child_environment(environ: Mapping[str, str] | None = None) -> dict[str, str]:
     """Return the environment for a child process, without the variables that held secrets.
 
-    They would otherwise leak to the child and its crash reports. *environ* defaults to
-    ``os.environ``.
+    They would leak to the child and its crash reports. *environ* defaults to ``os.environ``.
     """
     whole = os.environ if environ is None else environ
     return {name: value for name, value in whole.items() if name not in _variables}

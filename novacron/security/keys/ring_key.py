@@ -54,7 +54,7 @@ class RingKey:
         try:
             return AESGCM(self._wrap).decrypt(wrapped[:12], wrapped[12:], context)
         except (InvalidTag, ValueError):
-            raise ValueError("cannot unwrap the key") from None
+            raise ValueError("cannot unwrap the key with this ring key") from None
 
 
 def derive(key: bytes, label: bytes) -> bytes:

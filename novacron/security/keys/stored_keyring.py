@@ -136,8 +136,7 @@ class StoredKeyring:
     def finish_rotation(self) -> bool:
         """Drop the old master key's slot if the new key is in use; return whether anything changed.
 
-        Blocks. Also replaces the ring key, which the old master key could recover from an old copy
-        of the file.
+        Blocks. Also replaces the ring key, which the old master key could recover from an old file.
         """
         with self._exclusive():
             changed = self._prepare_update()
@@ -349,6 +348,7 @@ class StoredKeyring:
         )
 
     def _update_lock_free_snapshot(self) -> None:
+        """Refresh the copy of the keyring's state that readers use without the lock."""
         self._view = KeyringSnapshot(
             tuple(self._keys.values()),
             self._keys.get(self._active),
@@ -357,6 +357,7 @@ class StoredKeyring:
 
 
 def _unseal_ring_key_with(master: MasterKey, content: KeyringContent) -> RingKey | None:
+    """Return the key that wraps the data keys, or None if *master* cannot unseal it."""
     if content.slots:
         found = master.unseal(content.slots)
         return None if found is None else found[1]

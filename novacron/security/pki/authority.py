@@ -213,7 +213,6 @@ class Authority:
         return signed
 
     def sign_crl(self, builder: x509.CertificateRevocationListBuilder) -> bytes:
-        """Sign the CRL in *builder* and return it as PEM."""
         signed = builder.issuer_name(self.certificate().subject).sign(
             self._load_issuing_key(), hashes.SHA256()
         )
