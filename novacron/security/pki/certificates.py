@@ -190,6 +190,7 @@ class Certificates:
             connection.context = current
 
     def _pop_source_warnings(self) -> list[str]:
+        """Return and clear the operator warnings raised while loading this node's certificate."""
         source = self._require_source()
         warnings, source.warnings = source.warnings, []
         return warnings

@@ -1,7 +1,6 @@
 """Issuing and revoking other nodes' certificates, on a node that holds the CA key.
 
-All methods block, and are safe across threads and processes: related decisions are made under the
-ledger lock.
+All methods block. Decisions are made under the ledger lock, so threads and processes are safe.
 """
 
 from __future__ import annotations
@@ -360,8 +359,7 @@ class CertificateIssuer:
     def merge_crl(self, found: RevocationList) -> bool:
         """Reissue the CRL if *found* or the ledger has revocations it lacks; return whether it did.
 
-        This happens when another voter issued *found*, or after a restore. Raises like
-        :meth:`revoke`.
+        Needed if another voter issued *found*, or after a restore. Raises like :meth:`revoke`.
         """
         check_holds_authority(self.directory, self.settings)
         with self.ledger.locked() as entries:
@@ -373,10 +371,7 @@ class CertificateIssuer:
             return True
 
     def resign_crl(self) -> bool:
-        """Re-sign the CRL if a previous CA signed it; return whether it did.
-
-        Raises like :meth:`revoke`.
-        """
+        """Re-sign a CRL signed by a previous CA; return whether it did. Raises like :meth:`revoke`."""
         with self.ledger.locked() as entries:
             self._revocations.refresh_blocking()
             current = self._revocations.current
