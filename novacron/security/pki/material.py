@@ -94,6 +94,7 @@ class MaterialSource(ABC):
             self.warnings.append(warning)
 
     def _verification_cache_key(self, *parts: bytes) -> str:
+        """Return the hash under which a successful certificate verification is cached."""
         sum = hashlib.sha256()
         for part in (self.node_id.encode(), *parts):
             sum.update(len(part).to_bytes(8, "big"))

@@ -53,8 +53,7 @@ def merge_ledger(
         merged = {entry.serial: entry for entry in before}
         for entry in others:
             merged[entry.serial] = merge_certificate(merged.get(entry.serial), entry)
-        # The first node issues its own certificate outside the ledger; others must be able to
-        # revoke it.
+        # The first node's certificate is issued outside the ledger, yet must be revocable.
         own = issuer.own_entry()
         merged.setdefault(own.serial, own)
         entries = sorted(prune_expired(merged.values(), now), key=lambda entry: entry.issued)
@@ -74,8 +73,8 @@ def _revoke_late_renewals(
     revocations = {entry.node_id: entry for entry in entries if entry.node_revoked}
     for entry in entries:
         last = revocations.get(entry.node_id)
-        # The revocation marked everything valid at the time, so this join is later, regardless of
-        # clocks.
+        # The revocation marked everything then valid, so this join is later whatever the clocks
+        # say.
         rejoined = entry.token is not None and not entry.node_revoked
         if last is not None and rejoined and entry.not_after > (last.revoked or now):
             del revocations[entry.node_id]

@@ -1,7 +1,6 @@
 """Creating and validating certificate signing requests (CSRs; PKCS #10, RFC 2986).
 
-Only the proof of possession, the node id and the host names are taken from a CSR. The CA decides
-the rest of the certificate.
+A CSR supplies only the proof of possession, node id and host names; the CA decides the rest.
 """
 
 from __future__ import annotations
@@ -98,8 +97,7 @@ def check_csr(data: bytes) -> Csr:
         elif isinstance(name, x509.DNSName):
             host = name.value.lower()
             if _is_ip_address(host):
-                # It would become an IP SAN, and a different spelling would evade the check against
-                # other nodes' names.
+                # As an IP SAN, another spelling would evade the check against other nodes' names.
                 raise csr_rejected_error(
                     f"{host[:80]!r} is an IP address, but was requested as a DNS name"
                 )

@@ -202,8 +202,7 @@ class Revocations:
     def set_trusted_cas(self, authorities: Sequence[str]) -> None:
         """Set the key hashes of the trusted CAs, without changing the current CRL.
 
-        The CRL on disk is verified again at the next start, unless :meth:`save_cache_blocking` is
-        called.
+        The next start verifies the CRL on disk again, unless :meth:`save_cache_blocking` is called.
         """
         self._authorities = tuple(authorities)
 
@@ -269,6 +268,7 @@ class Revocations:
                 return True
 
     def _load_earlier_crl_entries(self) -> None:
+        """Load the revocations saved from earlier CRLs."""
         # Ignore corruption: the voters' merged CRL has these entries too, or soon will.
         with contextlib.suppress(ValueError, KeyError, TypeError, AttributeError):
             stored = (read_document(self._earlier_path, 1) or {"entries": {}})["entries"]

@@ -61,6 +61,5 @@ class RotationStatus:
             write_document(self.path, body)
 
     def clear(self) -> None:
-        """Delete all node reports."""
         with disk_errors("remove", self.path):
             remove_durably(self.path)
