@@ -41,10 +41,7 @@ def file_lock(path: Path, *, timeout_seconds: float = _LOCK_TIMEOUT_SECONDS) -> 
     """Hold an exclusive ``flock`` on *path*. Blocks, so call it in a worker thread.
 
     The lock file is never deleted, or two processes could lock different files of the same name.
-
-    Raises:
-      LockedError: Timed out waiting for the lock.
-      StorageFailedError: The file cannot be created.
+    Raises LockedError on a timeout, and StorageFailedError if it cannot be created.
     """
     with disk_errors("lock", path):
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -100,7 +97,9 @@ def read_document(path: Path, *versions: int) -> dict[str, Any] | None:
         return None
     body = documents.decode(data)
     if versions and body.get("version") not in versions:
-        raise ValueError(f"unsupported format version, expected {' or '.join(map(str, versions))}")
+        raise ValueError(
+            f"unsupported file format version, expected {' or '.join(map(str, versions))}"
+        )
     return body
 
 

@@ -129,8 +129,7 @@ def _bundle_from_json(body: Any) -> TrustBundle:
 def check(data: bytes, trusted: Sequence[x509.Certificate], now: float) -> TrustBundle:
     """Parse a trust bundle and verify that every CA in *trusted* has signed it.
 
-    Raises:
-      TrustBundleError: It is corrupt, lacks a signature, or lists a certificate that is not a CA.
+    Raises TrustBundleError if it is corrupt, lacks a signature, or lists a non-CA certificate.
     """
     where = "the received trust bundle"
     if len(data) > MAX_BUNDLE_BYTES:
