@@ -38,9 +38,7 @@ class Policy(Record):
     setting: str = "auto"
     """``dwcp.amst.congestion``; naming an algorithm overrides the automatic choice."""
     dctcp: bool = False
-    """``dwcp.acp.dctcp``."""
     mode: str = "auto"
-    """The network mode of the path."""
     permitted: frozenset[str] = frozenset(CHOICES)
     """The subset of :data:`CHOICES` that this process may use."""
 

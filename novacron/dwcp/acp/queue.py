@@ -44,7 +44,6 @@ MAX_GROWTH_RATIO: Final = 0.25
 MIN_GROWTH_RATIO: Final = 0.01
 """Fraction of the rate, per interval, while the queue is below its target."""
 ACCELERATE_STEPS: Final = 5
-"""Steps without a queue after which growth accelerates."""
 BINDING_RATIO: Final = 0.85
 """Ratio of delivery rate to pacing rate above which pacing is what limits the link."""
 HEADROOM_GAIN: Final = 1.5
@@ -82,7 +81,6 @@ CALM_SECONDS: Final = 1.0
 """Time without a queue after which competing flows are considered gone."""
 MIN_SAMPLE_SECONDS: Final = 0.001
 EWMA_WEIGHT: Final = 0.4
-"""Weight of the newest sample in the smoothed delivery rate."""
 MAX_STARTUP_SECONDS: Final = 3.0
 """Limit on start-up. A link that started among other flows may never see an empty queue."""
 MIN_BYTES_PER_SECOND: Final = 16 * 1024
@@ -181,7 +179,6 @@ class PacingDecision(Record):
     senders: int
     """The number of streams to send on; 0 for all."""
     loss_based: bool
-    """Use loss-based congestion control."""
     regain: bool
     """Run slow start first, to regain the bandwidth yielded before competition was detected."""
     binding: bool
@@ -221,7 +218,6 @@ class QueueController:
         self._rate = 0.0
         """The smoothed delivery rate; the path's capacity while there are no competing flows."""
         self._base_rate = 0.0
-        """The rate from which the pacing rate is derived."""
         self._pace = 0.0
         self._paces: deque[tuple[float, float]] = deque(maxlen=64)
         """Recent (start time, pacing rate) pairs."""
@@ -347,6 +343,7 @@ class QueueController:
         return self._rate >= BINDING_RATIO * self._pace
 
     def _end_startup_if_due(self) -> None:
+        """Leave the start-up phase once a queue builds on the path, or time runs out."""
         # One interval above the target may be noise, unless it is far above.
         if self._intervals_over_target >= 2 or self.queue > 2 * self.target:
             self._base_rate = self._rate
@@ -359,11 +356,13 @@ class QueueController:
         self._start_rtt_slowdown(SLOW_GAIN, 4 * self._step, why)
 
     def _start_rtt_slowdown(self, share: float, seconds: float, why: str) -> None:
+        """Send more slowly for a moment, to drain the queue and measure the minimum RTT."""
         self._pace = self._base_rate * share
         self._state_ends_at = self._now + min(seconds, MAX_DRAIN_SECONDS)
         self._enter_state(State.SLOW, why)
 
     def _end_slowdown_if_due(self) -> None:
+        """Return to the base pacing rate once the minimum RTT measurement is over."""
         if self._now < self._state_ends_at:
             return
         self._min_rtt.mark_measured(self._now)
@@ -455,6 +454,7 @@ class QueueController:
         return self._paces[0][1] if self._paces else inf
 
     def _review_competing_flows(self) -> None:
+        """Resume pacing if the competing flows have left, or probe for them when due."""
         if self._now >= self._regain_from and self._latest_rate >= REGAINED_RATIO * self._best:
             self._regain_until = 0.0
         if self._empty_seconds >= CALM_SECONDS:
@@ -506,14 +506,12 @@ class _QueueEpisode:
 
     def __init__(self, rate: float) -> None:
         self.rate = rate
-        """The delivery rate when the period began."""
         self.peak_delay = 0.0
         self.followed_at = inf
         """Since when the delivery rate has followed the pacing rate down."""
 
 
 def target_delay(rate_bps: float, min_rtt: float) -> float:
-    """Return the target queueing delay in seconds."""
     share = 0.5 - TARGET_SLOPE_RTTS * log(max(rate_bps, 1.0) / MID_BYTES_PER_SECOND)
     return max(min(max(share, MIN_TARGET_RTTS), MAX_TARGET_RTTS) * min_rtt, MIN_TARGET_SECONDS)
 

@@ -26,11 +26,9 @@ RATE_SECONDS: Final = 60.0
 KERNEL_GAIN: Final = 1 / 8
 """alpha of RFC 6298, as in tcp_rtt_estimator() of Linux."""
 MAX_PING_SEGMENTS: Final = 8
-"""Segments between two readings up to which the raw sample is recovered. More than this means that
-other traffic was sent besides the ping."""
+"""Most segments between two readings to recover a raw sample; more means other traffic."""
 MAX_DEVIATIONS: Final = 4
-"""Mean deviations above the smoothed RTT (as in RFC 6298's RTO) that cap a ping whose raw sample
-cannot be recovered."""
+"""Mean deviations above the smoothed RTT (RFC 6298) that cap a ping with no raw sample."""
 OWN_QUEUE_SECONDS: Final = 30.0
 """How long a self-inflicted queue may last before it counts as a longer path. BBR drains it every
 ten seconds, but the streams of a path need a few cycles to synchronise."""
@@ -47,7 +45,6 @@ class TcpCounters(Record):
     """A connection's lifetime counters and latest measurements; zero where unknown."""
 
     key: Hashable
-    """Identifies the connection within its path."""
     rtt_us: int
     rttvar_us: int
     min_rtt_us: int
@@ -61,7 +58,6 @@ class TcpCounters(Record):
     delivered_ce: int
     ecn: bool
     rate_bps: int
-    """Bytes per second."""
     limited: bool
     """:attr:`rate_bps` is application-limited and does not show the path's capacity."""
 

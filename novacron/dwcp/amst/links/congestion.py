@@ -28,7 +28,6 @@ class CongestionChoice(Record):
     why: str
     """Why *got* differs from *wanted*; empty if they match."""
     path: str = ""
-    """The class of its path."""
 
 
 class CongestionControl:
@@ -123,6 +122,7 @@ class CongestionControl:
         return self._set_algorithm(fd, DCTCP, PathClass("", DCTCP, "")).why
 
     def _dctcp_or_fallback(self, fd: int, peer: str) -> tuple[str, str]:
+        """Choose DCTCP if the connection suits it, else another algorithm, with the reason."""
         try:
             found = tcp.info(fd)
         except NativeError as exc:

@@ -89,10 +89,7 @@ class DataListener:
         prepare_stream: PrepareStream | None = None,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Accept data connections until closed.
-
-        *prepare_stream*, if given, replaces *prepare* for the streams of a link.
-        """
+        """Accept data connections until closed; link streams use *prepare_stream* if given."""
         prepare_stream = prepare_stream or (lambda fd, host, link_id, stream: prepare(fd, host))
         callbacks = find_link, serve_tls, prepare, prepare_stream
         pending = _HandshakeLimiter()
