@@ -218,7 +218,6 @@ class NativeLink:
 
     @property
     def is_sending(self) -> bool:
-        """Whether this end has anything left to send."""
         return any(transmission.is_sending for transmission in self._objects)
 
     def add_dialled(self, sock: socket.socket, stream_id: int) -> None:
@@ -269,7 +268,6 @@ class NativeLink:
             self._c.lib.nc_amst_link_retire(self._pointer, stream_id, self._c.ffi.NULL)
 
     def streams(self) -> list[StreamStatistics]:
-        """Return the statistics of each of the link's streams."""
         if self._stopped.is_set():
             return []
         c = self._c
@@ -378,7 +376,6 @@ class NativeLink:
         return any(stream.id == stream_id for stream in self.streams())
 
     def statistics(self) -> LinkStatistics:
-        """Return the link's traffic counters and the statistics of its streams."""
         return LinkStatistics(self.counters(), self.streams())
 
     def end(self, reason: DwcpError) -> None:
@@ -390,7 +387,6 @@ class NativeLink:
 
     @property
     def has_ended(self) -> bool:
-        """Whether the link has ended."""
         return self._ended.is_set()
 
     async def wait_ended(self) -> DwcpError:

@@ -173,7 +173,6 @@ class NativeTransmission:
             self._c.lib.nc_amst_object_priority(self._pointer, priority)
 
     def bitmap(self) -> bytes:
-        """Return the bitmap of completed chunks."""
         if not self._pointer:
             return self._bitmap
         c, size = self._c, -(-self._chunks // 8)

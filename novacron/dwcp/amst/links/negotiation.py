@@ -120,9 +120,7 @@ class LinkResponse(Message):
     codecs: list[str]
     movers: list[str]
     port: int
-    """The acceptor's data port."""
     congestion: str
-    """The acceptor's TCP congestion control."""
     why: str
     """The downgrades from the request, with reasons; empty if none."""
 
@@ -160,7 +158,6 @@ class Capabilities(Record):
     movers: tuple[str, ...] = ("tcp",)
     codecs: tuple[str, ...] = ("raw",)
     congestion: str = ""
-    """The TCP congestion control for this link."""
 
 
 class LinkParameters(Record):
@@ -176,7 +173,6 @@ class LinkParameters(Record):
     movers: tuple[str, ...]
     codecs: tuple[str, ...]
     congestion: str
-    """The peer's TCP congestion control."""
     why: str
 
 
@@ -209,7 +205,7 @@ def build_response(request: LinkRequest, capabilities: Capabilities, *, port: in
         )
     codecs = [codec for codec in capabilities.codecs if codec in request.codecs]
     if not codecs:
-        raise LinkRefusedError("the nodes have no codec in common")
+        raise LinkRefusedError("the nodes have no compression codec in common")
     movers = [transport for transport in capabilities.movers if transport in request.movers] or [
         "tcp"
     ]

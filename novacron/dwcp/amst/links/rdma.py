@@ -44,6 +44,7 @@ class RdmaDevice:
 
     @property
     def usable(self) -> bool:
+        """Whether the RDMA device is open."""
         return self._device is not None
 
     @property

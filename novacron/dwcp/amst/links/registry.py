@@ -385,8 +385,9 @@ class LinkRegistry:
         *,
         initiator: bool,
     ) -> LinkSupervisor:
+        """Open a link in the native C engine and return its supervisor."""
         if self._engine is None:
-            raise DwcpUnavailableError("this node supports only protocol version 1")
+            raise DwcpUnavailableError("this node supports only protocol version 1 of DWCP")
         initiator_id, acceptor_id = (self._node_id, peer) if initiator else (peer, self._node_id)
         secret = negotiation.link_secret(request, response)
         try:
@@ -435,7 +436,7 @@ class LinkRegistry:
             entry.supervisor if entry is not None and entry.peer == session.node_id else None
         )
         if not isinstance(supervisor, NativeLinkSupervisor):
-            raise LinkRefusedError("link not found")
+            raise LinkRefusedError("data link not found")
         try:
             channel = await self._rdma.open_channel(supervisor.link.max_chunk_bytes)
             try:
@@ -516,13 +517,13 @@ class LinkRegistry:
         return b""
 
     def _update_link_gauge(self) -> None:
+        """Update the metric of open links by protocol version."""
         versions = [entry.agreement.version for entry in self._by_id.values()]
         for version in (negotiation.V1, negotiation.V3):
             LINKS.set(versions.count(version), str(version))
 
 
 def _link_request_error(peer: str, exc: NetworkError) -> DwcpError:
-    """Map a failed link request to a DWCP error."""
     status = getattr(exc, "status", None)
     if status == 1:  # STATUS_UNKNOWN_METHOD
         return LinkRefusedError(
