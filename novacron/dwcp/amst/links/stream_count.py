@@ -28,13 +28,11 @@ BACKOFF_SECONDS: Final = 30.0
 """How long a failed count is not retried; doubles with each failure, since trials cost goodput."""
 MAX_BACKOFF_SECONDS: Final = 240.0
 QUEUE_BACKOFF_FACTOR: Final = 2
-"""Back-off multiplier for a count that failed with a queue on the path."""
 SHORT_BACKOFF_SECONDS: Final = 10.0
 """Back-off for a doubtful result: another bottleneck, or a gain that may be noise."""
 BOUND_SHARE: Final = 0.5
 """Fraction of stream time spent waiting on something that makes it the bottleneck."""
 QUEUE_RATIO: Final = 2.5
-"""Ratio of smoothed to minimum RTT that indicates a significant queue."""
 STANDING_QUEUE_SECONDS: Final = 0.01
 """Queueing delay that a busy host does not explain."""
 THIN_BYTES_PER_SECOND: Final = 1 << 19
@@ -51,7 +49,6 @@ RISING_RATIO: Final = 0.03
 INITIAL_NOISE_RATIO: Final = 0.1
 """Initial relative standard deviation of an interval's goodput."""
 NOISE_WEIGHT: Final = 0.2
-"""Weight of the newest interval in the noise estimate."""
 MIN_SAMPLE_SECONDS: Final = 0.01
 PATH_CHANGE_RATIO: Final = 1.5
 """A goodput change by this factor at a constant stream count means a new path: history is reset."""
@@ -205,6 +202,7 @@ class StreamCountController:
         measured.bounds.append(self.bound_by)
 
     def _plan_next_count_trial(self, sample: Sample) -> None:
+        """Start a trial with more or fewer parallel streams, if one is worthwhile."""
         measured = self._measured
         goodput = measured.mean_goodput()
         if measured.bottleneck() or goodput <= 0:
@@ -250,6 +248,7 @@ class StreamCountController:
         )
 
     def _keep_or_revert_count(self, trial: _Trial, sample: Sample) -> None:
+        """Keep the trial's stream count if it succeeded, or restore the previous count."""
         succeeded = self._trial_outcome(trial)
         if succeeded is None:
             return
@@ -299,6 +298,7 @@ class StreamCountController:
         return False if settled and ratio + margin < threshold else None
 
     def _record_failed_count(self, number: int, bound: str, sample: Sample) -> None:
+        """Back off from a stream count that failed its trial."""
         backoff = SHORT_BACKOFF_SECONDS
         if not bound:
             times = self._failure_streaks.get(number, 0)
@@ -334,6 +334,7 @@ def _is_congested(sample: Sample, goodput: float) -> bool:
 
 
 def _find_bottleneck(sample: Sample) -> str:
+    """Return what limited sending (pace, rate, receiver or source), or an empty string."""
     if sample.paced:
         return "pace"
     if sample.limited_share > BOUND_SHARE:

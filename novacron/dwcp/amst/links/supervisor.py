@@ -55,7 +55,6 @@ class LinkSupervisor(Protocol):
     """Keeps one link alive. The registry runs it once, then closes it."""
 
     closed_by_peer: bool
-    """The peer reported that it closed the link."""
 
     @property
     def link(self) -> Link | None:
@@ -143,11 +142,9 @@ class NativeLinkSupervisor:
         dial_rdma: Callable[[int], Awaitable[None]] | None = None,
         rdma_why: str = "RDMA was not negotiated",
     ) -> None:
-        """Create the supervisor of a native link.
+        """Create the supervisor of a native link; pacing is disabled if *acp* is None.
 
-        Args:
-          acp: None disables pacing.
-          dial_rdma: Given if RDMA was negotiated; otherwise *rdma_why* has the reason.
+        *dial_rdma* is given if RDMA was negotiated; otherwise *rdma_why* has the reason.
         """
         self.link = link
         self.closed_by_peer = False

@@ -138,7 +138,6 @@ class V1Transmission:
             self.finish(LinkLostError("the transmission did not complete", why="aborted locally"))
 
     def has_data_to_send(self) -> bool:
-        """Return whether this transmission has data to send now."""
         return False
 
     def on_refused(self, number: int, os_errno: int) -> None:
@@ -162,6 +161,7 @@ class V1Transmission:
             self._decrement_use_count()
 
     def _decrement_use_count(self) -> None:
+        """Release one use of the transmission, and wake the waiters after the last."""
         self._users -= 1
         if not self._users:
             self._idle.unpark_all()

@@ -91,6 +91,7 @@ class V1Connections:
             CONNECTIONS_REFUSED.inc(why)
 
     async def _attach_to_link(self, stream: TlsStream) -> str:
+        """Hand an accepted TLS stream to its link; return the refusal reason, if any."""
         size = len(PREAMBLE) + LINK_ID_BYTES
         preamble = b""
         while len(preamble) < size:

@@ -39,8 +39,6 @@ _BYE_TIMEOUT_SECONDS: Final = 1.0
 
 
 class LinkMisuseError(DwcpError, LocalProtocolError):
-    """A call's arguments are invalid for the link."""
-
     code: ClassVar[str] = "dwcp.link_misuse"
 
 
@@ -208,7 +206,6 @@ class V1Link:
         await trio.lowlevel.cancel_shielded_checkpoint()
 
     async def run_in_thread(self, function: Callable[..., T], *arguments: object) -> T:
-        """Run blocking object I/O in a worker thread."""
         return await trio.to_thread.run_sync(function, *arguments, limiter=self._threads)
 
     def count_received_bytes(self, size: int) -> None:
