@@ -150,7 +150,6 @@ class TransportService:
         return (V3,) if self._settings.protocol == "v3" else (V3, V1)
 
     def _codecs(self) -> tuple[str, ...]:
-        """Return the codecs that this node can decode."""
         return ("raw",) if self._engine is None else (*hde.available(), "delta")
 
     async def _load_v1(self) -> V1Connections:
@@ -174,7 +173,6 @@ class TransportService:
         await (await self._load_v1()).accept(connection, address)
 
     def _find_native_link(self, link_id: bytes) -> NativeLink | None:
-        """Return the open v3 link with this id, or None."""
         link = self.links.find(link_id)
         return link if isinstance(link, NativeLink) else None
 

@@ -122,8 +122,6 @@ class ChecksumError(DwcpError, RemoteProtocolError):
 
 
 class FrameMisuseError(DwcpError, LocalProtocolError):
-    """The caller tried to encode an invalid frame."""
-
     code: ClassVar[str] = "dwcp.frame_misuse"
 
 

@@ -59,7 +59,6 @@ _LARGE_WEIGHT: Final = WINDOW_ENTRIES // 4
 """Allows four large files at once: enough to fill gaps, few enough that some finish early."""
 
 MAX_RESTARTS: Final = 5
-"""How often a file that keeps changing is restarted."""
 _COUNT_BATCH_ENTRIES: Final = 2048
 _MAX_CONCURRENT_COMMITS: Final = 4
 _COMMIT_ALONE_BYTES: Final = 64 << 20
@@ -229,12 +228,12 @@ class SendAttempt:
         for entry, offer in zip(entries, message.entries, strict=True):
             state = states.get(entry.position)
             if state is None:
-                raise MessageError("the receiver's response omits an offered entry")
+                raise MessageError("the receiver's response omits an offered file or directory")
             if state.state == "done":
                 self._counters.count_file(entry.size)
             elif state.state == "refused":
                 if state.trouble is None:
-                    raise MessageError("the receiver refused an entry without a reason")
+                    raise MessageError("the receiver refused a file or directory without a reason")
                 self._fail_entry(entry, to_exception(state.trouble, transfer.peer))
             found.append((entry, offer.number, state))
         return found
@@ -275,7 +274,9 @@ class SendAttempt:
                     if not restarts:
                         raise
                 restarts -= 1
-                self._transfer.log.info("restarting %s: the file changed", entry.path)
+                self._transfer.log.info(
+                    "restarting the transfer of %s: the file changed", entry.path
+                )
                 # Use a separate walk, since the first may still be running.
                 async with open_source_files(self._transfer) as sources:
                     entry = await trio.to_thread.run_sync(sources.refresh, entry)
@@ -348,7 +349,7 @@ class SendAttempt:
         errors = {found.entry: found.trouble for found in response.objects}
         for commit in batch:
             if commit.entry.position not in errors:
-                raise MessageError("the receiver's commit response omits an entry")
+                raise MessageError("the receiver's commit response omits a file")
             commit.error = errors[commit.entry.position]
             commit.done.set()
 

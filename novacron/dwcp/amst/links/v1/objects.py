@@ -60,7 +60,6 @@ class V1Object(V1Transmission):
         self.finish_if_done()
 
     def bitmap(self) -> bytes:
-        """Return the bitmap of completed chunks."""
         return bytes(self._bits)
 
     def leaves(self, first: int, count: int) -> array[int]:
@@ -68,6 +67,7 @@ class V1Object(V1Transmission):
         return self._leaves[first : first + count]
 
     def finish_if_done(self) -> None:
+        """Complete the object's transmission once all its chunks are done."""
         if self._done_chunks == self._chunks:
             self.finish()
 
@@ -204,6 +204,7 @@ class ReceivingObject(V1Object):
         return not rest and index < self._chunks and size == self.chunk_size(index)
 
     def is_valid_zero_run(self, offset: int, size: int) -> bool:
+        """Return whether a run of zero bytes is chunk-aligned and inside the object."""
         return (
             offset % self.chunk_bytes == 0
             and offset < self.size

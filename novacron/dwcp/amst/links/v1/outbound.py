@@ -98,11 +98,9 @@ class LinkSender:
 
     @property
     def has_unacked(self) -> bool:
-        """Whether any frame is unacknowledged."""
         return bool(self._in_flight)
 
     def wake_sender(self) -> None:
-        """Wake the sending tasks: there may be work."""
         self._work.unpark_all()
 
     def add_transmission(self, source: Sending) -> None:
@@ -118,7 +116,6 @@ class LinkSender:
         self.wake_sender()
 
     def sort_by_priority(self) -> None:
-        """Reorder the send queue after a priority change."""
         self._queue.sort(key=lambda source: source.priority)
         self.wake_sender()
 
@@ -190,6 +187,7 @@ class LinkSender:
         return None, shortest, "starved" if shortest == math.inf else "limited"
 
     def _charge_rate_and_window(self, source: Sending, size: int, credit: int) -> None:
+        """Deduct sent bytes from the rate limits and the flow control window."""
         self.in_flight_bytes += credit
         for bucket in (self._node_limit.bucket, self._bucket, source.bucket):
             bucket.take(size, trio.current_time())
@@ -249,6 +247,7 @@ class LinkSender:
                 await self._wait_for_work(wait, "")
 
     def _pipe_outranks_chunk(self, pipe: SendingPipe, loaded: _Prefetched | None) -> bool:
+        """Return whether the byte stream is sent before the prefetched object chunk."""
         if loaded is None or pipe.priority < loaded.source.priority:
             return True
         return pipe.priority == loaded.source.priority and not self._objects_turn
