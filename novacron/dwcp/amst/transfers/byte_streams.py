@@ -110,8 +110,6 @@ StreamHandler = Callable[[ByteStream], Awaitable[None]]
 
 
 class ByteStreams:
-    """Opens byte streams to other nodes, and serves those that they open."""
-
     def __init__(self, context: TransferContext) -> None:
         self._context = context
         self._handlers: dict[str, StreamHandler] = {}
@@ -120,9 +118,9 @@ class ByteStreams:
     def register(self, service: str, handler: StreamHandler) -> None:
         """Register the stream handler of *service*; raise ValueError if taken or invalid."""
         if not _SERVICE.fullmatch(service):
-            raise ValueError(f"invalid service name {service!r}")
+            raise ValueError(f"invalid service name {service!r} for byte streams")
         if service in self._handlers:
-            raise ValueError(f"service {service} already has a handler")
+            raise ValueError(f"byte stream service {service} already has a handler")
         self._handlers[service] = handler
 
     def remove_handler(self, service: str) -> None:
@@ -152,7 +150,9 @@ class ByteStreams:
         """Accept a peer's byte stream and start its handler; raise DwcpError to refuse it."""
         handler = self._handlers.get(request.service)
         if handler is None:
-            raise TransferRefusedError(f"this node has no service {request.service!r}")
+            raise TransferRefusedError(
+                f"this node has no service {request.service!r} for byte streams"
+            )
         if request.back < _FIRST_REVERSE_NUMBER or request.window > MAX_WINDOW_BYTES:
             raise StreamDeniedError("invalid byte stream request")
         if self._serving >= MAX_STREAMS:
@@ -203,6 +203,7 @@ class ByteStreams:
         """Wait for both directions of a stream to end; a failure of one aborts the other."""
 
         async def wait_for_direction_end(transmission: Transmission, settle: bool) -> None:
+            """Wait until the stream's sending or receiving half ends, and record the outcome."""
             try:
                 await transmission.wait()
             except DwcpError as exc:

@@ -103,7 +103,6 @@ class TransferClient:
 
 
 async def resolve_node(network: Network, node: str) -> str:
-    """Resolve a node id, id prefix or address to the node's id."""
     try:
         return (network.session(node) or await network.reach(node)).node_id
     except NetworkError as exc:

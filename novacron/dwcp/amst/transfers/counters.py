@@ -133,6 +133,7 @@ class TransferCounters:
         self.sample()
 
     def end_attempt(self) -> None:
+        """Take the final progress sample of a transfer attempt."""
         self._highest = self.completed()
         self.sample()
         self._wire = None

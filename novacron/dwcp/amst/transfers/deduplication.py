@@ -114,10 +114,7 @@ class Deduplication:
 
 
 class BlockCopier:
-    """Copies matching local blocks into the partial file of *file*.
-
-    With *partial*, also fills parts of chunks, for which the sender can send a delta.
-    """
+    """Copies matching local blocks into *file*; with *partial*, even parts of chunks (deltas)."""
 
     def __init__(self, dedup: Deduplication, file: IncomingFile, *, partial: bool) -> None:
         size, chunk_bytes = file.entry.size, file.entry.chunk_bytes
@@ -165,7 +162,7 @@ class BlockCopier:
             why = f"{begin} to {end} of {size} bytes"
             raise MessageError("the peer offered blocks out of order", why=why)
         if begin == end and not page.last:
-            raise MessageError("the peer offered an empty page of blocks")
+            raise MessageError("the peer offered an empty page of blocks for deduplication")
         try:
             blocks = unpack_blocks(page.places, page.digests, begin, end)
         except ValueError as exc:
@@ -218,6 +215,7 @@ class BlockCopier:
     def _copy_block_if_local(
         self, block: Block, reader: _BlockReader, locations: list[Location]
     ) -> bool:
+        """Copy a block from a local file that has it; return whether it was copied."""
         offset, size, digest = block
         chunk_bytes = self._file.entry.chunk_bytes
         every = split_by_chunk(offset, size, chunk_bytes)

@@ -47,7 +47,6 @@ class TransferRequestHandlers:
         self._streams = streams
 
     def methods(self) -> dict[str, RequestHandler]:
-        """Return the request handlers of the transfer protocol, by method name."""
         found = {
             method: partial(self._decode_and_serve_request, kind)
             for kind, (method, _) in REQUESTS.items()

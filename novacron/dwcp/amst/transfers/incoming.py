@@ -245,8 +245,6 @@ class IncomingTransfer(Transfer):
 
 
 class PulledTransfer(IncomingTransfer):
-    """An incoming transfer that this node requested (a pull)."""
-
     async def run(self) -> None:
         """Request the pull from the peer, retrying after each interruption."""
         error: NovaCronError = DeadlineError(
