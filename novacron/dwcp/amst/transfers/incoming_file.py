@@ -167,7 +167,7 @@ class IncomingFile:
     async def handle_blocks(self, message: Blocks) -> BlocksHeld:
         """Copy the offered blocks that exist locally, and report which ones were found."""
         if self.copier is None or self.transmission is not None:
-            raise MessageError("the peer offered blocks that were not requested")
+            raise MessageError("the peer offered blocks that were not requested for deduplication")
         held = await self.copier.copy_page(message)
         await self._check_free_disk_space()
         return BlocksHeld(None, held)
@@ -204,6 +204,7 @@ class IncomingFile:
         transfer.context.start(self._supervise_reception, self.transmission)
 
     async def _supervise_reception(self, transmission: Transmission) -> None:
+        """Wait for the file to arrive, journalling chunks and guarding free disk space."""
         try:
             with self._watching:
                 async with trio.open_nursery() as nursery:
@@ -245,6 +246,7 @@ class IncomingFile:
         pieces = [transmission.leaves(first, count) for first, count in new]
 
         def checksums_of_run(first: int, count: int) -> array[int]:
+            """Return the checksums of *count* consecutive chunks, starting at *first*."""
             which = bisect_right(new, first, key=lambda run: run[0]) - 1
             begin = first - new[which][0]
             return pieces[which][begin : begin + count]

@@ -202,7 +202,6 @@ def open_journal(path: Path, subject: JournalHeader) -> Journal:
 
 
 def _split_into_records(new: list[runs.Run]) -> list[list[runs.Run]]:
-    """Split runs of chunks into record-sized groups."""
     parts: list[list[runs.Run]] = []
     room = 0
     for first, count in new:

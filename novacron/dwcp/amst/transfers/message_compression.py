@@ -59,8 +59,6 @@ class DictionaryRef(Checked):
 
 
 class DictionariesRequest(Checked):
-    """The dictionaries that the requesting node has."""
-
     held: Annotated[list[DictionaryRef], list_of(nested(DictionaryRef), MAX_DICTIONARIES)]
 
 
@@ -156,6 +154,7 @@ class MessageCompressor:
             self._queue_negotiation_or_sample(message)
 
     def _queue_negotiation_or_sample(self, item: PeerSession | bytes) -> None:
+        """Queue a session for dictionary negotiation, or a message as a training sample."""
         try:
             self._send.send_nowait(item)
         except trio.WouldBlock:

@@ -295,8 +295,6 @@ class Drop(Checked):
 
 
 class FileFault(Checked):
-    """A file that failed or was skipped."""
-
     path: _Path
     why: _Sentence
 

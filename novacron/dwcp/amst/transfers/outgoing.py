@@ -165,7 +165,6 @@ class OutgoingTransfer(Transfer):
         self.destination = (await self.client.request(begin, Begun)).destination or options.path
 
     async def _negotiate_dedup(self) -> str:
-        """Send the tenant to the receiver and return the negotiated deduplication policy."""
         options, settings = self.options, self.context.blocks.settings
         policy, tenant = options.dedup or settings.dedup, options.tenant or settings.tenant
         # A pulling node cannot override this node's "never".

@@ -50,8 +50,6 @@ match early, and hashing a whole image in vain takes minutes."""
 
 
 class AttemptParams(Record):
-    """The parameters negotiated for one transfer attempt."""
-
     link: Link
     generation: int
     chunk_bytes: int
@@ -87,6 +85,7 @@ class TransferThrottle:
         self._bucket.set_rate(float(part), trio.current_time())
 
     def pause(self, paused: bool) -> None:
+        """Pause or resume all active transmissions of the transfer."""
         for transmission in self._active:
             transmission.pause(paused)
         self._resumed.unpark_all()
@@ -264,7 +263,6 @@ class OutgoingFile:
         return claimed
 
     async def _fetch_chunk_list(self) -> tuple[bytearray, array[int]]:
-        """Fetch the bitmap and checksums of the chunks that the receiver has."""
         held = bytearray(runs.bitmap_bytes(self._chunks))
         leaves = array("I", bytes(4)) * self._chunks
         request = AskHave(self._transfer.id, self._entry.position, 0)
