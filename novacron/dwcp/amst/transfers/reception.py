@@ -200,7 +200,7 @@ class ReceiveAttempt:
 
     async def _start_receiving_file(self, file: IncomingFile, message: Start) -> None:
         if file.transmission is not None:
-            raise MessageError("the peer started the same object twice")
+            raise MessageError("the peer started sending the same file twice")
         if file.copier is not None:
             await file.copier.stop()
             self._raise_if_closed()
@@ -257,6 +257,7 @@ class ReceiveAttempt:
 
 @contextmanager
 def _map_journal_errors(file: IncomingFile) -> Iterator[None]:
+    """Convert an OSError from a file's resume journal to TransferRefusedError."""
     try:
         yield
     except OSError as exc:

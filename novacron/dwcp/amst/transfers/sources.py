@@ -43,8 +43,6 @@ _FILE: Final = os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
 
 
 class SourceEntry(Record):
-    """A file or directory of a transfer."""
-
     position: int
     """The zero-based index in walk order."""
     path: str
@@ -62,12 +60,9 @@ class SourceEntry(Record):
     root: int = 0
     """The index of the PATH that the entry belongs to."""
     inode: tuple[int, int] = (0, 0)
-    """The device and inode numbers."""
 
 
 class SourceFile(Descriptor):
-    """A file that is open for sending."""
-
     def __init__(self, descriptor: int, entry: SourceEntry, path: str) -> None:
         super().__init__(descriptor)
         self.entry = entry

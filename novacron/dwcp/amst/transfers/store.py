@@ -211,7 +211,6 @@ class TransferLedger(Descriptor):
         os.fdatasync(self.descriptor)
 
     def record_created(self, path: str) -> None:
-        """Record that the transfer creates the directory *path*."""
         self._append_log_entries("made", [(path, b"")])
 
     def record_removed(self, paths: list[str]) -> None:
@@ -288,7 +287,7 @@ def _load_record(path: Path, id: str, required: str) -> TransferRecord | None:
         with path.open("rb") as file:
             fields = json.loads(file.read(_MAX_FILE_BYTES + 1))
         if fields["format"] != FORMAT or required not in fields:
-            raise ValueError("unsupported record format")
+            raise ValueError("unsupported transfer record format")
         if fields["id"] != id:
             raise ValueError("the record belongs to another transfer")
         options, totals = TransferOptions._read(fields), Totals._read(fields)

@@ -240,7 +240,6 @@ def reuse_file(place: PathHandle, mode: int, is_ours: Callable[[int], bool]) -> 
 
 
 def is_directory(place: PathHandle) -> bool:
-    """Return whether the destination is an existing directory."""
     if not place.name:
         return True
     found = _lstat(place)
@@ -333,6 +332,7 @@ def finish_directory(place: PathHandle, mode: int, mtime_ns: int) -> None:
 
 @contextmanager
 def _map_write_errors(path: str) -> Iterator[None]:
+    """Convert an OSError from writing *path* to TargetWriteError."""
     try:
         yield
     except OSError as exc:
