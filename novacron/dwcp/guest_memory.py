@@ -42,16 +42,12 @@ OnImageError = Callable[[int, NativeError], Awaitable[object]]
 
 
 class SocketByteStream(Protocol):
-    """A byte stream backed by a socket."""
-
     def fileno(self) -> int: ...
     async def send_all(self, data: bytes | bytearray | memoryview) -> None: ...
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray: ...
 
 
 class MemoryTransfer:
-    """A guest memory transfer in progress."""
-
     def __init__(self, pages: PageStream, qemu: socket.socket) -> None:
         self._pages = pages
         self._qemu = qemu
@@ -98,6 +94,7 @@ async def send_memory(
                 await near.send_all(data)
 
         async def track_peer_image_reads() -> None:
+            """Track how many pages the destination has read from its disk image."""
             read = 0
             try:
                 while wait_for_reads is not None:

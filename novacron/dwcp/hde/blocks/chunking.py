@@ -59,6 +59,7 @@ class ChunkChecksums:
         self._chunk = -1
 
     def _checksum_zeros_until(self, end: int) -> None:
+        """Extend the current chunk's CRC-32 with zero bytes up to offset *end*."""
         while self._at < end:
             count = min(end - self._at, len(_ZEROS))
             self._value = crc32(memoryview(_ZEROS)[:count], self._value)

@@ -53,8 +53,6 @@ class FileStamp(Record):
 
 
 class Location(Record):
-    """The location of a block according to the index."""
-
     file: int
     path: bytes
     stamp: FileStamp
@@ -90,7 +88,7 @@ def unpack_blocks(places: bytes, digests: bytes, begin: int, end: int) -> list[B
         start = index * DIGEST_BYTES
         blocks.append((offset, size, digests[start : start + DIGEST_BYTES]))
     if position != len(places):
-        raise ValueError("more blocks than digests")
+        raise ValueError("the deduplication offer has more blocks than digests")
     return blocks
 
 
@@ -168,6 +166,7 @@ class BlockMatchSummary:
                 self._record_matched_chunk(self._coverage.add(chunk, start, length, is_held))
 
     def record_last_chunk(self, offered: int) -> None:
+        """Record the deduplication result of the file's final chunk."""
         self._record_matched_chunk(self._coverage.finish(offered))
 
     def _record_matched_chunk(self, chunk: Chunk | None) -> None:

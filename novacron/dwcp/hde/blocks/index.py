@@ -232,7 +232,7 @@ def _open_index_database(path: Path, tenant: str, sweep: bool) -> BlockIndex:
         connection.execute("PRAGMA journal_mode = WAL").fetchone()
         found = dict(connection.execute("SELECT name, value FROM facts").fetchall())
         if found != facts:
-            raise ValueError("unsupported index format")
+            raise ValueError("unsupported block index format")
         index = BlockIndex(path, connection)
         if sweep:
             parts = connection.execute("SELECT id FROM files WHERE NOT whole").fetchall()

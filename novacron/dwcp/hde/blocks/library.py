@@ -134,7 +134,6 @@ class BlockLibrary:
             remove(path)
 
     def queue_file(self, tenant: str, path: str, size: int) -> None:
-        """Queue a received file for indexing."""
         if self.usable and size >= self.settings.dedup_min_bytes:
             try:
                 self._queue.send_nowait((tenant, path))
@@ -148,9 +147,9 @@ class BlockLibrary:
             try:
                 await self.index_file(tenant, path)
             except (OSError, EOFError) as exc:
-                logger.info("cannot index %s: %s", path, exc)
+                logger.info("cannot index %s for deduplication: %s", path, exc)
             except Exception:  # one bad file must not stop indexing
-                logger.exception("cannot index %s", path)
+                logger.exception("cannot index %s for deduplication", path)
             self._waiting -= 1
 
     async def index_file(
