@@ -391,7 +391,6 @@ class ClusterStateService:
         await self._update_deny_list()
 
     def _write_deny_list(self) -> None:
-        """Write the list of certificates that etcd must reject. Blocks."""
         voter_set, (admitted, until) = self.voter_list.current, self._pending_learner
         allowed = {self.node_id, *((*voter_set.nodes, *voter_set.copies) if voter_set else ())}
         if time.monotonic() < until:

@@ -64,8 +64,6 @@ class Put(Record):
 
 
 class Delete(Record):
-    """A deletion of one key, which need not exist."""
-
     key: str
 
 

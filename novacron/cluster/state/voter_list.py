@@ -38,8 +38,7 @@ MAX_CONFIRM_NODES: Final = 16
 class VoterList:
     """Stores the voter list and exchanges it with peers.
 
-    *clusters* are our CA hashes, original first. *replacing* is awaited before adopting a peer's
-    list.
+    *clusters*: our CA hashes, original first. *replacing* is awaited before adopting a peer's list.
     """
 
     def __init__(
