@@ -161,7 +161,6 @@ class StreamStatistics(Record):
     congestion: str = ""
     """The kernel's name of the congestion control; empty if unknown or not TCP."""
     epoch: int = 0
-    """The number of send key updates."""
 
 
 class LinkCounters(Record):
@@ -231,10 +230,7 @@ class Transmission(Protocol):
         """Return the CRC-32s of *count* chunks of an object, starting at *first*."""
 
     async def aclose(self) -> None:
-        """Abort the transmission if unfinished and release its descriptor or memory.
-
-        Idempotent, and completes even when cancelled.
-        """
+        """Abort if unfinished and free the descriptor or memory; idempotent, even if cancelled."""
 
 
 class Link(Protocol):

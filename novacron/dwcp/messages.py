@@ -156,6 +156,7 @@ def optional(inner: Check) -> Check:
     """Return a field validator that accepts None or whatever *inner* accepts."""
 
     def check_unless_none(value: Any) -> str:
+        """Validate an optional message field; return the fault, or an empty string."""
         return "" if value is None else inner(value)
 
     return check_unless_none

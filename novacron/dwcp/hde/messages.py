@@ -68,7 +68,6 @@ class MessageCodec:
     def __init__(self, retrained: str | None = None) -> None:
         self.retrained = retrained
         self.faults: list[NovaCronError] = []
-        """The errors of dictionaries that failed to load."""
         self._contexts: dict[int, _ZstdContexts] = {}
         self._module: Any = None
         self._retrained_digest: bytes | None = None

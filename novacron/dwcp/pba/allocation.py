@@ -30,7 +30,6 @@ class BandwidthClaim(Record):
     weight: float
     left_bytes: float = 0.0
     seconds: float | None = None
-    """Seconds until the deadline, if any."""
     floor: float = 0.0
     ceiling: float = math.inf
 
@@ -40,7 +39,6 @@ class BandwidthClaim(Record):
 
     @property
     def required_rate(self) -> float:
-        """The rate needed to meet the deadline."""
         if self.seconds is None:
             return 0.0
         available_seconds = DEADLINE_FRACTION * self.seconds - CLOSING_SECONDS
@@ -72,6 +70,7 @@ def allocate(claims: Sequence[BandwidthClaim], low: float, median: float) -> lis
 
 
 def _indexes_by_deadline(claims: Sequence[BandwidthClaim]) -> list[int]:
+    """Return the indexes of the bandwidth claims with a deadline: soonest first, overdue last."""
     due = [(c.seconds <= 0, c.seconds, i) for i, c in enumerate(claims) if c.seconds is not None]
     return [index for *_, index in sorted(due)]
 

@@ -81,6 +81,7 @@ class TokenBucketEstimator:
             self._contradictions, self.throttled = 0, False
 
     def _learn_from_rate_drop(self) -> None:
+        """Estimate a traffic shaper's burst budget and rates from a sudden throughput drop."""
         recent = list(self._recent)
         before, after = sorted(recent[:_BEFORE_SECONDS])[3:-3], sorted(recent[-_AFTER_SECONDS:])
         high, low = median(before), median(after)

@@ -137,6 +137,7 @@ class LinkForecasts:
         return Band(*found) if found else None
 
     def _record_idle(self, predictor: BandwidthPredictor, peer: str, now: float) -> None:
+        """Tell the bandwidth predictor how long the link to *peer* has been idle."""
         idle_seconds = now - self._observed_until.get(peer, now)
         if idle_seconds >= IDLE_SECONDS:
             predictor.record_idle(peer, idle_seconds)

@@ -35,12 +35,14 @@ class LstmModel:
         """Build a model from weight arrays; raise ValueError if they are incompatible."""
         for name, shape in SHAPES.items():
             if name not in arrays:
-                raise ValueError(f"the array {name!r} is missing")
+                raise ValueError(f"the model's weight array {name!r} is missing")
             array = arrays[name]
             if array.shape != shape:
-                raise ValueError(f"the array {name!r} has shape {array.shape}, expected {shape}")
+                raise ValueError(
+                    f"the model's weight array {name!r} has shape {array.shape}, expected {shape}"
+                )
             if array.dtype.kind != "f" or not (abs(array) < _MAX_WEIGHT).all():
-                raise ValueError(f"the array {name!r} contains invalid weights")
+                raise ValueError(f"the model's array {name!r} contains invalid weights")
         return cls({name: arrays[name].astype(numpy.float32) for name in SHAPES})
 
     def copy_weights(self) -> dict[str, Array]:
