@@ -58,10 +58,7 @@ class Delta(Record):
 
 
 class Message(Record):
-    """A gossip message: a push of deltas, or a step of a push/pull exchange.
-
-    The steps are: digest; the peer's versions if it differs; versions and deltas; deltas.
-    """
+    """A gossip push, or one exchange step: digest; differing versions; versions and deltas; deltas."""
 
     digest: bytes | None = None
     versions: Mapping[str, Revision] | None = None
