@@ -30,6 +30,7 @@ def bitmap_bytes(chunks: int) -> int:
 
 
 def is_set(bits: Bits, chunk: int) -> bool:
+    """Return whether the bit of *chunk* is set in the bitmap."""
     return bool(bits[chunk // 8] >> (chunk % 8) & 1)
 
 
@@ -177,17 +178,14 @@ def pick_leaves(runs: Iterable[Run], leaves: array[int]) -> bytes:
 
 
 def place_leaves(packed: Bits | memoryview, runs: Iterable[Run], leaves: array[int]) -> None:
-    """Unpack the checksums of *runs* into *leaves*.
-
-    Raises ValueError on a count mismatch, possibly after a partial update.
-    """
+    """Unpack the checksums of *runs* into *leaves*; a count mismatch raises ValueError midway."""
     view = memoryview(packed)
     position = 0
     for first, count in runs:
         size = count * _LEAF_BYTES
         if size > len(view) - position:
-            raise ValueError("fewer checksums than chunks")
+            raise ValueError("the chunk list has fewer checksums than chunks")
         leaves[first : first + count] = unpack_leaves(view[position : position + size])
         position += size
     if position != len(view):
-        raise ValueError("more checksums than chunks")
+        raise ValueError("the chunk list has more checksums than chunks")

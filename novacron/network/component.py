@@ -121,7 +121,6 @@ class Network(ObservableComponent, Component):
         return list(self._registry)
 
     async def wait_sessions_changed(self) -> None:
-        """Wait until a session opens or closes."""
         await self._registry.wait_changed()
 
     @property
@@ -136,7 +135,6 @@ class Network(ObservableComponent, Component):
         return self._members is not None and bool(self._members.all())
 
     async def wait_for_member(self) -> None:
-        """Wait until another node is known."""
         while not self.has_members:
             await self._registry.wait_changed()
 
@@ -181,7 +179,6 @@ class Network(ObservableComponent, Component):
         return serve_if_node_id_unique
 
     def remove_handler(self, method: str) -> None:
-        """Stop serving *method* to peers."""
         self._handlers.pop(method, None)
 
     def watch_expulsions(self, watcher: ExpulsionWatcher) -> None:
@@ -189,7 +186,6 @@ class Network(ObservableComponent, Component):
         self._watchers.append(watcher)
 
     def unwatch_expulsions(self, watcher: ExpulsionWatcher) -> None:
-        """Stop notifying *watcher* of nodes that lose trust."""
         if watcher in self._watchers:
             self._watchers.remove(watcher)
 

@@ -33,7 +33,6 @@ SAVE_INTERVAL_SECONDS: Final = 10
 FRESH_SECONDS: Final = 3600
 """How long a link's samples stay valid."""
 MIN_FRESH_SAMPLES: Final = 3
-"""Fresh samples required for a transfer time estimate."""
 AT_LIMIT_FRACTION: Final = 0.8
 """Fraction of ``dwcp.amst.limit_bps`` above which that limit is the bottleneck."""
 SENDING_BYTES_PER_SECOND: Final = 16 << 10

@@ -109,6 +109,7 @@ def _parse_numeric_trace_table(table: Array) -> tuple[str, Sequence[float] | Arr
 
 
 def _is_cumulative(column: Array) -> bool:
+    """Return whether a trace column is a running total rather than a rate."""
     steps = numpy.diff(column)
     return bool(steps.min() >= 0 and (steps > 0).sum() > 20)
 

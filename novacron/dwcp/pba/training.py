@@ -52,7 +52,7 @@ def train(
             f"training needs {MIN_SAMPLES} seconds of saturated link samples, in series of at least {MIN_SERIES_SAMPLES}, but found {count}"
         )
     if not all(numpy.isfinite(rates).all() and rates.min() >= 0 for rates in usable):
-        raise ValueError("a sample is negative or not finite")
+        raise ValueError("a bandwidth sample is negative or not finite")
     examples = _build_examples([rates[: training_length(len(rates))] for rates in usable])
     model = _fit_lstm_weights(examples, numpy.random.default_rng(seed), epochs, progress)
     return model, {"samples": len(examples[0]), **evaluate(model, usable)}
@@ -62,6 +62,7 @@ def evaluate(model: LstmModel, series: Sequence[Array]) -> dict[str, float]:
     """Evaluate the ungated model's one-second predictions on the last 20 % of each series."""
 
     def score_one_second(links: Array, rates: Array) -> Array:
+        """Feed one second of link rates to the model; return its errors and band coverage."""
         bands.advance(links, rates, model)
         return numpy.column_stack([links["errors"], links["covered"]])
 
@@ -87,6 +88,7 @@ def _build_examples(series: Sequence[Array]) -> list[Array]:
     """Build per-second training examples: features, AR errors, weights and continuation flags."""
 
     def features_for_one_second(links: Array, rates: Array) -> Array:
+        """Feed one second of link rates to the predictors; return the training features."""
         experts.learn(links, rates)
         base, unit = experts.predict(links)[:, -1], experts.spread(links)
         return numpy.column_stack([experts.features(links, base, unit), base, unit])
