@@ -6,8 +6,7 @@ from node tokens, which therefore never wait for a database.
 A node caches a token locally for ``security.cluster_token_seconds`` (the TTL). The shared cache
 holds only a fingerprint of the row; while it matches, the token is unchanged. Revocation deletes
 the fingerprint: notified nodes drop the token at once, others within the TTL. So an attacker who
-can write to the cache can force a lookup or keep a revoked token alive for the TTL, but not forge
-one.
+can write to the cache can force a lookup or keep a revoked token alive for the TTL, not forge one.
 
 In a database outage, locally cached tokens work unless known to have changed; others get 503.
 """
