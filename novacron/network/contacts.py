@@ -27,7 +27,6 @@ MAX_NODES_IN_ERROR: Final = 8
 _ID_CHARACTERS: Final = frozenset("0123456789abcdef-")
 """Any other character makes it a host name. A host name of only these needs a port."""
 DEFAULT_PORT: Final = 7401
-"""The default of ``network.port``."""
 
 Serve = Callable[[PeerSession, str], None]
 """Registers a dialled session and starts the task that runs it."""
@@ -188,7 +187,6 @@ class PeerResolver:
         )
 
     def _id_by_name(self, text: str) -> str | None:
-        """Return the id of the node named *text*, or None."""
         found = self._members.ids_by_name(text)
         if len(found) > 1:
             raise PeerAmbiguousError(

@@ -107,6 +107,7 @@ class OwnIdConflicts:
         self._until: dict[str, float] = {}
 
     def record_duplicate_at_address(self, address: str) -> None:
+        """Record that another node, at *address*, uses this node's id."""
         if not self.conflicting_addresses():
             logger.error("%s", self.describe_conflict(address), extra={"address": address})
         if address in self._until or len(self._until) < MAX_CLAIMS:

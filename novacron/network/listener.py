@@ -136,6 +136,7 @@ class AcceptLoop:
                 await trio.sleep(ABORTED_PAUSE_SECONDS)
 
     def _admit_within_host_limit(self, incoming: TlsIncoming) -> bool:
+        """Admit a connection unless it is a self-probe or its host has too many open."""
         probe = self._probes.pop(incoming.peer_address, None)
         if probe is not None:
             probe.set()

@@ -45,7 +45,7 @@ class MemberFile:
             since, rows = int(stored["since"]), stored["members"]
             age_seconds = max(0, int(time.time() - stored["saved_at"]))
             if not all(map(is_valid_member_row, rows)) or not 0 <= since <= MAX_INCARNATION:
-                raise ValueError("invalid member entry")
+                raise ValueError("invalid cluster member entry")
         except (OSError, ValueError, KeyError, TypeError, OverflowError) as exc:
             logger.warning("cannot read the cluster's members from %s: %r", self._path, exc)
             return

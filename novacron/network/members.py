@@ -77,7 +77,6 @@ class Members:
         self.version = 0
         """Increases with every change to the member list."""
         self._changed: dict[str, int] = {}
-        """The version at which each member last changed."""
         self._sent_version: dict[PeerSession, int] = {}
         """Peers get only later changes, or 1,000 nodes would send a million rows per change."""
         self._in_flight: set[PeerSession] = set()
@@ -362,6 +361,7 @@ class Members:
             self._mark_member_changed(member.node_id)
 
     def _mark_member_changed(self, node_id: str) -> None:
+        """Bump the member list version for a changed node, so that peers learn of it."""
         if node_id in self._known or node_id in self._removed:
             self.version += 1
             self._changed[node_id] = self.version

@@ -35,7 +35,6 @@ async def is_alive(registry: SessionRegistry, node_id: str) -> bool:
 
 
 def has_session(registry: SessionRegistry, node_id: str) -> bool:
-    """Return whether the node has a session that has not ended."""
     return any(session.outcome is None for session in registry.sessions_with(node_id))
 
 

@@ -76,7 +76,6 @@ class SessionRegistry:
         return " and at ".join(session.best_address for session in self.sessions_with(node_id))
 
     def wake(self) -> None:
-        """Wake the tasks that wait for a change."""
         self._changed.unpark_all()
 
     def add(self, session: PeerSession) -> None:

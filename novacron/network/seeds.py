@@ -73,7 +73,6 @@ class SeedDialer:
 
     @property
     def failed(self) -> bool:
-        """Whether the last attempt failed and there is no session."""
         return self.last_error is not None and self.state in (
             SeedState.WAITING,
             SeedState.CONNECTING,
