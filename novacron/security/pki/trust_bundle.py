@@ -195,8 +195,7 @@ def _bundle_rejected_error(where: str, why: str) -> TrustBundleError:
 def own_chain(bundle: TrustBundle | None, now: float) -> bytes:
     """Return the PEM chain that the CA's node presents after its own certificate; often empty.
 
-    While both CAs are trusted it includes the old one, which older join tokens pin and which leads
-    to the new CA through the handover.
+    While both CAs are trusted it has the old one, which older join tokens pin, and the handover.
     """
     if bundle is None or not (chain := bundle.chain(now)):
         return b""
