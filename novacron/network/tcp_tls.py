@@ -229,7 +229,6 @@ class TlsIncoming:
         return await _handshake(transport, self._contexts, self.peer_address, server=True)
 
     def close(self) -> None:
-        """Close the accepted connection's socket."""
         self._socket.close()
 
 

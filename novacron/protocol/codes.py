@@ -17,7 +17,6 @@ FEATURE_TRACES = 1 << 1
 """A Request's method may be followed by the caller's trace span."""
 
 FEATURE_NAMES: dict[int, str] = {0: "requests", 1: "traces"}
-"""Feature names by bit number."""
 
 
 def format_features(bits: int) -> str:
@@ -61,7 +60,6 @@ class GoodbyeReason(enum.IntEnum):
     """Why a session is closed gracefully; the ``reason`` of a Goodbye message."""
 
     STOPPING = 1
-    """The node is stopping."""
     DUPLICATE = 2
     """The two nodes have another session, which is kept."""
     UNNEEDED = 3

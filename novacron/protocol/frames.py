@@ -171,7 +171,7 @@ def _describe_decode_error(exc: Exception) -> str:
 def _dict_with_unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     result = dict(pairs)
     if len(result) != len(pairs):
-        raise ValueError("a map has a duplicate key")
+        raise ValueError("a msgpack map has a duplicate key")
     return result
 
 

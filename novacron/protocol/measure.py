@@ -77,8 +77,6 @@ class _SentPing:
 
 
 class PingTracker:
-    """Pings sent and answered on one session."""
-
     def __init__(self) -> None:
         self.round_trip = RoundTrip()
         self.jitter = Jitter()
