@@ -133,7 +133,6 @@ class SessionStateMachine:
 
     @property
     def supports_requests(self) -> bool:
-        """Whether both sides negotiated the request feature."""
         return self.peer is not None and bool(self.peer.features & FEATURE_REQUESTS)
 
     def idle_seconds(self, now: float) -> float:
@@ -188,10 +187,7 @@ class SessionStateMachine:
         return [Closed()]
 
     def receive(self, data: bytes, now: float) -> list[Event]:
-        """Process received bytes and return the resulting events.
-
-        :class:`Closed` or :class:`Failed` is the final event; later bytes are ignored.
-        """
+        """Process bytes and return events; all input after a Closed or Failed event is ignored."""
         events: list[Event] = []
         if self.state in ENDED:
             return events
