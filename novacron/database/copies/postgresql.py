@@ -128,8 +128,7 @@ class PostgresqlAdmin(DatabaseAdmin):
         return ExistingContent(revision, owner, rows, _database_size_bytes(session), fault)
 
     def restore(self, snapshot: DatabaseSnapshot, report: Report, *, keep: bool) -> RestoreResult:
-        """Restore *snapshot* in one transaction; only DatabaseOutcomeUnknownError may leave
-        changes."""
+        """Restore *snapshot* in one transaction; errors change nothing, bar an unknown commit."""
         check_revision(snapshot)
         session, authority = self._session, self.owner.id
         seconds = self._settings.postgresql.migrate_timeout
