@@ -22,10 +22,10 @@ class RedisSettings(Section):
     password: str | None = Field(
         None,
         pattern=r"^(file:.+|env:.+|credential:.+)",
-        description="Reference (file:, env:, credential:) to the user's password.",
+        description="Reference (file:, env:, credential:) to the Redis user's password.",
         json_schema_extra=REFERENCE,
     )
-    database: int = Field(0, ge=0, le=1_000_000, description="Number of the logical database.")
+    database: int = Field(0, ge=0, le=1_000_000, description="Redis logical database number.")
     tls: Literal["verify-full", "off"] = Field(
         "verify-full",
         description="verify-full: TLS, verifying the server's certificate and name. off: unencrypted, including the password.",
@@ -35,7 +35,7 @@ class RedisSettings(Section):
         description="PEM file of the CAs that may issue the server's certificate. Unset: the system's trust store.",
     )
     certificate: FilePath | None = Field(
-        None, description="PEM file of a client certificate. Requires private_key."
+        None, description="PEM file of a Redis client certificate. Requires private_key."
     )
     private_key: str | None = Field(
         None,
@@ -58,7 +58,7 @@ class RedisSettings(Section):
         description="Maximum age in seconds of a served value, counted from when its computation began. It bounds staleness after an update, even if servers, connections or messages fail. Must be the same on all nodes.",
     )
     timeout: Seconds = Field(0.5, description="Seconds before a call times out as a cache miss.")
-    connect_timeout: Seconds = Field(1.0, description="Timeout for connecting, in seconds.")
+    connect_timeout: Seconds = Field(1.0, description="Redis connection timeout, in seconds.")
 
 
 class CacheSettings(Section):
@@ -67,7 +67,7 @@ class CacheSettings(Section):
     max_bytes: Bytes = Field(
         64 * 1024**2, ge=1024, description="Memory for cached values, in bytes."
     )
-    ttl: Seconds = Field(300.0, description="Default lifetime of an entry, in seconds.")
+    ttl: Seconds = Field(300.0, description="Default lifetime of a cache entry, in seconds.")
     engine: Literal["memory", "redis"] = Field(
         "memory",
         description="Where values are cached. memory: in this process only. redis: in a shared Redis server, behind an in-process cache.",

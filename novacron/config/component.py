@@ -107,6 +107,7 @@ def apply_changes(
         return new
 
     def is_change_unapplied(path: Sequence[str]) -> bool:
+        """Return whether the configuration key *path* keeps its old value after the reload."""
         # Each name in a map has its own entry.
         return ".".join(path) in unapplied or ".".join(path[:-1]) in unapplied
 
@@ -119,6 +120,7 @@ def apply_changes(
 
 
 def _copy_with_setting(model: _Model, path: Sequence[str], value: Any) -> _Model:
+    """Return a copy of the settings *model* with the key at *path* set to *value*."""
     name, *rest = path
     inner = _copy_with_setting(getattr(model, name), rest, value) if rest else value
     return model.model_copy(update={name: inner})

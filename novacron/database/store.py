@@ -83,8 +83,6 @@ class DatabaseFullError(DatabaseUnavailableError):
 
 
 class DatabaseCorruptError(DatabaseUnavailableError):
-    """The database is corrupt."""
-
     code = "database.corrupt"
 
 
@@ -103,10 +101,7 @@ class DatabaseReadOnlyError(DatabaseUnavailableError):
 
 
 class DatabaseStaleError(DatabaseUnavailableError):
-    """The server is a stale primary: another was promoted, so writes to it would be lost.
-
-    Nothing was changed; the store searches for the new primary in the background.
-    """
+    """The server is a superseded primary. Nothing was changed; the store seeks the new one."""
 
     code = "database.stale"
     retryable = True
@@ -192,8 +187,7 @@ class StoreStatistics(Record):
     reads: int
     writes: int
     errors: int
-    waiting: int
-    """Calls currently waiting for a connection."""
+    waiting: int  # for a connection, right now
     connections: int
 
 

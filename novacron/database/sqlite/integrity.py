@@ -1,9 +1,7 @@
-"""Checks a database file for corruption, and quarantines a corrupt one.
+"""Checks a database file for corruption, and quarantines a corrupt one. All functions block.
 
 Checks are read-only, so a quarantined file and its WAL are exactly as they were found. (SQLite
 rebuilds the ``-shm`` index from the WAL on every open; it holds no data of its own.)
-
-All functions block; call them in a worker thread.
 """
 
 from __future__ import annotations
@@ -103,10 +101,7 @@ def check_pages(
     full: bool,
     progress: Callable[[str], None] | None = None,
 ) -> None:
-    """Run SQLite's integrity check on every page and, if *full*, on every index.
-
-    Raises DatabaseCorruptError with the first findings, or sqlite3.Error if the check aborts.
-    """
+    """Check every page and, if *full*, every index. Raises DatabaseCorruptError or sqlite3.Error."""
     if progress is not None:
         last = time.monotonic()
 
@@ -172,10 +167,7 @@ def quarantine_orphans(path: Path, data: DataDirectory) -> Path | None:
 
 
 def quarantine_copy(path: Path, data: DataDirectory) -> Path:
-    """Copy the database and its side files to the quarantine; return the new directory.
-
-    For a database that stays in use but has lost commits. Raises OSError if there is no space.
-    """
+    """Copy a database that lost commits to the quarantine; return the directory. Raises OSError."""
     staging = path.with_name(f"{path.name}.damaged-log")
     if staging.is_dir():
         shutil.rmtree(staging)
@@ -187,10 +179,12 @@ def quarantine_copy(path: Path, data: DataDirectory) -> Path:
 
 
 def _quarantine_staging_path(path: Path) -> Path:
+    """Return the directory where a corrupt database's files gather before quarantine."""
     return path.with_name(f"{path.name}.damaged")
 
 
 def _move_to_quarantine(staging: Path, data: DataDirectory) -> Path:
+    """Move the directory of corrupt database files to the quarantine; return its new path."""
     try:
         return data.quarantine(staging)
     except OSError as error:

@@ -120,6 +120,7 @@ class ConnectionPool:
         worker.thread = thread
 
     def _wake_finished_callers(self) -> None:
+        """Resume the tasks whose database calls have finished."""
         with self._lock:
             done, self._done = self._done, []
         for call in done:

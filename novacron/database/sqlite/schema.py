@@ -19,8 +19,7 @@ from novacron.units import NodeId
 
 
 class SchemaState(Record):
-    revision: str | None
-    """None if the database has no tables."""
+    revision: str | None  # None if the database has no tables
     node_id: NodeId | None
     """None if the owner is not recorded yet, or the schema predates its table."""
 
@@ -163,10 +162,7 @@ def initialize(path: Path, node_id: NodeId, *, scratch: bool = False) -> None:
 
 
 def upgrade(path: Path, revision: str = "head") -> None:
-    """Migrate the database to *revision*, by default the latest, in one transaction.
-
-    Raises DatabaseError, leaving the schema unchanged.
-    """
+    """Migrate to *revision* in one transaction; a DatabaseError leaves the schema unchanged."""
     from novacron.database.migrate import Migrator
 
     with mapped_errors(path), closing(open_writer(path)) as raw:

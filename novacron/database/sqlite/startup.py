@@ -79,8 +79,7 @@ class OpenedDatabase(Record):
     """Warnings for the operator about lost data."""
     unchecked: bool
     """Whether the integrity check was deferred because the file is large."""
-    writer: sqlite3.Connection | None = None
-    """None while a migration is pending."""
+    writer: sqlite3.Connection | None = None  # None while a migration is pending
     file_id: tuple[int, int] | None = None
 
     def close(self) -> None:
