@@ -17,9 +17,9 @@ class PostgresqlSettings(Section):
         description="host:port of each server, or the absolute directory of a Unix socket. The writable server is used; if several are writable, the most recently promoted one.",
     )
     name: str = Field(
-        "novacron", min_length=1, max_length=63, description="Name of the database on the server."
+        "novacron", min_length=1, max_length=63, description="Name of the PostgreSQL database."
     )
-    user: str = Field("novacron", min_length=1, max_length=63, description="Role to log in as.")
+    user: str = Field("novacron", min_length=1, max_length=63, description="PostgreSQL login role.")
     password: str | None = Field(
         None,
         pattern=r"^(file:.+|env:.+|credential:.+)",
@@ -48,7 +48,7 @@ class PostgresqlSettings(Section):
         description="Reference (file:, env:, credential:) to the client certificate's private key.",
         json_schema_extra=REFERENCE,
     )
-    pool_min: int = Field(2, ge=0, le=1000, description="Idle connections to keep open.")
+    pool_min: int = Field(2, ge=0, le=1000, description="Idle PostgreSQL connections to keep.")
     pool_max: int = Field(
         8,
         ge=2,
@@ -80,8 +80,8 @@ class DatabaseSettings(Section):
     path: FilePath | None = Field(
         None, description="SQLite file. Unset: database/novacron.db in the data directory."
     )
-    readers: int = Field(4, ge=1, le=64, description="Maximum concurrent read connections.")
-    busy_timeout: Seconds = Field(5.0, description="Seconds to wait for another process's lock.")
+    readers: int = Field(4, ge=1, le=64, description="Maximum SQLite read connections.")
+    busy_timeout: Seconds = Field(5.0, description="Seconds to wait for a locked SQLite file.")
     query_timeout: Seconds = Field(
         30.0,
         description="Timeout of a call in seconds, including the wait for a connection; a statement that runs longer is interrupted.",
@@ -89,5 +89,5 @@ class DatabaseSettings(Section):
     integrity_check: Literal["quick", "full", "off"] = Field(
         "quick", description="Integrity check of the SQLite file at boot."
     )
-    backups: int = Field(3, ge=0, le=100, description="Number of pre-migration backups to keep.")
+    backups: int = Field(3, ge=0, le=100, description="Backups to keep from schema migrations.")
     postgresql: PostgresqlSettings = PostgresqlSettings.model_construct()

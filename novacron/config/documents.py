@@ -14,8 +14,7 @@ from typing import Any
 
 from novacron.record import Record
 
-MAX_FILE_BYTES = 1024 * 1024
-"""Fifty times the size of the default file."""
+MAX_FILE_BYTES = 1024 * 1024  # fifty times the size of the default file
 MAX_DEPTH = 32
 """Bounds recursion over the tree; the schema is four levels deep."""
 MAX_NODES = 50_000
@@ -63,6 +62,7 @@ def to_python(node: Node) -> Any:
 
 
 def tree_height(node: Node) -> int:
+    """Return the nesting depth of a parsed document; 1 for a scalar."""
     if isinstance(node.value, dict):
         return 1 + max(map(tree_height, node.value.values()), default=0)
     if isinstance(node.value, list):
@@ -77,16 +77,19 @@ class TreeBuilder:
         self.nodes = 0
 
     def count_nodes_against_limit(self, amount: int, line: int, column: int) -> None:
+        """Add *amount* parsed values to the count; raise DocumentError above MAX_NODES."""
         self.nodes += amount
         if self.nodes > MAX_NODES:
             raise DocumentError(
-                f"more than {MAX_NODES} values (aliases count each time)", line, column
+                f"the document has more than {MAX_NODES} values (aliases count each time)",
+                line,
+                column,
             )
 
     @staticmethod
     def check_nesting_depth(depth: int, line: int, column: int) -> None:
         if depth > MAX_DEPTH:
-            raise DocumentError(f"nested deeper than {MAX_DEPTH} levels", line, column)
+            raise DocumentError(f"values are nested deeper than {MAX_DEPTH} levels", line, column)
 
     @staticmethod
     def join_surrogates(value: str, line: int, column: int) -> str:
@@ -141,7 +144,7 @@ def parse_json(text: str) -> Node:
             message += "; YAML belongs in a file whose name ends in .yaml"
         raise DocumentError(message, error.lineno, error.colno) from None
     except RecursionError:
-        raise DocumentError(f"nested deeper than {MAX_DEPTH} levels") from None
+        raise DocumentError(f"values are nested deeper than {MAX_DEPTH} levels") from None
     builder = TreeBuilder()
     tokens = (
         Node(match[0], number, match.start() + 1)

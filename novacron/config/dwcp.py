@@ -43,8 +43,8 @@ class AmstSettings(Section):
         max_length=64,
         description="Absolute directories that peers and operators may transfer files from and to; relative paths resolve against the first. Empty: transfers in the data directory.",
     )
-    streams_min: int = Field(1, ge=1, le=256, description="Minimum streams per link.")
-    streams_max: int = Field(256, ge=1, le=256, description="Maximum streams per link.")
+    streams_min: int = Field(1, ge=1, le=256, description="Minimum data streams per link.")
+    streams_max: int = Field(256, ge=1, le=256, description="Maximum data streams per link.")
     streams_start: int = Field(
         0,
         ge=0,
@@ -82,7 +82,7 @@ class AmstSettings(Section):
         604800.0, description="Seconds to keep the partial files of ended transfers."
     )
     max_transfers: int = Field(
-        64, ge=1, le=4096, description="Maximum concurrent transfers; more are queued."
+        64, ge=1, le=4096, description="Maximum concurrent data transfers; more are queued."
     )
     max_links: int = Field(64, ge=1, le=4096, description="Maximum peers with an open data link.")
     congestion: str = Field(
@@ -101,7 +101,7 @@ class HdeSettings(Section):
         description="auto: for each chunk, the codec that transfers it fastest, or none. off: no compression, so transfer size reveals nothing about the content. lz4, zstd: always that codec, if it shrinks the chunk.",
     )
     level: int = Field(3, ge=-7, le=19, description="zstd level, if dwcp.hde.codec is zstd.")
-    level_max: int = Field(9, ge=-7, le=19, description="Highest zstd level that auto may use.")
+    level_max: int = Field(9, ge=-7, le=19, description="Highest zstd level for codec auto.")
     cpu: float = Field(
         0.0,
         ge=0.0,
@@ -145,7 +145,7 @@ class DetectionSettings(Section):
     """Measurement of the paths to peers, and detection of the network mode."""
 
     interval: Seconds = Field(
-        1.0, ge=0.1, le=60, description="Seconds between two samples of each path."
+        1.0, ge=0.1, le=60, description="Seconds between measurements of each network path."
     )
     samples: int = Field(
         10, ge=5, le=100, description="Number of recent round trips used to rate a path."
@@ -157,7 +157,7 @@ class DetectionSettings(Section):
         description="Margin by which another mode must outscore the current one to replace it; scores range from 0 to 1.",
     )
     cool_down: Seconds = Field(
-        30.0, ge=1, le=3600, description="Minimum seconds between mode changes."
+        30.0, ge=1, le=3600, description="Minimum seconds between network mode changes."
     )
 
 
@@ -165,12 +165,12 @@ class AcpWeights(Section):
     """Bandwidth weights of the traffic classes on a link. Control traffic always goes first."""
 
     state: int = Field(
-        16, ge=1, le=1000, description="Weight of state synchronisation and urgent transfers."
+        16, ge=1, le=1000, description="Bandwidth weight of state sync and urgent transfers."
     )
     migration: int = Field(
-        4, ge=1, le=1000, description="Weight of migrations and normal transfers."
+        4, ge=1, le=1000, description="Bandwidth weight of migrations and normal transfers."
     )
-    bulk: int = Field(1, ge=1, le=1000, description="Weight of background transfers.")
+    bulk: int = Field(1, ge=1, le=1000, description="Bandwidth weight of background transfers.")
 
 
 class AcpSettings(Section):

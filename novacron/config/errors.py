@@ -16,7 +16,6 @@ class ConfigProblem(Record):
     message: str
     """What is wrong, a clause without a full stop."""
     accepted: str = ""
-    """What would be accepted instead."""
     nearest: str = ""
     """The known name that is closest to the unknown one."""
     excerpt: str = ""

@@ -47,7 +47,6 @@ class ValueType(Record):
     item: ValueType | None = None
     """The shape of a list's members, or a map's values."""
     words: str = ""
-    """A human-readable description of the type."""
     kind: str = ""
     """A unit (``seconds``, ``days``, ``bytes``, ``rate``), or ``path`` or ``reference``."""
 
@@ -64,7 +63,6 @@ class ConfigKey:
         self.accepted = str(extra.get("accepted") or shape.words)
         self.reloadable = bool(extra.get("reloadable"))
         self.reference = bool(extra.get("reference"))
-        """Whether the value is a reference to a secret."""
         self.shape = shape._replace(kind="reference") if self.reference else shape
 
     @property
@@ -208,6 +206,7 @@ def coerce_value(value: Any, shape: ValueType) -> Any:
 
 
 def _match_allowed_choice(word: str, shape: ValueType) -> str | None:
+    """Return the allowed value that *word* means, treating booleans as on or off; else None."""
     if word not in shape.choices:
         # YAML 1.1, and so many editors, treat on and off as booleans.
         word = "on" if word in _TRUE else "off" if word in _FALSE else word

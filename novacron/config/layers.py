@@ -54,10 +54,7 @@ class Layers:
         self._add_settings_from_tree(_value_to_document_tree(values), (), Source("restored", name))
 
     def add_environment(self, environ: Mapping[str, str], *, warn: bool = True) -> None:
-        """Add the ``NOVACRON_…`` variables as a layer; unknown ones only cause a warning.
-
-        Others use the prefix too, such as Kubernetes for a service of this name.
-        """
+        """Add the ``NOVACRON_…`` variables as a layer; unknown ones (Kubernetes sets some) warn."""
         self.stack.append({})
         names = {name for name in environ if name.startswith(keys.PREFIX)} - keys.OTHER_VARIABLES
         # Short names first, so that long names can be checked against them.
@@ -119,6 +116,7 @@ class Layers:
         return self._ignored + unused
 
     def _add_settings_from_tree(self, node: Node, prefix: Path, source: Source) -> None:
+        """Add the keys of a parsed configuration file to the top layer; report unknown ones."""
         for name, child in node.value.items():
             path = (*prefix, name)
             place = source._replace(line=child.line, column=child.column)

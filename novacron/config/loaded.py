@@ -40,16 +40,13 @@ class LoadedConfiguration(Record):
     settings: Settings
     digest: str
     """Covers the values alone: the same values from another file have the same digest."""
-    files: tuple[Path, ...] = ()
-    """In the order given, absolute."""
-    file_digests: tuple[str, ...] = ()
-    """SHA-256 of each file as it was read."""
+    files: tuple[Path, ...] = ()  # absolute, in the order given
+    file_digests: tuple[str, ...] = ()  # SHA-256 of each file as it was read
     entries: Mapping[KeyPath, Entry] = {}
     """Every key that was set explicitly, with its source."""
     warnings: tuple[ConfigProblem, ...] = ()
     """Likely mistakes that do not prevent a boot."""
-    inputs: Inputs | None = Inputs()
-    """None for a restored copy."""
+    inputs: Inputs | None = Inputs()  # None for a restored copy
 
     def keys(self) -> tuple[str, ...]:
         """Return all dotted key names, in schema order."""

@@ -77,10 +77,7 @@ def load_from(
     *,
     with_cluster_settings: bool = True,
 ) -> LoadedConfiguration:
-    """Load the configuration selected by the options of :func:`add_configuration_options`.
-
-    Without ``--config``, reads ``NOVACRON_CONFIG``, the user's file or the system's.
-    """
+    """Load the configuration that the command line options, or else the default files, name."""
     environ = os.environ if environ is None else environ
     files = named_files(args, environ) or default_files(os.F_OK)
     return load(files, overrides_from(args), environ, with_cluster_settings=with_cluster_settings)

@@ -12,10 +12,8 @@ class Source(Record):
 
     layer: str
     """``default``, ``profile``, ``file``, ``environment``, ``command line`` or ``restored``."""
-    name: str = ""
-    """The profile, the file, the variable or the flag."""
-    line: int = 0
-    """1-based; 0 if not applicable."""
+    name: str = ""  # the profile, file, variable or flag
+    line: int = 0  # 1-based; 0 if not applicable
     column: int = 0
 
     def __str__(self) -> str:
