@@ -1,7 +1,4 @@
-"""Generates the commented default file, the reference page and JSON Schema from the schema.
-
-``python -m novacron.config.reference`` regenerates both files in the repository.
-"""
+"""Generates the default file, reference page and JSON Schema; run with ``python -m`` to update."""
 
 from __future__ import annotations
 

@@ -26,6 +26,7 @@ def check_rules(settings: Settings, merged: Layer) -> list[ConfigProblem]:
     problems: list[ConfigProblem] = []
 
     def report_violation(names: tuple[str, ...], message: str, accepted: str) -> None:
+        """Record a violated configuration rule at the first of its keys that was set."""
         key = next((name for name in names if tuple(name.split(".")) in merged), names[0])
         entry = merged.get(tuple(key.split(".")))
         problems.append(ConfigProblem(key, entry.source if entry else DEFAULT, message, accepted))
@@ -187,6 +188,7 @@ def _why_proxy_cidr_invalid(entry: str) -> str:
 
 
 def _check_transport_settings(settings: Settings, report: ReportViolation) -> None:
+    """Report conflicting ``dwcp.amst`` data transport settings."""
     amst = settings.dwcp.amst
     if amst.encryption == "off" and settings.dwcp.mode != "datacenter":
         report(

@@ -80,11 +80,11 @@ class SystemSettings(Section):
 class RetrySettings(Section):
     """How a component's start is retried after a transient failure."""
 
-    attempts: int = Field(4, ge=1, le=20, description="Total attempts, including the first.")
-    delay: Seconds = Field(1.0, description="Seconds before the second attempt.")
-    factor: float = Field(2.0, ge=1, le=10, description="Back-off multiplier for each later delay.")
-    max_delay: Seconds = Field(30.0, description="Maximum delay, in seconds.")
-    jitter: Fraction = Field(0.1, description="Random variation of each delay, as a fraction.")
+    attempts: int = Field(4, ge=1, le=20, description="Total start attempts per component.")
+    delay: Seconds = Field(1.0, description="Seconds before a component's start is first retried.")
+    factor: float = Field(2.0, ge=1, le=10, description="Multiplier of each later retry delay.")
+    max_delay: Seconds = Field(30.0, description="Maximum delay between start retries, in seconds.")
+    jitter: Fraction = Field(0.1, description="Random variation of retry delays, as a fraction.")
     reset_after: Seconds = Field(
         60.0, description="Seconds of healthy operation after which the back-off is reset."
     )
@@ -93,17 +93,17 @@ class RetrySettings(Section):
 class PhaseDeadlines(Section):
     """Deadlines of the boot phases, in seconds. Components still starting are then cancelled."""
 
-    pre_init: Seconds = Field(10.0, description="Deadline of the pre_init phase, in seconds.")
-    core: Seconds = Field(20.0, description="Deadline of the core phase, in seconds.")
-    services: Seconds = Field(20.0, description="Deadline of the services phase, in seconds.")
-    post_init: Seconds = Field(10.0, description="Deadline of the post_init phase, in seconds.")
+    pre_init: Seconds = Field(10.0, description="Seconds allowed for the pre_init boot phase.")
+    core: Seconds = Field(20.0, description="Seconds allowed for the core boot phase.")
+    services: Seconds = Field(20.0, description="Seconds allowed for the services boot phase.")
+    post_init: Seconds = Field(10.0, description="Seconds allowed for the post_init boot phase.")
     total: Seconds = Field(30.0, description="Deadline of the whole boot, in seconds.")
 
 
 class StopSettings(Section):
     """Timeouts of the three shutdown steps."""
 
-    drain: Seconds = Field(30.0, description="Seconds for work in flight to finish.")
+    drain: Seconds = Field(30.0, description="Seconds for work in flight to finish at shutdown.")
     cleanup: Seconds = Field(10.0, description="Seconds for components to shut down in order.")
     force: Seconds = Field(
         5.0, description="Seconds for cancelled tasks to end before the process is forced to exit."
@@ -115,12 +115,12 @@ class HealthSettings(Section):
 
     interval: Seconds = Field(
         10.0,
-        description="Seconds between shallow checks of every component.",
+        description="Seconds between shallow health checks of every component.",
         json_schema_extra=RELOADABLE,
     )
     deep_interval: Seconds = Field(
         30.0,
-        description="Seconds between deep checks of every component.",
+        description="Seconds between deep health checks of every component.",
         json_schema_extra=RELOADABLE,
     )
     cache: Seconds = Field(
@@ -167,7 +167,7 @@ class ResourcesSettings(Section):
         "auto",
         description="strict aborts the boot on a host below the minimum; warn and auto log a warning and continue.",
     )
-    min_cpus: int = Field(4, ge=1, description="CPUs, after cgroup limits and affinity.")
+    min_cpus: int = Field(4, ge=1, description="Minimum CPUs, after cgroup limits and affinity.")
     min_memory_bytes: Size = Field(
         8 * 1024**3,
         description="Memory, after cgroup limits, in bytes. Up to 7 % less is accepted, to allow for what firmware and kernel reserve.",
@@ -204,16 +204,16 @@ class NetworkSettings(Section):
         description="Maximum concurrent sessions; further connections wait in the kernel's backlog.",
     )
     max_connections_per_peer: int = Field(
-        16, ge=1, le=100000, description="Maximum concurrent sessions from one address."
+        16, ge=1, le=100000, description="Maximum concurrent peer sessions from one address."
     )
     handshake_timeout: Seconds = Field(
-        10.0, description="Seconds for TLS and the protocol handshake."
+        10.0, description="Seconds for the TLS and protocol handshake with a peer."
     )
     idle_timeout: Seconds = Field(
         60.0, description="Seconds without a frame after which a session is closed."
     )
-    ping_interval: Seconds = Field(5.0, description="Seconds between pings.")
-    connect_timeout: Seconds = Field(10.0, description="Seconds allowed to connect to a seed.")
+    ping_interval: Seconds = Field(5.0, description="Seconds between pings to each peer.")
+    connect_timeout: Seconds = Field(10.0, description="Seconds to connect to a seed peer.")
     max_frame_bytes: Bytes = Field(
         1024 * 1024, ge=1024, le=64 * 1024**2, description="Largest control frame, in bytes."
     )
@@ -240,12 +240,12 @@ class ApiSettings(Section):
         json_schema_extra=RELOADABLE,
     )
     max_request_bytes: Bytes = Field(
-        1024 * 1024, ge=1024, description="Largest request body, in bytes."
+        1024 * 1024, ge=1024, description="Largest API request body, in bytes."
     )
     rate_limit: float = Field(
         50.0,
         gt=0,
-        description="Requests per second for each token or address.",
+        description="API requests per second for each token or address.",
         json_schema_extra=RELOADABLE,
     )
     rate_burst: int = Field(
@@ -254,9 +254,9 @@ class ApiSettings(Section):
         description="Requests allowed in a burst above the rate limit.",
         json_schema_extra=RELOADABLE,
     )
-    request_timeout: Seconds = Field(30.0, description="Seconds a request may take.")
+    request_timeout: Seconds = Field(30.0, description="Seconds an API request may take.")
     max_connections: int = Field(
-        2000, ge=1, description="Maximum connections; three quarters may be event streams."
+        2000, ge=1, description="Maximum API connections; three quarters may be event streams."
     )
     shutdown_delay: Annotated[float, "seconds"] = Field(
         0.0,
@@ -297,15 +297,15 @@ class MailSettings(Section):
     tls: Literal["starttls", "implicit", "off"] = Field(
         "starttls", description="starttls is usual on port 587, implicit on 465."
     )
-    to: tuple[str, ...] = Field((), max_length=50, description="Addresses of the recipients.")
+    to: tuple[str, ...] = Field((), max_length=50, description="Recipients of alert emails.")
     sender: str | None = Field(
         None, description="Sender address. Unset: novacron@ followed by the node's name."
     )
-    user: str | None = Field(None, description="User to log in as. Unset: no login.")
+    user: str | None = Field(None, description="SMTP user to log in as. Unset: no login.")
     password: str | None = Field(
         None,
         pattern=f"^{_REFERENCE}",
-        description="Reference (file:, env:, credential:) to the user's password.",
+        description="Reference (file:, env:, credential:) to the SMTP user's password.",
         json_schema_extra=REFERENCE,
     )
 
@@ -314,14 +314,14 @@ class AlertSettings(Section):
     """Alerts that the node evaluates and sends by itself."""
 
     enabled: bool = Field(True, description="Whether the node evaluates alert rules.")
-    interval: Seconds = Field(30.0, ge=0.1, le=120, description="Seconds between two evaluations.")
+    interval: Seconds = Field(30.0, ge=0.1, le=120, description="Seconds between alert rule runs.")
     rule_files: tuple[FilePath, ...] = Field(
         (),
         description="Additional rule files in Prometheus format. A rule overrides the built-in rule of the same name.",
         json_schema_extra=RELOADABLE,
     )
     ignore: tuple[str, ...] = Field(
-        (), description="Names of rules to disable.", json_schema_extra=RELOADABLE
+        (), description="Names of alert rules to disable.", json_schema_extra=RELOADABLE
     )
     min_severity: Literal["info", "warning", "critical"] = Field(
         "warning", description="Minimum severity sent to the webhook and by email."

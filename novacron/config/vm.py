@@ -65,7 +65,7 @@ class VmSettings(Section):
 class OrchestrationSettings(Section):
     """Tasks, VM placement, and reconciliation of VMs with their desired state."""
 
-    parallel_tasks: int = Field(8, ge=1, le=1000, description="Maximum concurrent tasks.")
+    parallel_tasks: int = Field(8, ge=1, le=1000, description="Maximum concurrent VM tasks.")
     parallel_starts: int = Field(
         4, ge=1, le=1000, description="Maximum VMs started concurrently when the node starts."
     )
@@ -109,4 +109,4 @@ class OrchestrationSettings(Section):
         7 * 86400.0,
         description="Seconds that the trash keeps data replaced by a restore, rollback, fail-over or disk removal. Only the node's uptime counts.",
     )
-    keep_tasks: int = Field(500, ge=10, le=100000, description="Finished tasks to keep.")
+    keep_tasks: int = Field(500, ge=10, le=100000, description="Finished task records to keep.")

@@ -65,7 +65,7 @@ def parse_yaml(text: str) -> Node:
     except yaml.YAMLError as error:
         raise DocumentError(str(error)) from error
     except RecursionError as error:
-        raise DocumentError("nested too deeply") from error
+        raise DocumentError("the YAML is nested too deeply") from error
 
 
 def _add_hint(message: str) -> str:
@@ -110,7 +110,9 @@ class _YamlTreeParser:
         self.builder.count_nodes_against_limit(1, line, column)
         self.builder.check_nesting_depth(depth, line, column)
         if event.tag is not None and event.tag not in _TAGS:
-            raise DocumentError(f"the tag {event.tag} is not supported", line, column)
+            raise DocumentError(
+                f"the tag {event.tag} is not supported in YAML configuration", line, column
+            )
         if isinstance(event, yaml.ScalarEvent):
             value = self.scalar_value(event)
             if isinstance(value, str):
@@ -131,7 +133,7 @@ class _YamlTreeParser:
         # An anchor is registered only once its node is complete, which prevents cycles.
         known = self.anchors.get(anchor or "")
         if known is None:
-            raise DocumentError(f"the alias *{anchor} is undefined or recursive", line, column)
+            raise DocumentError(f"the YAML alias *{anchor} is undefined or recursive", line, column)
         node, size = known
         self.builder.count_nodes_against_limit(size, line, column)
         self.builder.check_nesting_depth(depth + tree_height(node) - 1, line, column)
@@ -142,7 +144,7 @@ class _YamlTreeParser:
         while not isinstance(event := self.parser.get_event(), yaml.MappingEndEvent):
             key = self.parse_node(event, depth + 1)
             if key.value == "<<" and isinstance(event, yaml.ScalarEvent) and event.implicit[0]:
-                raise DocumentError("merge keys (<<) are not supported", key.line, key.column)
+                raise DocumentError("YAML merge keys (<<) are not supported", key.line, key.column)
             value = self.parse_node(self.parser.get_event(), depth + 1)
             if isinstance(key.value, dict | list):
                 raise DocumentError(

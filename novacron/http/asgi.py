@@ -25,17 +25,13 @@ Headers = Iterable[tuple[bytes, bytes]]
 class HttpLimits(Record):
     """The limits of one listener. Timeouts in seconds."""
 
-    max_connections: int = 1000
-    """Further connections wait in the kernel's backlog."""
+    max_connections: int = 1000  # further connections wait in the kernel's backlog
     head_timeout: float = 10.0
     """For a complete request head, from the connection's start or the previous response."""
     handshake_timeout: float = 10.0
-    write_timeout: float = 30.0
-    """For the client to accept one write."""
-    max_head_bytes: int = 16 * 1024
-    """Request line and headers: twice the default of nginx and Apache."""
-    max_streams: int = 0
-    """Concurrent requests per HTTP/2 connection; 0 disables HTTP/2."""
+    write_timeout: float = 30.0  # for the client to accept one write
+    max_head_bytes: int = 16 * 1024  # request line and headers: twice the nginx and Apache default
+    max_streams: int = 0  # concurrent requests per HTTP/2 connection; 0 disables HTTP/2
 
 
 class StopSignal:

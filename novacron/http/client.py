@@ -1,7 +1,4 @@
-"""The HTTP client, on httpcore (httpx cannot check a peer's address). Import it in a thread.
-
-Network failures are raised as OSError.
-"""
+"""An HTTP client on httpcore (httpx cannot check peers). Raises OSError; import in a thread."""
 
 from __future__ import annotations
 
@@ -147,7 +144,9 @@ class HttpConnection:
             raise TimeoutError from None
         except httpcore.ProtocolError:
             # The original message may quote a header.
-            raise outbound.ProtocolError("the response is missing, truncated or invalid") from None
+            raise outbound.ProtocolError(
+                "the HTTP response is missing, truncated or invalid"
+            ) from None
         except httpcore.NetworkError as exc:
             cause: BaseException = exc
             while inner := getattr(cause, "exceptions", [cause.__cause__])[-1]:
