@@ -175,6 +175,7 @@ def native() -> Native:
 
 
 def _check_extension_abi(module: ModuleType) -> Native:
+    """Return the loaded C extension; raise NativeUnavailableError on an ABI mismatch."""
     lib = module.lib
     found = lib.nc_abi() if hasattr(lib, "nc_abi") else None
     if found != ABI_VERSION:
@@ -185,6 +186,7 @@ def _check_extension_abi(module: ModuleType) -> Native:
 
 
 def _extension_load_error(why: str) -> NativeUnavailableError:
+    """Return the error for a C extension that cannot be loaded."""
     return NativeUnavailableError(
         "cannot load NovaCron's C extension (novacron._native._nc)",
         why=why,

@@ -61,6 +61,7 @@ def block_ends(sizes: BlockSizes, data: Bytes, *, last: bool = True) -> list[int
 
 
 def _codec_id_for_name(codec: str) -> int:
+    """Return the number of the compression codec *codec*. Raises NativeInvalidError."""
     try:
         return CODECS.index(codec)
     except ValueError:

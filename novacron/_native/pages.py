@@ -20,8 +20,7 @@ class PageCounts(Record):
     """Bytes of QEMU's stream."""
     wire_bytes: int
     """Bytes that were sent for them."""
-    zero_pages: int
-    """Pages of zeros, which are not sent."""
+    zero_pages: int  # not sent
     whole_pages: int
     changed_pages: int
     """Sent as the difference from their last version."""
@@ -33,11 +32,9 @@ class PageCounts(Record):
     """Bytes for pages that were sent before, not yet compressed."""
     made_batches: int
     written_batches: int
-    """Batches written to the wire."""
     found_pages: int
     """Pages that the destination has in an image."""
     resent_pages: int
-    """Pages that were sent before."""
     resent_wire_bytes: int
     """Bytes on the wire for those pages."""
 

@@ -27,8 +27,7 @@ class Peer(Record):
     rkey: int
     slots: int
     slot_bytes: int
-    mtu: int
-    """In bytes."""
+    mtu: int  # bytes
     address: int
     lid: int
 
@@ -124,7 +123,7 @@ class RdmaChannel:
         parameters or a second call, and NativeError if the device or kernel fails.
         """
         if len(peer.gid) != GID_BYTES:
-            raise NativeInvalidError(f"a GID has {GID_BYTES} bytes, not {len(peer.gid)}")
+            raise NativeInvalidError(f"an RDMA GID has {GID_BYTES} bytes, not {len(peer.gid)}")
         try:
             raw = self._native.ffi.new("struct nc_rdma_peer *", peer._asdict())
         except OverflowError as exc:

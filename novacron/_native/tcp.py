@@ -21,8 +21,7 @@ class TcpInfo(Record):
 
     rtt_us: int
     """Smoothed by the kernel; 0 without a sample."""
-    rttvar_us: int
-    """Smoothed mean deviation."""
+    rttvar_us: int  # smoothed mean deviation
     min_rtt_us: int
     segments_out: int
     """Data segments, including retransmissions."""
@@ -35,8 +34,7 @@ class TcpInfo(Record):
     """Negotiated with the other end."""
     app_limited: bool
     """Whether :attr:`delivery_rate` was limited by the sender rather than the path."""
-    delivery_rate: int
-    """Bytes per second."""
+    delivery_rate: int  # bytes per second
 
 
 def available() -> tuple[str, ...]:
@@ -120,6 +118,7 @@ def _read_congestion_algorithms(loaded: Native, which: int) -> str:
 
 
 def _encode_algorithm_name(name: str) -> bytes:
+    """Encode a TCP congestion control name for C. Raises NativeInvalidError."""
     # A zero byte would silently cut the name on the C side, and choose another algorithm.
     if not name.isascii() or not name.isprintable():
         raise NativeInvalidError(f"{name!r} is not the name of a congestion control algorithm")

@@ -1,8 +1,6 @@
-"""One connection to an HTTP listener: HTTP/1.1 by h11, one request after another, as ASGI.
+"""One HTTP/1.1 connection, by h11, as ASGI; an HTTP/2 preface goes to :mod:`.http2`.
 
 Only :mod:`novacron.http.server` imports this file, and late: h11 costs 8 ms.
-
-A client that opens with the preface of HTTP/2 is handed to :mod:`novacron.http.http2`.
 """
 
 from __future__ import annotations
@@ -101,10 +99,7 @@ class HttpConnection:
         self._socket.socket.close()
 
     def hand_over(self) -> tuple[bytes, trio.abc.Stream, trio.socket.SocketType]:
-        """Give an upgraded connection to the application: buffered data, stream and socket.
-
-        It is closed when the application returns.
-        """
+        """Lend an upgraded connection's buffered data, stream and socket until the app returns."""
         self._handed_over = True
         read, _ = self._http.trailing_data
         return read, self._stream, self._socket.socket

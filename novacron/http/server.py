@@ -141,6 +141,7 @@ class HttpServer:
         status: int | None = None
 
         async def record_status(message: Message) -> None:
+            """Forward an ASGI response message, noting its HTTP status for the log and metrics."""
             nonlocal status
             if message["type"] == "http.response.start":
                 status = message["status"]
@@ -182,10 +183,7 @@ class HttpServer:
             )
 
     async def drain(self) -> None:
-        """Stop accepting, close idle connections, and wait for the last response.
-
-        Cancel it to stop waiting; :meth:`abort` then closes the rest.
-        """
+        """Stop accepting, close idle connections and await the rest, or cancel and :meth:`abort`."""
         self._stop_accepting()
         self.stopping.begin()
         for connection in list(self._live):

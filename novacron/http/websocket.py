@@ -337,9 +337,12 @@ def _import_library() -> Any:
 
 
 def _stream_lost_error(exc: Any) -> StreamLostError:
+    """Return the error for a WebSocket that the client closed or dropped."""
     reason = exc.reason
     text = reason.reason if reason is not None else None
-    return StreamLostError("the client ended the stream", why=text or "no close frame was received")
+    return StreamLostError(
+        "the client ended the WebSocket stream", why=text or "no close frame was received"
+    )
 
 
 def unwrap_group(exc: Exception) -> Exception:
