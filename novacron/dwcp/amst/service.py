@@ -211,7 +211,6 @@ class TransportService:
         return {"wanted": wanted, "got": wanted, "why": why}
 
     def statistics(self) -> dict[str, Any]:
-        """Return the status of the protocol, encryption, RDMA, deduplication and links."""
         settings = self._settings
         got = max(self._supported_versions())
         congestion = self._congestion.last
