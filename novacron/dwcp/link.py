@@ -179,11 +179,9 @@ class LinkCounters(Record):
     bad_frames: int = 0
     """Rejected for a bad tag, checksum or protocol violation; each closes its stream."""
     limited_ns: int = 0
-    """Stream time blocked by a rate limit."""
     starved_ns: int = 0
     """Stream time with nothing to send."""
     window_ns: int = 0
-    """Stream time blocked by the receive window."""
     rekeys: int = 0
     in_flight_bytes: int = 0
     streams: int = 0
@@ -300,9 +298,9 @@ class Link(Protocol):
         """
 
     def receive_pipe(self, number: int, fd: int, *, window_bytes: int) -> Transmission:
-        """Receive a byte stream into *fd*, shutting a socket down for writing at EOF.
+        """Receive a byte stream into *fd*; *window_bytes* must equal the sender's.
 
-        *window_bytes* must equal the sender's.
+        A socket is shut down for writing at EOF.
         """
 
     def limit(self, bytes_per_second: int) -> None:

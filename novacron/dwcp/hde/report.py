@@ -66,7 +66,6 @@ class Decision(Record):
     encode_bps: int
     """One thread's throughput with the new codec, in bytes per second; 0 for raw."""
     ratio: float
-    """The compression ratio of the new codec."""
 
 
 ENCODINGS: Final = ("zero", "raw", "lz4", "zstd", "delta")
