@@ -73,7 +73,6 @@ class Members:
         """Removed nodes that still have a session, which may be dead."""
         self._replaced: set[str] = set()
         self.revoked: set[str] = set()
-        """Ids whose last certificate was revoked."""
         self.version = 0
         """Increases with every change to the member list."""
         self._changed: dict[str, int] = {}
