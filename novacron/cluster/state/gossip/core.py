@@ -58,7 +58,7 @@ class Delta(Record):
 
 
 class Message(Record):
-    """A gossip push, or one exchange step: digest; differing versions; versions and deltas; deltas."""
+    """A gossip push, or an exchange step: digest; versions if it differs; both; deltas."""
 
     digest: bytes | None = None
     versions: Mapping[str, Revision] | None = None
