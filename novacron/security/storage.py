@@ -97,9 +97,7 @@ def read_document(path: Path, *versions: int) -> dict[str, Any] | None:
         return None
     body = documents.decode(data)
     if versions and body.get("version") not in versions:
-        raise ValueError(
-            f"unsupported file format version, expected {' or '.join(map(str, versions))}"
-        )
+        raise ValueError(f"unsupported file version, expected {' or '.join(map(str, versions))}")
     return body
 
 

@@ -53,6 +53,7 @@ class VoterSet(Record):
     """``embedded`` or ``etcd``."""
     nodes: tuple[str, ...]
     copies: tuple[str, ...] = ()
+    """Node ids of the learners."""
     origin: int = 0
     """The epoch in which this file or etcd cluster was created; 0 from older releases."""
     replaces_from: int = 0

@@ -391,6 +391,7 @@ class ClusterStateService:
         await self._update_deny_list()
 
     def _write_deny_list(self) -> None:
+        """Write the list of certificates that etcd must reject. Blocks."""
         voter_set, (admitted, until) = self.voter_list.current, self._pending_learner
         allowed = {self.node_id, *((*voter_set.nodes, *voter_set.copies) if voter_set else ())}
         if time.monotonic() < until:
@@ -411,7 +412,6 @@ class ClusterStateService:
             self._crl_failure = ""
 
     def _position_in_restart_order(self) -> int:
-        """Return this node's index among the voters, which staggers their etcd restarts."""
         voter_set = self.voter_list.current
         nodes = voter_set.nodes if voter_set is not None else ()
         return nodes.index(self.node_id) if self.node_id in nodes else len(nodes)

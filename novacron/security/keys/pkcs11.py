@@ -80,7 +80,7 @@ class Pkcs11Client:
         return base64.b64decode(sealed)
 
     def decrypt(self, sealed: Sequence[bytes], context: str) -> list[bytes | None]:
-        """Decrypt each ciphertext in the HSM (None if not this key's); raises like :meth:`encrypt`."""
+        """Decrypt ciphertexts in the HSM (None if not this key's); raises like :meth:`encrypt`."""
         operations = [
             {"do": "decrypt", "data": base64.b64encode(one).decode(), "context": context}
             for one in sealed

@@ -27,7 +27,7 @@ _RETRYABLE_ERRORS = frozenset(
 
 
 def is_retryable(response: Response) -> bool:
-    """Return whether a new PKCS#11 session may help; not for a bad PIN, which would lock the token."""
+    """Return whether a new PKCS#11 session may help; not for a bad PIN: the token would lock."""
     kind = response.get("failed")
     return kind == "token-absent" or (
         kind == "error" and response.get("error") in _RETRYABLE_ERRORS

@@ -371,7 +371,7 @@ class CertificateIssuer:
             return True
 
     def resign_crl(self) -> bool:
-        """Re-sign a CRL signed by a previous CA; return whether it did. Raises like :meth:`revoke`."""
+        """Re-sign a previous CA's CRL; return whether it did. Raises like :meth:`revoke`."""
         with self.ledger.locked() as entries:
             self._revocations.refresh_blocking()
             current = self._revocations.current

@@ -80,7 +80,7 @@ def key_holders(entries: Sequence[IssuedCertificate], now: float) -> set[str]:
 def prune_expired(entries: Collection[IssuedCertificate], now: float) -> list[IssuedCertificate]:
     """Return the ledger entries without those past their retention period.
 
-    A rejoin entry lasts as long as the node's revocation, which would else hit its renewals again.
+    A rejoin entry lasts as long as the node's revocation, or that would hit its renewals again.
     """
     horizon = now - RETENTION_SECONDS
     revoked = {one.node_id for one in entries if one.node_revoked and one.not_after > horizon}

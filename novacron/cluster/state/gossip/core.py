@@ -58,7 +58,7 @@ class Delta(Record):
 
 
 class Message(Record):
-    """A gossip push, or an exchange step: digest; versions if it differs; both; deltas."""
+    """A gossip push, or an exchange step: digest; versions; versions and deltas; deltas."""
 
     digest: bytes | None = None
     versions: Mapping[str, Revision] | None = None

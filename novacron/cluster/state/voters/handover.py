@@ -14,7 +14,7 @@ BATCH_KEYS: Final = 64
 
 
 async def copy_to_etcd(state: EmbeddedState, member: Member) -> None:
-    """Copy the frozen *state* into *member*'s empty etcd; the epoch goes last, marking completion."""
+    """Copy the frozen *state* into *member*'s empty etcd; the epoch, last, marks completion."""
     after = ""
     while True:
         page = await state.page("", after, None, eventual=False)
