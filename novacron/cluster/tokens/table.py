@@ -52,7 +52,6 @@ class TokenTable:
         return None if row is None else _parse_token_row(row)
 
     async def list_rows(self) -> list[TokenRow]:
-        """Return all tokens, oldest first."""
         sql = f"SELECT {_COLUMNS} FROM api_token ORDER BY created, id"
         with _map_outage_errors("list the tokens"):
             found = await self._database.store.fetch_all(
