@@ -289,7 +289,7 @@ class ClusterTrust(ObservableComponent):
         }
 
     def _own_trust_state(self) -> State:
-        """Return this node's CRL number, trust bundle number and CA status, to announce to peers."""
+        """Return this node's CRL and trust bundle numbers and CA status, to announce to peers."""
         certificates = self._security.certificates
         return State(
             certificates.revocations.current.number,
