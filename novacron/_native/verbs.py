@@ -10,8 +10,7 @@ NODE_TYPES = {1: "ca", 2: "switch", 3: "router", 4: "rnic", 5: "usnic", 6: "usni
 PORT_STATES = {0: "nop", 1: "down", 2: "init", 3: "armed", 4: "active", 5: "active_defer"}
 LINK_LAYERS = {1: "infiniband", 2: "ethernet"}
 
-MAX_PORTS = 255
-"""``phys_port_cnt`` is one byte."""
+MAX_PORTS = 255  # phys_port_cnt is one byte
 
 
 class RdmaPort(Record):

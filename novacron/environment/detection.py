@@ -154,6 +154,7 @@ class Environment(ObservableComponent):
         return self._watch
 
     def _pass_devices_to_mode_monitor(self, watch: NetworkModeMonitor) -> None:
+        """Give the network mode monitor the RDMA devices and the fastest link's speed."""
         if self._facts.get("rdma", PENDING) == PENDING:
             return
         interfaces = self._facts.get("interfaces", PENDING)
@@ -206,6 +207,7 @@ class Environment(ObservableComponent):
             self._view.warn(str(exc))
 
     def _require_nursery(self) -> trio.Nursery:
+        """Return the nursery for probes; raise FactUnknownError if the component is stopped."""
         if self._nursery is None:
             raise FactUnknownError(
                 "cannot probe the host",
@@ -215,6 +217,7 @@ class Environment(ObservableComponent):
         return self._nursery
 
     def _start_probe_round(self) -> None:
+        """Start running all host probes in the background."""
         nursery = self._require_nursery()
         self._round = trio.Event()
         nursery.start_soon(self._run_all_probes, self._round)
@@ -236,6 +239,7 @@ class Environment(ObservableComponent):
                 )
 
     async def _wait_until_node_ready(self) -> None:
+        """Wait until the node has booted, a caller asks for the facts, or the wait times out."""
         with trio.move_on_after(READY_WAIT_SECONDS):
             while not self._facts_requested.is_set() and self._view.state is NodeState.STARTING:
                 with trio.move_on_after(READY_POLL_SECONDS):

@@ -19,8 +19,7 @@ from novacron.environment.host_files import HostFiles
 from novacron.errors import EnvironmentProbeError, NovaCronError, UnavailableError
 from novacron.record import Record
 
-Value = Any
-"""JSON-serialisable."""
+Value = Any  # JSON-serialisable
 
 
 class FactUnknownError(EnvironmentProbeError, UnavailableError):

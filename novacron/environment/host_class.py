@@ -31,8 +31,7 @@ class Measured(Record):
 
 class Shortfall(Record):
     key: str
-    text: str
-    """``2 CPUs of 4``."""
+    text: str  # "2 CPUs of 4"
 
 
 def classify(measured: Measured) -> dict[str, str]:
@@ -77,6 +76,7 @@ def format_size(count: int) -> str:
 def _count_thresholds_met(
     have: float | None, steps: tuple[int, int, int], allowance: float
 ) -> int | None:
+    """Return how many host class thresholds a resource amount reaches; None if unknown."""
     if have is None:
         return None
     return sum(have >= step * (1 - allowance) for step in steps)

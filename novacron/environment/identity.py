@@ -34,8 +34,7 @@ from novacron.units import NodeId
 logger = logging.getLogger("novacron.environment.identity")
 
 FORMAT_VERSION = 1
-MAX_FILE_BYTES = 4096
-"""A valid file is about 200 bytes."""
+MAX_FILE_BYTES = 4096  # a valid file is about 200 bytes
 
 UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 
@@ -69,7 +68,7 @@ def encode_identity(node_id: NodeId, created_at: float) -> bytes:
 def decode_identity(data: bytes) -> NodeId:
     """Return the node ID from the content of ``identity.json``, or raise ValueError."""
     if len(data) > MAX_FILE_BYTES:
-        raise ValueError(f"the file is larger than {MAX_FILE_BYTES} bytes")
+        raise ValueError(f"the identity file is larger than {MAX_FILE_BYTES} bytes")
     if not data.strip(b"\0 \t\r\n"):
         raise ValueError("the file is empty or all zeros, as after a power failure")
     try:
@@ -77,7 +76,7 @@ def decode_identity(data: bytes) -> NodeId:
     except (ValueError, RecursionError):
         raise ValueError("invalid JSON") from None
     if not isinstance(document, dict):
-        raise ValueError("the content is not a JSON object")
+        raise ValueError("the identity file is not a JSON object")
     digest = document.pop("sha256", None)
     if document.get("format") != FORMAT_VERSION:
         raise ValueError("unsupported file format")
@@ -85,7 +84,7 @@ def decode_identity(data: bytes) -> NodeId:
         raise ValueError("checksum mismatch")
     node_id = document.get("node_id")
     if not isinstance(node_id, str) or not UUID.fullmatch(node_id):
-        raise ValueError("the file contains no valid node ID")
+        raise ValueError("the identity file contains no valid node ID")
     return NodeId(node_id)
 
 

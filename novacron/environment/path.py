@@ -21,32 +21,23 @@ class PathMeasure(Record):
     :attr:`segments` for :attr:`loss` and :attr:`ce_share`, and :attr:`rates` for the rate fields.
     """
 
-    peer: str
-    """The node's id."""
-    rtt_us: float
-    """Microseconds, smoothed over the window."""
-    min_rtt_us: float
-    """The minimum in the window: the round trip without queueing."""
-    jitter_us: float
-    """Mean deviation of the round trip from its smoothed value."""
-    loss: float
-    """Fraction of segments that were retransmitted, 0 to 1."""
-    ecn: bool
-    """Whether ECN was negotiated on the path."""
+    peer: str  # the node's id
+    rtt_us: float  # smoothed over the window
+    min_rtt_us: float  # in the window: the round trip without queueing
+    jitter_us: float  # mean deviation of the round trip from its smoothed value
+    loss: float  # fraction of segments that were retransmitted, 0 to 1
+    ecn: bool  # negotiated on the path
     ce_share: float
     """Fraction of delivered segments with an ECN congestion mark, 0 to 1."""
     rate_bps: int
     """Highest recent delivery rate that was not application-limited, in bytes/s; 0 if unknown."""
     same_host: bool
-    """Whether the peer runs on this host."""
-    rdma: bool
-    """This node has an RDMA device."""
+    rdma: bool  # this node has an RDMA device
     samples: int
     """Round trips in the window, from which :attr:`rtt_us` and :attr:`jitter_us` are computed."""
     at: float
     """Monotonic seconds (``trio.current_time()``) of the last sample."""
-    segments: int = 0
-    """Segments sent within the window."""
+    segments: int = 0  # sent within the window
     rates: int = 0
     """Number of delivery rate samples for :attr:`rate_bps`."""
     rate_spread: float = 0.0

@@ -28,8 +28,7 @@ from novacron.errors import (
 )
 from novacron.record import Record
 
-TCP_LISTEN = "0A"
-"""The state value in ``/proc/net/tcp``."""
+TCP_LISTEN = "0A"  # the state value in /proc/net/tcp
 
 
 class Listener(Record):
@@ -215,7 +214,7 @@ def parse_tcp_table(text: str) -> Iterator[Socket]:
 
 
 def find_port_owners(port: int, host: HostFiles) -> list[PortOwner]:
-    """Return the processes listening on *port*. Scans all of ``/proc``, so use only on failure.
+    """Return the visible processes listening on *port*. Scans ``/proc``, so use only on failure.
 
     Seeing those of other users needs CAP_SYS_PTRACE.
     """
@@ -318,6 +317,7 @@ def _is_own_port(port: int, host: HostFiles) -> bool:
 
 
 def _has_open_socket(pid: int, targets: set[str], host: HostFiles) -> bool:
+    """Return whether process *pid* has one of the sockets *targets* open."""
     directory = host.path(f"/proc/{pid}/fd")
     try:
         descriptors = os.listdir(directory)

@@ -28,8 +28,7 @@ FAR_RTT_US: Final = 50_000.0
 FAST_BYTES_PER_SECOND: Final = 8_500_000_000 // 8
 """The ramp ends at the 9.4 Gbit/s of payload that a 10 Gbit/s link delivers at MTU 1500."""
 STEADY_JITTER_RATIO: Final = 0.1
-UNSTEADY_JITTER_RATIO: Final = 0.2
-"""Relative to the round-trip time."""
+UNSTEADY_JITTER_RATIO: Final = 0.2  # both relative to the round-trip time
 CLEAN_LOSS_RATIO: Final = 0.00001
 VARIABLE_RATE_RATIO: Final = 0.3
 """Standard deviation of delivery rates over their mean; cross traffic or radio links exceed it."""
@@ -38,8 +37,7 @@ ROUND_TRIP_WEIGHT: Final = 5.0
 """Outweighs all other indicators (four at most, 1 each): only distance is independent of load."""
 SCHEDULER_JITTER_US: Final = 250.0
 """Jitter below this may come from the hosts' schedulers, whose CPUs are shared with VMs."""
-MIN_LOST_SEGMENTS: Final = 3
-"""Fewer losses than this are not significant."""
+MIN_LOST_SEGMENTS: Final = 3  # fewer losses are not significant
 RULE_OF_THREE: Final = 3.0
 """With none lost of n, the loss is below 3/n with 95 % confidence (Hanley and Lippman-Hand, JAMA 1983)."""
 MIN_RATE_SAMPLES: Final = 5
@@ -47,8 +45,7 @@ MIN_RATE_SAMPLES: Final = 5
 
 class Indicator(Record):
     name: str
-    mode: str
-    """The mode that the indicator supports."""
+    mode: str  # that the indicator supports
     value: float | None
     """0: not at all, 1: fully, None: not measured."""
     weight: float
@@ -65,6 +62,7 @@ class ModeScores(Record):
     indicators: Sequence[Indicator]
 
     def for_mode(self, mode: str) -> float:
+        """Return the path's score for the network mode *mode*."""
         return float(getattr(self, mode))
 
 
@@ -215,11 +213,13 @@ def _weighted_mean(indicators: Sequence[Indicator], mode: str) -> float:
 
 
 def _score_above_threshold(value: float, bound: float) -> float:
+    """Score *value* from 0 to 1, rising linearly around the threshold *bound*."""
     low, high = bound * (1 - RAMP_FRACTION), bound * (1 + RAMP_FRACTION)
     return min(max((value - low) / (high - low), 0.0), 1.0)
 
 
 def _score_below_threshold(value: float, bound: float) -> float:
+    """Score *value* from 1 to 0, falling linearly around the threshold *bound*."""
     return 1.0 - _score_above_threshold(value, bound)
 
 
@@ -238,6 +238,7 @@ def _low_loss_score(measure: PathMeasure) -> float | None:
 
 
 def _high_loss_score(measure: PathMeasure) -> float | None:
+    """Score a path for high packet loss, or return None if too few segments were sent to tell."""
     value = _score_above_threshold(measure.loss, LOSSY_RATIO)
     if value >= 1.0 and _lost_segments(measure) >= MIN_LOST_SEGMENTS:
         return 1.0
@@ -245,7 +246,6 @@ def _high_loss_score(measure: PathMeasure) -> float | None:
 
 
 def _lost_segments(measure: PathMeasure) -> float:
-    # Rounded, so that 3 of 7 does not become 2.9999.
     return round(measure.loss * measure.segments, 6)
 
 

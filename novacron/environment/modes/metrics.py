@@ -7,8 +7,7 @@ from typing import Final
 from novacron.environment.path import PathMeasure
 from novacron.observe import Counter, Gauge
 
-MAX_PEERS: Final = 64
-"""``/api/v1/mode`` lists all peers."""
+MAX_PEERS: Final = 64  # /api/v1/mode lists all peers
 
 MODE = Gauge(
     "novacron_environment_mode",

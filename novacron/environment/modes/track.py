@@ -33,16 +33,14 @@ class Mode(Record):
     forced: bool
     """Set by ``dwcp.mode``; :attr:`measured` and :attr:`why` then describe the detected mode."""
     why: str
-    since: float
-    """Monotonic seconds (``trio.current_time()``)."""
+    since: float  # trio.current_time()
 
 
 class PathMode(Record):
     """The mode of one path."""
 
     peer: str
-    name: str | None
-    """None while it is unmeasured."""
+    name: str | None  # None while unmeasured
     why: str
     since: float
     scores: ModeScores | None

@@ -52,7 +52,7 @@ class NetworkModeMonitor:
         if track.observe(measure, rdma=rdma, now=trio.current_time()):
             found = track.describe_path_mode(measure)
             logger.info(
-                "the path to %s is %s%s: %s",
+                "the network path to %s is %s%s: %s",
                 measure.peer,
                 found.name,
                 f", was {before}" if before else "",
@@ -68,16 +68,19 @@ class NetworkModeMonitor:
             self.review()
 
     def path_mode_may_change(self, peer: str, newest_us: float) -> bool:
+        """Return whether the newest round trip to *peer* suggests a change of network mode."""
         track = self._paths.get(peer)
         return track is not None and track.may_change(newest_us)
 
     def path_mode(self, peer: str) -> PathMode | None:
+        """Return the network mode of the path to *peer*, or None if it was never observed."""
         track = self._paths.get(peer)
         return (
             track.describe_path_mode(track.measure) if track is not None and track.measure else None
         )
 
     def path_modes(self) -> list[PathMode]:
+        """Return the network mode of each observed path to a peer."""
         return [
             track.describe_path_mode(track.measure)
             for track in self._paths.values()
@@ -149,6 +152,7 @@ class NetworkModeMonitor:
 
 
 def _without_timestamp(entry: Mapping[str, Any]) -> JsonObject:
+    """Return a network mode change record without its ``at`` field."""
     return {name: value for name, value in entry.items() if name != "at"}
 
 
