@@ -115,8 +115,7 @@ class Resources(ObservableComponent):
         self._host = HostFiles(data_directory=str(data_directory.root))
         self._survey = NOT_SURVEYED
         self._shortfalls: list[Shortfall] = []
-        self._disk = HEALTHY
-        """The result of the last disk check, which runs twice a minute."""
+        self._disk = HEALTHY  # the result of the last disk check, which runs twice a minute
         self._disk_low = False
 
     async def initialize(self, nursery: trio.Nursery) -> None:
@@ -128,6 +127,7 @@ class Resources(ObservableComponent):
         self._enforce_minimum_host_size()
 
     def _store_survey_and_shortfalls(self, found: HostSurvey) -> None:
+        """Store the host's measured resources, and which of them are below the minimum."""
         self._survey = found
         self._shortfalls = [
             self._add_cause_to_shortfall(missing)
@@ -219,6 +219,7 @@ class Resources(ObservableComponent):
             )
 
     def _add_cause_to_shortfall(self, missing: Shortfall) -> Shortfall:
+        """Append why a host resource is below the minimum, such as a cgroup limit, if known."""
         field = missing.key.removeprefix("resources.min_")
         reason = self._survey.reasons.get(field)
         return missing._replace(text=f"{missing.text} ({reason})") if reason else missing

@@ -32,6 +32,7 @@ files:
 
 
 def parser() -> argparse.ArgumentParser:
+    """Build the argument parser of ``python -m novacron.boot``."""
     from novacron.config.options import add_configuration_options
 
     result = argparse.ArgumentParser(
@@ -89,7 +90,9 @@ def parser() -> argparse.ArgumentParser:
         help="boot to analyze: -1 for the latest (default), -2 for the one before, a boot id, or a report file; --analyze diff takes two",
     )
     details.add_argument("--json", action="store_true", help="print JSON")
-    details.add_argument("-o", "--output", metavar="FILE", help="write to FILE instead of stdout")
+    details.add_argument(
+        "-o", "--output", metavar="FILE", help="write analysis to FILE, not stdout"
+    )
     return result
 
 

@@ -94,6 +94,7 @@ def _error_to_json(error: NovaCronError) -> list[JsonObject]:
 
 
 def _problems_to_json(problems: Iterable[ConfigProblem]) -> list[JsonObject]:
+    """Convert configuration problems to the JSON output of ``--check``."""
     return [
         {
             "key": problem.key,

@@ -188,6 +188,7 @@ class NodeProcess:
         bind(node_id=identity.node_id)
 
     def _finish_boot_when_ready(self, event: events.NodeReady) -> None:
+        """Handle READY: enable garbage collection, and stop if ``--exit-when-ready`` was given."""
         self._degraded = bool(event.degraded)
         if self._args.modules:
             names = json.dumps(sorted(sys.modules)).encode()

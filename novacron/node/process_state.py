@@ -12,8 +12,7 @@ from novacron.durable import write_atomically
 
 FILE_NAME = "process.json"
 
-_WRITE_TIMEOUT_SECONDS = 2.0
-"""A hung disk must not delay signal handling."""
+_WRITE_TIMEOUT_SECONDS = 2.0  # a hung disk must not delay signal handling
 
 
 class ProcessState:
@@ -32,6 +31,7 @@ class ProcessState:
         await self._write_state_file(stopping=True)
 
     def delete_file(self) -> None:
+        """Delete ``run/process.json``, ignoring errors."""
         with contextlib.suppress(OSError):
             self._path.unlink()
 

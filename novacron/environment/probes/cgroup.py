@@ -27,15 +27,12 @@ class Limits(Record):
     pids: int | None
     cpuset: int | None
     """CPUs in the group's cpuset; the affinity of the process already honours it."""
-    versions: tuple[int, ...]
-    """1, 2, or both on a hybrid host."""
-    path: str
-    """The group of the memory controller, for messages; empty without one."""
+    versions: tuple[int, ...]  # 1, 2, or both on a hybrid host
+    path: str  # of the memory controller's group, for messages; empty without one
 
 
 class Membership(Record):
-    controllers: frozenset[str]
-    """Empty for version 2."""
+    controllers: frozenset[str]  # empty for version 2
     path: str
 
 
@@ -137,6 +134,7 @@ def read_limits(host: HostFiles) -> Limits:
 
 
 def probe_cgroup(host: HostFiles) -> Value:
+    """Return this process's cgroup limits on CPUs, memory and processes."""
     found = read_limits(host)
     return found._asdict() | {"versions": list(found.versions)}
 
@@ -165,5 +163,5 @@ def _quota_to_cpus(quota: int, period: int) -> float:
 
 def _parse_number(text: str) -> int:
     if not (text.isascii() and text.isdigit() and len(text) <= 20):
-        raise ValueError(f"not a number: {text[:40]!r}")
+        raise ValueError(f"a cgroup limit is not a number: {text[:40]!r}")
     return int(text)

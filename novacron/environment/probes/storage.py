@@ -13,8 +13,7 @@ class Space(Record):
     total_bytes: int
     free_bytes: int
     """As in ``df``: excludes root's reserve even for root, since filling it breaks the host."""
-    free_inodes: int | None
-    """None if the file system allocates inodes dynamically (btrfs)."""
+    free_inodes: int | None  # None if inodes are allocated dynamically (btrfs)
     read_only: bool
     device: int
 
@@ -72,8 +71,7 @@ _ESCAPES = {"\\040": " ", "\\011": "\t", "\\012": "\n", "\\134": "\\"}
 
 
 class Mount(Record):
-    root: str
-    """The directory inside the file system that is mounted."""
+    root: str  # the directory inside the file system that is mounted
     point: str
     kind: str
     source: str

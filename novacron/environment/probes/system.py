@@ -20,7 +20,7 @@ DEVICE_TREE = "/proc/device-tree/hypervisor/compatible"
 X86_FLAGS = re.compile(r"^flags\s*:", re.MULTILINE)
 """ARM has "features" instead, none of which indicates a hypervisor."""
 
-VENDORS = (
+VENDORS = (  # prefixes of DMI fields, and the hypervisor that each indicates
     ("KVM", "kvm"),
     ("OpenStack", "kvm"),
     ("KubeVirt", "kvm"),
@@ -38,7 +38,6 @@ VENDORS = (
     ("Hyper-V", "microsoft"),
     ("Apple Virtualization", "apple"),
 )
-"""Prefixes of DMI fields, and the hypervisor that each indicates."""
 
 
 def identify_hypervisor(
@@ -104,8 +103,7 @@ def probe_virtualisation(host: HostFiles) -> Value:
     }
 
 
-CONTAINER_MANAGER_FILE = "/run/host/container-manager"
-"""Defined by systemd's container interface."""
+CONTAINER_MANAGER_FILE = "/run/host/container-manager"  # systemd's container interface
 
 
 def identify_container(

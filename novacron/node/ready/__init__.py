@@ -1,4 +1,1 @@
-"""The five components of the post_init phase, which run last before READY.
-
-Each depends on the previous: system health, startup metrics, discovery, jobs, ready signal.
-"""
+"""The post_init phase, in order: system health, startup metrics, discovery, jobs, ready signal."""

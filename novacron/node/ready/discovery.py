@@ -27,6 +27,7 @@ class RegistrationError(BootError, TransientError):
 
 
 def _remove_run_file(arguments: Mapping[str, Any]) -> None:
+    """Remove ``run/node.json`` when a boot is rolled back."""
     remove_durably(Path(arguments["path"]))
 
 
