@@ -90,6 +90,7 @@ class Cache(DegradableComponent, ObservableComponent):
         self._close_if_unused()
 
     async def shutdown_fallback(self) -> None:
+        """Stop the memory-only mode that the cache runs in while Redis is unavailable."""
         self._falls_back = False
         self._close_if_unused()
 
@@ -116,6 +117,7 @@ class Cache(DegradableComponent, ObservableComponent):
         self.store.forget(key)
 
     def _close_if_unused(self) -> None:
+        """Stop invalidations and empty the cache, unless it or its fallback still runs."""
         if not (self._running or self._falls_back):
             self._invalidations.stop()
             self.store.forget(None)

@@ -17,11 +17,9 @@ from novacron.protocol.frames import decode_payload, encode_payload
 
 CHANGED: Final = "cache.changed"
 """RPC with the changed ``keys``; without that field, any key may have changed."""
-MAX_KEYS: Final = 1000
-"""Beyond this, a message invalidates all keys."""
+MAX_KEYS: Final = 1000  # beyond this, a message invalidates all keys
 TIMEOUT_SECONDS: Final = 5.0
-MAX_UNSEEN_SECONDS: Final = 300.0
-"""Nodes that have not been seen for this long get no invalidations."""
+MAX_UNSEEN_SECONDS: Final = 300.0  # nodes unseen for this long get no invalidations
 
 CHANGES = Counter("novacron_cache_changes_total", "Cache keys invalidated by other nodes.")
 

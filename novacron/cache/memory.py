@@ -188,6 +188,7 @@ class MemoryCache:
         }
 
     async def _load_once_for_all_waiters(self, key: str, loader: Loader, ttl: float) -> bytes:
+        """Load a missing cache value, sharing the result with concurrent callers of *key*."""
         _require_valid_entry(isinstance(key, str) and ttl > 0)
         load = self._loads[key] = Load(self._clock() + self._max_ttl)
         try:
@@ -237,6 +238,7 @@ class MemoryCache:
 
 
 def _require_valid_entry(valid: bool) -> None:
+    """Raise CacheInvalidError unless *valid*, the check of a cache key, value or TTL."""
     if not valid:
         raise CacheInvalidError(
             "invalid cache entry",

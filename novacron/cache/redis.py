@@ -29,14 +29,12 @@ from novacron.cache.memory import HITS, Listener, Load, Loader, MemoryCache
 from novacron.cache.redis_client import RedisClient
 from novacron.config.schema import CacheSettings
 
-LOAD_WAIT_SECONDS: Final = 5.0
-"""How long to wait for another node that is loading the same value."""
+LOAD_WAIT_SECONDS: Final = 5.0  # for another node that is loading the same value
 FIRST_POLL_SECONDS: Final = 0.001
 MAX_POLL_SECONDS: Final = 0.05
 
 _VALUE: Final = b"="
-_CLAIM: Final = b"?"
-"""Every stored string begins with one of these."""
+_CLAIM: Final = b"?"  # every stored string begins with one of these two
 _PTTL_MISSING_KEY: Final = -2
 
 # KEYS: name. ARGV: claim, value; without a value the claim is removed.
@@ -208,5 +206,4 @@ def _to_milliseconds(seconds: float) -> int:
 
 
 def _encode_key(key: str) -> bytes:
-    # Half a surrogate pair is a key like any other.
     return key.encode("utf-8", "surrogatepass")

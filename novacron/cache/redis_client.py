@@ -101,7 +101,7 @@ class _RedisConnection:
     async def _receive_into_buffer(self) -> None:
         data = await self.stream.receive_some()
         if not data:
-            raise trio.BrokenResourceError("the server closed the connection")
+            raise trio.BrokenResourceError("the Redis server closed the connection")
         self._received += data
 
 
@@ -117,14 +117,11 @@ class RedisClient:
             *greeting,
         ]
         self._give, self._take = trio.open_memory_channel[_RedisConnection](POOL_SIZE)
-        self._open = 0
-        """Number of open connections, idle or in use."""
+        self._open = 0  # connections, idle or in use
         self._lost = trio.Event()
         self.running = False
-        self.error: CacheUnavailableError | None = None
-        """Why the server is unusable or rejects writes."""
-        self.connections = 0
-        """Connections made so far."""
+        self.error: CacheUnavailableError | None = None  # why it is unusable or rejects writes
+        self.connections = 0  # made so far
 
     @property
     def usable(self) -> bool:
@@ -354,6 +351,7 @@ def _load_client_certificate(
 
 
 def _certificate_error(path: str, error: OSError, key: str) -> CacheIdentityError:
+    """Return the error for a Redis TLS certificate file that cannot be loaded."""
     why = getattr(error, "reason", None) or error.strerror or type(error).__name__
     return CacheIdentityError(
         f"cannot use the certificate {path}",

@@ -27,8 +27,7 @@ log = logging.getLogger("novacron.log")
 
 FILE_NAME = "novacron.log"
 
-OPEN_TIMEOUT_SECONDS = 1.0
-"""After this the boot continues, and lines are queued until the file opens."""
+OPEN_TIMEOUT_SECONDS = 1.0  # then the boot continues, queueing lines until the file opens
 
 
 class _FileHandler(logging.Handler):
@@ -137,6 +136,7 @@ class Logger(ReloadableComponent, ObservableComponent):
         self.node.warn(self._warning)
 
     def _withdraw_warning(self) -> None:
+        """Withdraw the node's warning that the log file cannot be written."""
         self.node.withdraw_warning(self._warning)
 
 

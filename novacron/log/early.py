@@ -12,8 +12,7 @@ from typing import Any, TextIO
 
 from novacron.log.formatters import JsonFormatter, PlainFormatter, message_of
 
-MAX_EARLY_RECORDS = 1000
-"""A boot logs dozens before its file opens, or hundreds at level debug."""
+MAX_EARLY_RECORDS = 1000  # a boot logs dozens before its file opens, hundreds at level debug
 
 log = logging.getLogger("novacron.log")
 

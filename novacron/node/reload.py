@@ -25,14 +25,10 @@ _log = logging.getLogger("novacron.node")
 
 
 class Outcome(Record):
-    applied: Sequence[str] = ()
-    """Keys whose new value or changed file is in effect."""
-    refused: Sequence[str] = ()
-    """Keys whose new value, or whose changed file, needs a restart."""
-    failed: Sequence[str] = ()
-    """Components that rejected a change."""
-    problem: str | None = None
-    """Why the whole reload was rejected."""
+    applied: Sequence[str] = ()  # keys whose new value or changed file is in effect
+    refused: Sequence[str] = ()  # keys whose new value or changed file needs a restart
+    failed: Sequence[str] = ()  # components that rejected a change
+    problem: str | None = None  # why the whole reload was rejected
     errors: Mapping[str, str] = {}
     """The reason for each key that a *failed* component rejected; these are unchanged."""
 
@@ -99,13 +95,13 @@ class _ReloadAttempt:
         found = diff_configurations(before, requested)
         self._accepted = [change.key for change in found if change.reloadable]
         self._refused = [change.key for change in found if not change.reloadable]
-        self.running = apply_changes(before, requested, self._accepted)
-        """The configuration in effect if no further component fails."""
+        self.running = apply_changes(before, requested, self._accepted)  # if nothing more fails
         self._reread: list[str] = []
         self._failed: set[str] = set()
         self._errors: dict[str, str] = {}
 
     def outcome(self) -> Outcome:
+        """Return which configuration keys the reload applied, refused or failed on."""
         applied = list(dict.fromkeys([*self._accepted, *self._reread]))
         return Outcome(applied, self._refused, sorted(self._failed), errors=self._errors)
 
@@ -130,6 +126,7 @@ class _ReloadAttempt:
                 )
 
     async def reread_files(self, component: ReloadableComponent) -> None:
+        """Have *component* reread the files that its configuration keys name."""
         for key in component.file_keys:
             if key in self._refused or key in self._errors:
                 continue  # Already reported as unchanged, and its old file may be gone.
@@ -146,7 +143,9 @@ class _ReloadAttempt:
     ) -> None:
         if not isinstance(error, NovaCronError):
             _log.error(
-                "a component failed to reload", extra={"component": component.name}, exc_info=error
+                "a component failed to reload its configuration",
+                extra={"component": component.name},
+                exc_info=error,
             )
         self._failed.add(component.name)
         self._errors = dict.fromkeys(keys, str(error) or type(error).__name__) | self._errors

@@ -52,6 +52,7 @@ class ReadyFile:
             raise self.write_error(exc.strerror or str(exc)) from exc
 
     def write_error(self, why: str) -> ReadyFileError:
+        """Return the error for a ready file that cannot be written."""
         return ReadyFileError(
             f"cannot write the ready file {self.path}",
             why=why,
