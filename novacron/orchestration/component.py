@@ -353,7 +353,6 @@ class Orchestration(Announcer, ObservableComponent):
         return await self.capacity()
 
     async def uncordon(self) -> JsonObject:
-        """Accept new VMs again."""
         assert self._parts is not None
         await self._parts.admission.uncordon()
         self.events.publish("node", "", "", cordoned=False, reason="")

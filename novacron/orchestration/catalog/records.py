@@ -22,7 +22,6 @@ class VmRecord(SharedRecord):
     """The id of its node."""
     node_name: str
     generation: int = 0
-    """See :meth:`novacron.vm.spec.Vm.current_generation`."""
     changed_at: float = 0.0
     """Seconds since the epoch, by the clock of its node."""
     spec: dict[str, Any]

@@ -108,7 +108,6 @@ class VmCatalog:
         return self._state is not None and not self._state.is_standalone
 
     async def wait_synchronized(self) -> None:
-        """Wait until the catalog has been synchronised once since the node started."""
         await self.connected.wait()
         assert self.collections is not None
         await self.collections.synchronized.wait()
@@ -174,6 +173,7 @@ class VmCatalog:
                 collections.unsubscribe(self._queue_all_record_updates)
 
     async def _outdate_on_vm_events(self) -> None:
+        """Queue a catalog update for each VM with a new event; for all if events were lost."""
         position = 0
         while True:
             if self._events.lost(position):
@@ -190,6 +190,7 @@ class VmCatalog:
             self._queue_record_update(id)
 
     def _outdate_if_own_vm(self, id: str) -> None:
+        """Queue a catalog update for a VM that is local, or that the catalog lists here."""
         record = self.view().get(id)
         if id in self._inventory.vms or (record is not None and record.node == self._own.id):
             self._queue_record_update(id)
@@ -229,6 +230,7 @@ class VmCatalog:
             self.collections.publish(VMS, id, change)
 
     def _choose_record_to_publish(self, id: str, old: VmRecord | None) -> VmRecord | None:
+        """Return the local VM's latest catalog record, unless the published *old* wins."""
         latest = self._latest.get(id)
         if latest is None or id not in self._inventory.vms:
             return old
@@ -368,6 +370,7 @@ class VmCatalog:
             successor = record.model_copy(update={"missing": True}).for_shared_state()
 
         def replace_departed_vm_record(old: VmRecord | None) -> VmRecord | None:
+            """Return what replaces this node's catalog record of a VM that has left it."""
             if old is None or old.node != self._own.id or id in self._inventory.vms:
                 return old
             if old.generation > record.generation:

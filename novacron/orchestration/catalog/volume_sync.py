@@ -59,6 +59,7 @@ async def sync_with_volumes(pools: Pools, vm: Vm) -> tuple[Vm, list[str]]:
 
 
 def _top_overlays(tree: Tree) -> list[str]:
+    """Return the volumes in *tree* that are no other volume's backing file."""
     return sorted(tree.keys() - set(tree.values()))
 
 

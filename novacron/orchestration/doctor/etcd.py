@@ -25,10 +25,7 @@ _STATUS: Final = "novacron cluster status"
 
 
 async def installed_version() -> str | None:
-    """Run etcd as the node would and return its version, or None if it is not installed.
-
-    Raises OSError, with etcd's output, if it cannot be executed.
-    """
+    """Run etcd as the node would; return its version, or None if absent. Raises OSError."""
     program = shutil.which("etcd")
     if program is None:
         return None
