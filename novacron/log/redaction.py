@@ -47,6 +47,7 @@ def _sort_secrets_longest_first() -> None:
 
 
 def _encodings_of_secret(secret: str | bytes) -> set[str]:
+    """Return the forms in which a secret may appear in a log: escaped, base64 and hex."""
     raw = secret.encode("utf-8", "surrogateescape") if isinstance(secret, str) else bytes(secret)
     texts: set[str] = set()
     try:

@@ -95,6 +95,7 @@ class MlEngine:
         return found
 
     async def _force_lifetime_evaluation(self) -> None:
+        """Make the next placement re-evaluate the VM lifetime model for drift."""
         self._evaluated_at = -inf
 
     async def train(

@@ -120,6 +120,7 @@ class ModelRegistry:
 
     @contextlib.contextmanager
     def _writing_model_files(self) -> Iterator[None]:
+        """Prepare the model's directory for writing; convert OSError to ModelUnavailableError."""
         try:
             make_directory(self._directory.parent)
             make_directory(self._directory)

@@ -84,6 +84,7 @@ class ServedModel:
 
     @property
     def drift_or_corruption(self) -> str:
+        """Why the ML model is disabled for drift or has a corrupt version; empty if neither."""
         return self._drift or self._damage
 
     async def open(self) -> None:
@@ -162,6 +163,7 @@ class ServedModel:
         log.warning("%s", exc)
 
     async def _resolve_version(self, typed: str | None) -> str:
+        """Return the model version that the user typed, or the newest. Raises ModelNotFoundError."""
         versions = await trio.to_thread.run_sync(self._registry.versions)
         version = typed.lower().removeprefix("v") if typed else versions[-1]
         if version not in versions:

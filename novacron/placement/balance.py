@@ -20,8 +20,7 @@ class Placed(Record):
     """A running VM and its host."""
 
     need: Need
-    host: int
-    """Index in :attr:`Fleet.hosts`."""
+    host: int  # index in Fleet.hosts
 
 
 class Step(Record):
@@ -29,8 +28,7 @@ class Step(Record):
     to: int
     gain: float
     """Drop in the fuller host's utilisation, plus any :data:`ANTI_AFFINITY_GAIN`."""
-    before: tuple[float, float]
-    """Utilisation of the source and the destination."""
+    before: tuple[float, float]  # utilisation of the source and the destination
     after: tuple[float, float]
 
 
@@ -51,6 +49,7 @@ def best_step(
 
 
 def _migration_sort_key(step: Step) -> tuple[float, float]:
+    """Rank a rebalancing migration: the highest gain first, then the smallest VM."""
     return round(step.gain, 3), -sum(step.placed.need.amounts.values())
 
 

@@ -18,15 +18,12 @@ from novacron.placement.lifetimes import HostEmptyForecast
 from novacron.placement.rules import find_shortage, why_unfit
 from novacron.record import Record
 
-Column = NDArray[Any]
-"""One value per host."""
+Column = NDArray[Any]  # one value per host
 Term = Callable[["Fleet", Need], Column | None]
 """Returns each host's non-negative cost for a VM, or None if the term does not apply."""
 
-ORDER = "order"
-"""The reason given when all terms are equal."""
-ONLY = "room"
-"""The reason given when no other host fits."""
+ORDER = "order"  # the reason given when all terms are equal
+ONLY = "room"  # the reason given when no other host fits
 FULLNESS_GROUPS = 5
 """Hosts are grouped by utilisation, and the first fit in the fullest group wins. That needs fewer
 hosts than first-fit or best-fit alone; see ``python -m bench place``."""
@@ -42,8 +39,7 @@ class Candidate(Record):
     """A host that can run the VM."""
 
     host: Host
-    costs: dict[str, float]
-    """Cost by term; lower is better."""
+    costs: dict[str, float]  # by term; lower is better
     share: float
     """Utilisation with the VM; see :meth:`Fleet.share`."""
 
@@ -51,10 +47,8 @@ class Candidate(Record):
 class PlacementDecision(Record):
     """The ranked hosts for a VM, and why the others are excluded."""
 
-    candidates: Sequence[Candidate]
-    """Best first; empty if no host fits."""
-    excluded: dict[str, str]
-    """The reason for each excluded host, by id."""
+    candidates: Sequence[Candidate]  # best first; empty if no host fits
+    excluded: dict[str, str]  # the reason for each excluded host, by id
 
     @property
     def best_host(self) -> Host | None:
@@ -112,6 +106,7 @@ class Fleet:
                 self._record_affinity_rules(name, away, index)
 
     def _per_host_array(self, values: Iterable[float]) -> Column:
+        """Build a numpy array with one value per host."""
         return numpy.fromiter(values, float, len(self.hosts))
 
     def choose(self, need: Need) -> int | None:
@@ -132,6 +127,7 @@ class Fleet:
         return self._cheapest_host(need, left, self._terms.values())
 
     def _cheapest_host(self, need: Need, left: Column, terms: Iterable[Term]) -> int:
+        """Return the index of the host among *left* with the lowest placement costs."""
         for term in terms:
             costs = term(self, need)
             if costs is not None:
@@ -180,6 +176,7 @@ class Fleet:
         return fitting
 
     def _exclusion_reason(self, index: int, need: Need) -> str:
+        """Return why the host with this index cannot run the VM."""
         return (
             why_unfit(self.hosts[index], need.demands)
             or self._anti_affinity_conflicts(need).get(index)
@@ -199,8 +196,6 @@ class Fleet:
         for index, name in self._avoided_by.get(need.name, ()):
             found[index] = f"{name} on this node has an anti-affinity rule against {need.name}"
         return found
-
-    # --- Terms ---------------------------------------------------------------------------------------
 
     def distance(self, need: Need) -> Column | None:
         """Return each host's network delay, in seconds, to the VMs that this one should be near."""
@@ -259,6 +254,7 @@ class Fleet:
         )
 
     def host_index(self, id: str) -> int:
+        """Return the position of the host *id* in :attr:`hosts`."""
         return next(index for index, host in enumerate(self.hosts) if host.id == id)
 
     def share(self, index: int) -> float:

@@ -30,28 +30,22 @@ class Host(Record):
     used_cpus: float = 0.0
     """Committed, or actually busy if that is more."""
     used_memory: float = 0.0
-    barred: str = ""
-    """Why the host accepts no VMs; empty if it does."""
-    features: Set[str] = frozenset()
-    """CPU features."""
+    barred: str = ""  # why the host accepts no VMs; empty if it does
+    features: Set[str] = frozenset()  # of the CPU
     labels: Mapping[str, str] = {}
     data: Set[str] = frozenset()
     """Keys of the data available there; see :attr:`Need.data`."""
     vms: Mapping[str, Set[str]] = {}
     """The anti-affinity names of each VM on the host, by VM name."""
-    links: Mapping[str, float] = {}
-    """Round-trip seconds to other hosts, by id."""
-    link_bps: float = inf
-    """Link speed in bits per second."""
-    spec_version: int = 1
-    """The newest VM spec version that the node supports."""
+    links: Mapping[str, float] = {}  # round-trip seconds to other hosts, by id
+    link_bps: float = inf  # bits per second
+    spec_version: int = 1  # the newest VM spec version that the node supports
 
 
 class Demands(Record):
     """Constraints on a host that do not depend on its load. Equal ones are evaluated once."""
 
-    on: str = ""
-    """Id or name of the only eligible host."""
+    on: str = ""  # id or name of the only eligible host
     features: frozenset[str] = frozenset()
     labels: frozenset[tuple[str, str]] = frozenset()
     spec_version: int = 1
@@ -71,8 +65,7 @@ class Need(Record):
     """Affinity: names of the VMs that it communicates with."""
     away: Set[str] = frozenset()
     """Anti-affinity: names of the VMs that must not share its host."""
-    apart: bool = True
-    """Whether to enforce anti-affinity."""
+    apart: bool = True  # whether to enforce anti-affinity
     data: Mapping[str, int] = {}
     """Bytes to fetch for each required image and disk that a host lacks, by key."""
     life: tuple[int, float] | None = None

@@ -25,10 +25,8 @@ SIZE_CLASSES = 5
 RANKS = (1, 2, 4, 16, 64)
 """Lower bounds of the rank classes after the first."""
 KIND_COUNT = SIZE_CLASSES * SIZE_CLASSES * (len(RANKS) + 1)
-PRIOR_VMS = 20.0
-"""Weight of the pooled curve in each kind's curve."""
-PRIOR_HAZARD = 0.1
-"""Hazard of an age interval that no VM has reached."""
+PRIOR_VMS = 20.0  # weight of the pooled curve in each kind's curve
+PRIOR_HAZARD = 0.1  # of an age interval that no VM has reached
 
 
 def kind_of(cpus: float, memory_bytes: float, rank: int) -> int:
@@ -45,8 +43,7 @@ class VmLifetimes(Record):
 
     kinds: Array
     seconds: Array
-    ended: Array
-    """False if the VM still exists."""
+    ended: Array  # False if the VM still exists
 
     @classmethod
     def from_rows(cls, rows: Sequence[Sequence[float]]) -> VmLifetimes:
@@ -63,6 +60,7 @@ class SurvivalCurves:
 
     @classmethod
     def fit(cls, lives: VmLifetimes) -> SurvivalCurves:
+        """Estimate the survival curves from observed VM lifetimes."""
         interval, part = _locate_ages(lives.seconds)
         ends, last, exposure = numpy.zeros((3, KIND_COUNT, len(WIDTHS_SECONDS)))
         for table, amounts in ((ends, lives.ended * 1.0), (last, 1.0), (exposure, part)):
@@ -92,7 +90,7 @@ class SurvivalCurves:
         """Validate the curves with a test prediction. Raises ValueError."""
         chances = self.survival(numpy.arange(KIND_COUNT), numpy.zeros(KIND_COUNT), AGES_SECONDS)
         if not ((self._hazards > 0).all() and numpy.isfinite(chances).all()):
-            raise ValueError("the test prediction is not a decreasing curve")
+            raise ValueError("the VM lifetime model's test prediction is not a decreasing curve")
 
     def survival(self, kinds: Array, ages: Array, ahead: Array) -> Array:
         """Return each VM's probability of still existing so many seconds *ahead*."""
@@ -155,9 +153,11 @@ class HostEmptyForecast:
         return found
 
     def add_vm(self, kind: int, age: float, place: int) -> None:
+        """Update the forecast for a VM added to the host with index *place*."""
         self._empty[:, place] *= 1 - self._survival_at_horizons(kind, age)
 
     def _survival_at_horizons(self, kind: int, age: float) -> Array:
+        """Return the probability that a VM still exists at each forecast time."""
         found: Array = (
             self._curves.survival(numpy.array([kind]), numpy.array([age]), HORIZONS_SECONDS)[0]
             if age

@@ -64,4 +64,5 @@ def _common_cpu_features(hosts: Iterable[Set[str]]) -> set[str]:
 
 
 def _cpu_model_with_mitigations(level: Iterable[str], everywhere: Set[str]) -> str:
+    """Return QEMU's CPU model with *level*'s flags and the common Spectre mitigations."""
     return ",+".join((BASE, *level, *(flag for flag in MITIGATIONS if flag in everywhere)))
