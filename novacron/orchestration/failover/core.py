@@ -22,7 +22,6 @@ class VmView(Record):
     owner: str | None
     """Id of the owner node; empty if any node may take the VM over; None if it is unclaimed."""
     here: bool
-    """Whether the VM is registered on this node."""
     busy: bool = False
     """Whether a local task is changing the VM's spec."""
     protected: bool = False
@@ -32,10 +31,7 @@ class VmView(Record):
 
 
 def next_step(own: str, seen: VmView, lost: Collection[str]) -> Step:
-    """Return the next fail-over step for a VM on the node *own*, whose lease is confirmed.
-
-    *lost* holds the ids of the nodes that have been fenced.
-    """
+    """Return a VM's next fail-over step on *own* (lease confirmed); *lost* has fenced node ids."""
     if seen.busy:
         return "none"
     if seen.owner is None:

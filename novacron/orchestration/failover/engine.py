@@ -46,6 +46,7 @@ LEAVE_TIMEOUT_SECONDS: Final = 4.0
 
 
 async def _vm_never_leaves(id: str) -> bool:
+    """Return False: the default check of whether a VM has moved to another node."""
     return False
 
 
@@ -147,10 +148,7 @@ class Failover:
             await self._settled.wait()
 
     async def wait_published(self, id: str, name: str) -> None:
-        """Wait until the VM's current spec is in the cluster state.
-
-        Raises VmUnavailableError if no quorum confirms the write.
-        """
+        """Wait until a quorum has stored the VM's current spec, or raise VmUnavailableError."""
 
         def is_spec_unpublished() -> bool:
             published = self._published.get(id, b"")
@@ -225,6 +223,7 @@ class Failover:
         self._owners_read_at = self._now()
 
     def _report_if_freeze_changed(self, *, frozen: bool) -> None:
+        """Report that fencing has frozen or resumed the local VMs, if that has changed."""
         if frozen != self._frozen:
             self._frozen = frozen
             self._hosted.report_frozen(frozen=frozen)
@@ -498,8 +497,7 @@ class Failover:
     async def _adopt_and_start_vm(self, id: str, described: bytes, lost: str) -> None:
         assert self._nursery is not None
         if lost == UNOWNED:
-            # The VM came via another node, but the lost node's process may still hold its disk
-            # locks.
+            # The VM came via another node, but the lost node may still hold its disk locks.
             taken = [
                 one
                 for one in (await self._store.list(TAKEN_PREFIX)).entries

@@ -29,6 +29,7 @@ class _Mark(Stored):
 
 
 def failover_mark_record(id: str) -> Put:
+    """Return the database change that marks a VM as open to takeover by other nodes."""
     return Put(MARK_KIND, id, None, _Mark(id=id).model_dump_json())
 
 
@@ -87,6 +88,7 @@ class ClusterFence:
         return None
 
     async def confirm_owner(self, id: str, *, starting: bool = False) -> None:
+        """Confirm that this node still owns the VM; raise VmError if another node does."""
         if self.ownership is not None:
             await self.ownership.confirm(id, starting=starting)
 
