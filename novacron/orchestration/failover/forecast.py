@@ -72,10 +72,7 @@ class FailoverOutcome(Record):
 
 
 class FailoverForecast:
-    """Simulates node losses to predict which VMs would fail over, and where to.
-
-    *refusals* returns why this node has failed to take VMs over, by VM id.
-    """
+    """Simulates node losses to predict fail-overs; *refusals* gives failed takeovers by VM id."""
 
     def __init__(
         self,

@@ -2,8 +2,7 @@
 
 That happens when a VM is recovered elsewhere or the data directory is restored from a backup. A
 newer record from another node blocks the VM at once, but the VM is dropped only on proof: a
-takeover record, or that node's confirmation. :mod:`novacron.orchestration.failover.engine` handles
-fail-over VMs.
+takeover record, or that node's confirmation. :mod:`.engine` handles fail-over VMs.
 """
 
 from __future__ import annotations
@@ -36,9 +35,8 @@ STATE_WAIT_SECONDS: Final = 20.0
 class VmOwnership:
     """Detects and drops local VMs that another node now owns.
 
-    Args:
-      marked: Returns the ids of the VMs that the fail-over engine manages.
-      drop: Kills and unregisters a VM without touching a shared pool.
+    *marked* returns the ids of the VMs that the fail-over engine manages. *drop* kills and
+    unregisters a VM without touching a shared pool.
     """
 
     def __init__(
@@ -148,6 +146,7 @@ class VmOwnership:
         return found if found and found.generation > vm.current_generation() else None
 
     def _record_if_superseding(self, vm: Vm, record: VmRecord | None) -> VmRecord | None:
+        """Return *record* if it supersedes the local *vm*; always None for a fail-over VM."""
         if record is None or vm.id in self._marked():
             return None
         return record if self._record_supersedes(record, vm) else None
@@ -158,6 +157,7 @@ class VmOwnership:
         return record.generation > vm.current_generation()
 
     async def _find_newer_record(self, vm: Vm) -> VmRecord | None:
+        """Return another node's newer record of *vm*, from the catalog or its shared pool."""
         record = self._catalog.view().get(vm.id)
         if self._catalog.pool_records.is_pool_shared(vm.pool) and not self._record_if_superseding(
             vm, record
@@ -205,6 +205,7 @@ class VmOwnership:
             collections.unsubscribe(self._recheck_on_takeover_notice)
 
     def _recheck_if_superseded(self, id: str) -> None:
+        """Schedule an ownership check if another node has a newer record of this local VM."""
         if (vm := self._inventory.vms.get(id)) and self.is_superseded(vm):
             self._schedule_owner_check(id)
 
@@ -255,6 +256,7 @@ class VmOwnership:
         return False
 
     def _acknowledge_takeover(self, id: str) -> None:
+        """Delete the notice that another node took a VM over, once it no longer applies here."""
         collections, key = self._catalog.collections, takeover_key(self._own, id)
         if collections is not None and (seen := collections.view(TAKEOVERS).get(key)):
             vm = self._inventory.vms.get(id)

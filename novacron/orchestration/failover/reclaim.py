@@ -1,8 +1,7 @@
 """Decides which node runs a fail-over VM after the cluster state was lost.
 
-After a fail-over, two nodes have a record of the VM until the lost one returns. A new cluster state
-names no owner, so both would claim it. A node recognises a new state by the absence of its own
-heartbeat.
+After a fail-over, two nodes record the VM until the lost one returns. A new cluster state names no
+owner, so both would claim it. A node recognises a new state by its own missing heartbeat.
 """
 
 from __future__ import annotations
@@ -33,10 +32,7 @@ HEAD_START_SECONDS: Final = 10.0
 
 
 class VmReclaimer:
-    """Reclaims this node's fail-over VMs in a new cluster state.
-
-    *vm_has_left* returns whether another node has a newer record of the VM with that id.
-    """
+    """Reclaims this node's fail-over VMs in a new cluster state, unless ``vm_has_left(id)``."""
 
     def __init__(
         self,
@@ -83,6 +79,7 @@ class VmReclaimer:
         self._waiting_since = None
 
     async def _require_operator_start_over(self) -> None:
+        """Refuse to run fail-over VMs until an operator runs ``cluster recover --start-over``."""
         key = AWAITS_START_OVER_PREFIX + self._node
         if await self._store.get(key) is None:
             await self._store.put(key, b"")
@@ -94,6 +91,7 @@ class VmReclaimer:
         )
 
     def _defer_to_nodes_with_running_vms(self) -> None:
+        """Raise StateUnavailableError while nodes with running VMs get to reclaim theirs first."""
         if self._waiting_since is None:
             self._waiting_since = self._now()
         if self._now() - self._waiting_since < HEAD_START_SECONDS:

@@ -1,8 +1,7 @@
 """``vm recover``: runs a VM of a dead node on this one, from a shared pool or a replica.
 
-A VM without fail-over has no watchdog, so only an operator can confirm that its node is off. QEMU's
-image locks are the second guard, and :mod:`novacron.orchestration.failover.ownership` stops the
-returning node.
+Without fail-over a VM has no watchdog, so only an operator can confirm that its node is off. QEMU's
+image locks are the second guard, and :mod:`.ownership` stops the returning node.
 """
 
 from __future__ import annotations
@@ -386,10 +385,7 @@ class VmRecovery:
         )
 
     async def run(self) -> None:
-        """Recover the fail-over VMs of removed nodes that the fail-over engine skips.
-
-        These are VMs that were busy with a task, and stopped VMs with a replica.
-        """
+        """Recover removed nodes' VMs that fail-over skips: busy, or stopped with a replica."""
         await self._catalog.connected.wait()
         collections = await self._cluster_collections()
         collections.subscribe(VMS, self._wake_if_recovery_needed)
@@ -425,6 +421,7 @@ class VmRecovery:
             self._wakeup.set()
 
     async def _recover_vms_by_rank(self, ids: Sequence[str]) -> None:
+        """Recover removed nodes' VMs, each after a delay set by this node's placement rank."""
         ranks: dict[str, int | str] = {}
         described = {}
         for id in ids:
@@ -476,6 +473,7 @@ def _vm_fate_after_node_removal(id: str, record: VmRecord) -> JsonObject:
 
 
 def _peers_that_reach(node: str, up: Sequence[Neighbour]) -> str:
+    """Return the names of the peers that can still reach *node*, comma-separated."""
     return ", ".join(one.node.name for one in up if one.host is not None and node in one.host.sees)
 
 
