@@ -124,10 +124,7 @@ class FailoverService:
             await self._fence.engine.leave()
 
     async def before_task(self, task: Task) -> None:
-        """Pause a VM's replication and fail-over before a task changes the VM.
-
-        Another node would otherwise start the VM from a half-applied change.
-        """
+        """Pause a VM's replication and fail-over, so no node starts it half-changed by *task*."""
         for id in task.holds:
             if (vm := self._inventory.vms.get(id)) and task.kind != "vm.settle":
                 # If the task was queued behind a migration, the destination may own the VM now.
@@ -152,10 +149,7 @@ class FailoverService:
         return () if self._fence.engine is None else self._fence.engine.detector.unconfirmed_nodes()
 
     async def declare_lost(self, node: str) -> None:
-        """Fence a *node* that an operator declares permanently lost, so that its VMs fail over.
-
-        Raises StateError without a quorum.
-        """
+        """Fence a *node* declared lost so its VMs fail over; StateError without a quorum."""
         if self._fence.engine is not None and not self._fence.engine.why_unavailable():
             await self._fence.engine.detector.fence(node, confirmed=True)
 

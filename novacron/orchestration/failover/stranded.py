@@ -55,6 +55,7 @@ class StrandedVms:
     def _stranded_records(
         self, neighbours: Sequence[Neighbour], *, by_session: bool = False
     ) -> dict[str, VmRecord]:
+        """Return the catalog records of VMs whose node is unreachable or has lost them."""
         # A node that is merely slow still has a session.
         up = (
             {self._neighbours.own.id, *self._peers.round_trips()}

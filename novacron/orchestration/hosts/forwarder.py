@@ -104,8 +104,7 @@ class Forwarder:
     ) -> Node | None:
         """Return the node that should handle *request*, or None for this node (the default).
 
-        *node* is the caller's explicit choice. Raises VmError if it is unknown or the VM is
-        ambiguous.
+        *node* is the caller's choice. Raises VmError if it is unknown or the VM is ambiguous.
         """
         if node:
             found = self._neighbours.find(node)
@@ -141,9 +140,7 @@ class Forwarder:
     ) -> JsonObject:
         """Forward an API *operation* to *node*, adding *extra_seconds* to the timeout.
 
-        Raises:
-          PeerUnansweredError: No response; the operation may have been carried out.
-          NovaCronError: The operation's own error.
+        Raises the operation's error, or PeerUnansweredError (it may have been carried out).
         """
         limiter = self._limiters.setdefault(node.id, trio.CapacityLimiter(MAX_CALLS))
         if limiter.borrowed_tokens >= MAX_LONG_POLLS and (wait := getattr(request, "wait", 0)):

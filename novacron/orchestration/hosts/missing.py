@@ -31,6 +31,7 @@ class MissingNode(Record):
 
 
 def missing_from_timeout(node: Node, timeout_seconds: float) -> MissingNode:
+    """Describe a *node* as missing from a cluster-wide response because it timed out."""
     return MissingNode(node, "unreachable", f"no response within {timeout_seconds:g} s")
 
 

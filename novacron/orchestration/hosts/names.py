@@ -151,6 +151,7 @@ class VmNameRegistry:
             raise VmNotFoundError(f"cannot release the name {name}", why="no VM has this name")
 
         def without_unreachable_holders(old: VmName | None) -> VmName | None:
+            """Return a VM name's record without the claims of VMs on unreachable nodes."""
             holders = {} if old is None else old.vms
             return _name_record_with_holders(
                 old,
@@ -222,6 +223,7 @@ class VmNameRegistry:
         return {id for id in found if id not in self._inventory.vms}
 
     def _claims_of_recoverable_vms(self, name: str) -> dict[str, _Claim]:
+        """Return the claims to *name* by VMs that the catalog lists but their node has lost."""
         records = self._service.collections.view(VMS) if self._service else {}
         return {
             id: _Claim(id, Node(record.node, record.node_name), "missing")
@@ -312,6 +314,7 @@ class VmNameRegistry:
             self.reconcile(key)
 
     def _track_missing_vm(self, vm_id: str) -> None:
+        """Update the set of VMs that the catalog lists but their node has no record of."""
         assert self._service is not None
         record = self._service.collections.view(VMS).get(vm_id)
         if record is not None and record.missing:

@@ -58,7 +58,6 @@ class Neighbour(Record):
     """Time of the last response, in seconds since the epoch; None if none since startup."""
     host: HostStatus | None = None
     vms: VmList = VmList()
-    """VM summaries from the last report."""
     number: int = 0
     """Version of the VM list; increases with every change."""
 
@@ -102,7 +101,6 @@ class Neighbours:
         self._report = report
         self._known: dict[str, Neighbour] = {}
         self._reports: dict[str, _Report] = {}
-        """The last gossiped report of each node."""
         self._started_at = time.monotonic()
         HOST_READ.serve(peers, self._serve_host_query)
 
@@ -208,6 +206,7 @@ class Neighbours:
             await self._query_indirectly(unheard)
 
     def _state_from_response(self, node: Node, response: QueryResult, vms: VmList) -> Neighbour:
+        """Build a peer's state from its response to a host query, or from the query's error."""
         before = self._known.get(node.id, Neighbour(node, "silent"))
         if isinstance(response, NovaCronError):
             why = response.why if isinstance(response, UnknownRequestError) else str(response)
@@ -441,6 +440,7 @@ def _parse_report(report: HostReport, vms: VmList) -> _Report:
 
 
 def _neighbour_of_old_release(node: Node, room: Room) -> Neighbour:
+    """Build the state of a peer whose old release reports only its cordon and free memory."""
     host = HostStatus(
         node.id,
         node.name,
