@@ -46,11 +46,13 @@ _OUTCOME_HINTS = (
 
 
 def add_node_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options for the node's address and credentials, and ``--json``."""
     add_address_options(parser)
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
 
 
 def add_address_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options for the node's address and credentials."""
     group = parser.add_argument_group("connection")
     group.add_argument(
         "--context",
@@ -282,6 +284,7 @@ class _UploadInterruptedError(NodeUnreachableError):
 
 
 def _parse_json(body: bytes) -> Any:
+    """Parse *body* as JSON; return None if it is invalid."""
     try:
         return json.loads(body)
     except (ValueError, RecursionError):

@@ -56,8 +56,6 @@ class NodeRefusedError(ApiError, InvalidError):
 
 
 class ResourceMissingError(ApiError, NotFoundError):
-    """The requested resource does not exist on the node."""
-
     code = "cli.not_found"
 
 
