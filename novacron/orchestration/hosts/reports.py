@@ -151,10 +151,7 @@ def _without_volatile_fields(record: bytes) -> JsonObject:
 
 
 def _parse_records(records: Mapping[str, bytes | None], *, complete: bool) -> HostReport | None:
-    """Build a host report from gossip records, or return None if they are partial or invalid.
-
-    *complete* says whether they hold all of the node's VMs or only the changed ones.
-    """
+    """Build a host report from gossip (*complete*: of all VMs); None if partial or invalid."""
     try:
         of_vms = {key.removeprefix(VM): one for key, one in records.items() if key.startswith(VM)}
         vms = [json.loads(value) for value in of_vms.values() if value is not None]

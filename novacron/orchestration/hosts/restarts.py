@@ -17,10 +17,7 @@ RETRY_SECONDS: Final = 1.0
 
 
 async def read_with_retry(read: Callable[[], Awaitable[T]]) -> T:
-    """Retry a side-effect-free *read* while its node is unavailable or starting.
-
-    Raises PeerUnansweredError after :data:`RESTART_SECONDS`.
-    """
+    """Retry a pure *read* while its node restarts; PeerUnansweredError after RESTART_SECONDS."""
     deadline: float | None = None
     while True:
         try:

@@ -34,7 +34,6 @@ class HostStatus(Record):
     """The status of one host. Fields that another release omits take their defaults."""
 
     id: str
-    """The node's id."""
     name: str
     version: str
     cordoned: bool = False
@@ -59,7 +58,6 @@ class HostStatus(Record):
     """Bits per second of the fastest link; 0 if unknown, as on most virtual hosts."""
     labels: Mapping[str, str] = {}
     mode: str = ""
-    """The network mode of the node."""
     images: Sequence[HeldImage] = ()
     sees: Mapping[str, float | None] = {}
     """Round-trip seconds to each node with a session, by id; None if not measured."""
@@ -70,7 +68,6 @@ class HostStatus(Record):
     has_qemu: bool = True
     """If false, the host runs no VMs and does not constrain their hardware."""
     spec_version: int = FIRST_SPEC_VERSION
-    """The newest VM spec version that the node supports."""
     reserves_names: bool = False
     """Whether its VMs are in the collection ``vm-names``."""
 

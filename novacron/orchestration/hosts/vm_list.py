@@ -52,6 +52,7 @@ class VmList:
         return new
 
     def _lookup_in_index(self, field: str, value: str = "") -> list[JsonObject]:
+        """Return the VMs whose indexed *field* has *value*, sorted by id."""
         return [self._by_id[id] for id in sorted(self._index.get((field, value), ()))]
 
     def _apply_changes(self, changed: Iterable[JsonObject], removed: Iterable[str]) -> None:

@@ -73,6 +73,7 @@ class ImageCatalog:
         self._outdated_added = trio.Event()
 
     def set_neighbours(self, neighbours: Neighbours) -> None:
+        """Store the object that tracks the other nodes, and take this node's identity from it."""
         self._neighbours, self.own = neighbours, neighbours.own
 
     async def connect(self, state: StateComponent) -> Collections:
@@ -245,6 +246,7 @@ class ImageCatalog:
         return ImageFile(image=image, importer=self.own.name, nodes=nodes, pool_id=pool_id)
 
     def _require_collections(self) -> Collections:
+        """Return the cluster state's collections; raise while the node is still starting."""
         if self.collections is None:
             raise StateUnavailableError(
                 "cannot access the cluster's image catalog", why="the node is starting"

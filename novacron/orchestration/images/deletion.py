@@ -1,8 +1,7 @@
 """Deletes an image throughout the cluster, unless some node uses it.
 
-First every reachable node reports its uses and, if it has none, holds the image so that no VM is
-created from it. Then the files are marked in the cluster state, and the nodes release them
-(:mod:`.reconciler`).
+First every reachable node reports its uses or, with none, holds the image so that no VM is created
+from it. Then the files are marked in the cluster state, and :mod:`.reconciler` releases them.
 """
 
 from __future__ import annotations
@@ -167,6 +166,7 @@ class ImageDeletion:
         seen = self._peers.round_trips()
 
         async def call_node(node: Node) -> None:
+            """Ask one node to hold or release the images being deleted; store its response."""
             with contextlib.suppress(NovaCronError):
                 if node == self._catalog.own:
                     serve = (
@@ -230,6 +230,7 @@ class ImageDeletion:
         return UsersResponse(backing_users=tuple(backing))
 
     async def _release_hold_and_reconcile(self, node: str, request: ImagesRequest) -> UsersResponse:
+        """Apply the cluster's record of an image locally, then end its hold for deletion."""
         try:
             users = await self._reconciler.reconcile(request.images[0].sha256, fresh=True)
         finally:

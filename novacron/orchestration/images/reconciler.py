@@ -105,8 +105,7 @@ class ImageReconciler:
     async def reconcile(self, sha256: str, *, fresh: bool = False) -> list[str]:
         """Reconcile one image; return the users that made this node cancel its deletion.
 
-        *fresh* bypasses the local replica. Raises NovaCronError: no quorum, or a pool is
-        unavailable.
+        *fresh* bypasses the local replica. Raises NovaCronError without a quorum or a pool.
         """
         async with self._lock:
             content = self._catalog.view(IMAGES).get(sha256) or ImageContent()
@@ -171,6 +170,7 @@ class ImageReconciler:
             await self._adopt_shared_image(file)
 
     async def _adopt_shared_image(self, file: ImageFile) -> None:
+        """Register locally an image that another node stored in a shared pool mounted here."""
         id, arriving = file.image.id, self._catalog.arriving
         if not file.pool_id or id in self._inventory.images:
             return

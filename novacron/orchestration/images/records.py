@@ -21,8 +21,7 @@ class ImageFile(SharedRecord):
     importer: str
     """The name of the node that published it first."""
     nodes: dict[str, str]
-    """Names, by id, of the nodes that have it on record or, during deletion, have not released it.
-    """
+    """Names, by id, of the nodes that record it or, during deletion, have not released it."""
     pool_id: str = ""
     """The identity of its pool if that is shared."""
     state: Literal["importing", "ready", "deleting"] = "ready"
