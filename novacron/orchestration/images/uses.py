@@ -76,8 +76,7 @@ class ImageUses:
     def of_unreachable(self, nodes: set[str]) -> list[ImageUse]:
         """Return the image uses of the VMs on unreachable *nodes* that another node can take over.
 
-        Their use records may be missing: a migration's destination deletes its own if the source
-        dies.
+        Use records may be missing: a migration's destination deletes its own if the source dies.
         """
         return self._uses_from_vm_catalog(
             lambda record: record.node in nodes and not record.missing
@@ -151,6 +150,7 @@ class ImageUses:
             self._publish_use_record(key, self._build_use_record(key))
 
     def _republish_if_deleted(self, key: str) -> None:
+        """Publish this node's record of an image use again if another node deleted it."""
         # The other end of a migration or fail-over overwrote this node's record, then deleted it.
         if key in self._published and key not in self._catalog.view(IMAGE_USES):
             self._publish_use_record(key, self._published[key])
@@ -170,5 +170,6 @@ class ImageUses:
     def _choose_record_to_store(
         self, use: ImageUse | None, old: ImageUse | None
     ) -> ImageUse | None:
+        """Return the image use to publish; never delete a record that another node wrote."""
         foreign = old is not None and old.node != self._catalog.own.id
         return old if use is None and foreign else use

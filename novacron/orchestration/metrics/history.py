@@ -37,6 +37,7 @@ class _UsageSeries:
         self.means[-1] = before + (value - before) / self.samples
 
     def means_ending_at(self, step: int) -> array[float]:
+        """Return the series shifted to end at time step *step*, padded with gaps."""
         shift = min(abs(step - self.last_step), len(self.means))
         if step < self.last_step:  # The clock was set back.
             return _GAP * shift + self.means[:-shift]
@@ -107,11 +108,11 @@ class UsageSampleHistory:
             for subject, figure, span, packed, last, samples in msgpack.unpackb(dumped):
                 means = array("f", packed)
                 if len(means) != SPANS[span][1] or samples < 0 or any(map(math.isinf, means)):
-                    raise ValueError("a series is corrupt")
+                    raise ValueError("a series is corrupt in the usage history")
                 if only in (None, subject):
                     series = _UsageSeries(means, int(last), int(samples))
                     if known := self._series.get((subject, figure, span)):
                         series.fill_gaps(known)
                     self._series[subject, figure, span] = series
         except (TypeError, KeyError) as exc:
-            raise ValueError("unknown history format") from exc
+            raise ValueError("unknown history format for usage metrics") from exc

@@ -17,10 +17,7 @@ from novacron.vm.storage.transfer import SnapshotFile
 
 
 class StorageMapping:
-    """Maps the source's pools and images to their equivalents on this node.
-
-    :attr:`shared_pools` has the local name of each source pool that this node also mounts.
-    """
+    """Maps the source's pools and images to this node's; :attr:`shared_pools` has local names."""
 
     def __init__(self, offer: Offer, images: Iterable[Image], pools: Sequence[Pool]) -> None:
         self._offer = offer
@@ -125,6 +122,7 @@ class StorageMapping:
         return changes
 
     def _map_disk_to_local(self, disk: Disk) -> Disk:
+        """Return a migrating VM's *disk* with this node's pool, file name and image."""
         if disk.pool in self.shared_pools and disk.kind != "cdrom":
             return disk.model_copy(update={"pool": self.pool(disk.pool)})
         image = self.image(disk.image)

@@ -85,12 +85,10 @@ class _IncomingMigration:
         """Whether the guest ran when it was handed over, rather than being paused or stopped."""
         self.task = ""
         self.memory_stream: guest_memory.MemoryTransfer | None = None
-        """The stream of the guest's memory, once it has begun."""
         self.images: list[str] = []
         """Source ids of the images that the source has indexed; later, those readable here."""
 
     def pages_from_images(self) -> int:
-        """Return how many guest memory pages were read from local images."""
         return self.memory_stream.page_counts().found_pages if self.memory_stream is not None else 0
 
 
@@ -172,10 +170,7 @@ class MigrationDestination:
         return response
 
     async def _abort_stale_attempts(self, node: str, offer: Offer) -> None:
-        """Abort earlier migrations of this VM that the source abandoned without notice.
-
-        The source is asked first, because a dry run may arrive during a live attempt.
-        """
+        """Abort the VM's abandoned migrations; ask the source, as a dry run may overlap one."""
         for arrival in list(self._arrivals.values()):
             if (arrival.node, arrival.offer.machine.id) == (node, offer.machine.id):
                 request = LeavingRequest(move=arrival.offer.move)
@@ -251,6 +246,7 @@ class MigrationDestination:
         )
 
     def _is_recorded_as_arrived(self, request: MigrationRef) -> bool:
+        """Return whether the local VM's record shows that this migration has arrived."""
         vm = self._inventory.vms.get(request.id)
         move = vm.move if vm is not None else None
         return move is not None and (move.id, move.state) == (request.move, "arrived")
@@ -416,6 +412,7 @@ class MigrationDestination:
         waited = trio.Event()
 
         async def wait_and_set_event() -> None:
+            """Await the migration step, and record that it has finished."""
             await wait()
             waited.set()
 
@@ -427,8 +424,7 @@ class MigrationDestination:
         """Take over the migrated VM and resume it. Saving its record is the commit point."""
         move = vm.move
         assert move is not None
-        # The source deletes its copy once this node confirms, and its QEMU ignores a failed final
-        # flush.
+        # Once this node confirms, the source deletes its copy; its QEMU ignores a failed flush.
         await mirroring.flush_exports(guest, exports_of(vm, move.shared))
         await mirroring.close_exports(guest)
         if arrival.offer.running:
@@ -492,6 +488,7 @@ async def _race(*waits: Callable[[], Awaitable[object]]) -> object:
     async with trio.open_nursery() as nursery:
 
         async def run_and_cancel_others(wait: Callable[[], Awaitable[object]]) -> None:
+            """Await one of the racing functions, keep its result, and cancel the rest."""
             found.append(await wait())
             nursery.cancel_scope.cancel()
 

@@ -110,6 +110,7 @@ async def dry_run(
 
 
 def _check_to_json(check: CheckResult) -> JsonObject:
+    """Return the result of one migration preflight check as JSON."""
     refusal = (check.error or Refusal()).model_dump(exclude={"code"})
     return {"part": check.part, "text": check.text, "fits": check.error is None, **refusal}
 
