@@ -15,6 +15,7 @@ TIMEOUT_SECONDS = 20.0  # Covers a long poll on the node plus its wait for the o
 
 
 def add_all_nodes_option(parser: argparse._ActionsContainer, rows: str) -> None:
+    """Add ``--cluster``, which makes a command list its *rows* (e.g. "events") from all nodes."""
     # Not `cluster`: a command with that set to false runs with the rights of the node's user.
     parser.add_argument(
         "--cluster",
@@ -59,9 +60,6 @@ def missing_notes(response: Mapping[str, Any], rows: str) -> list[str]:
 
 
 def warn_missing_nodes(response: Mapping[str, Any], rows: str) -> None:
-    """Warn on standard error about the nodes that are missing from a response.
-
-    Not for commands that ``--watch`` redraws: those print the notes below their table.
-    """
+    """Warn on stderr of nodes missing from a response. Under ``--watch``, print notes instead."""
     for note in missing_notes(response, rows):
         warn(note)

@@ -1,7 +1,4 @@
-"""``novacron completion`` and the shell's tab completion handler.
-
-argcomplete derives candidates from the parsers; names of VMs, images and so on come from the node.
-"""
+"""``novacron completion`` and tab completion: candidates come from the parsers and from the node."""
 
 from __future__ import annotations
 

@@ -56,7 +56,9 @@ def register(subparsers: Subparsers) -> None:
             ),
         ],
     )
-    adding.add_argument("name", type=_parse_context_name, metavar="NAME", help="context name")
+    adding.add_argument(
+        "name", type=_parse_context_name, metavar="NAME", help="name of the new cluster connection"
+    )
     adding.add_argument(
         "address",
         metavar="HOST:PORT",
@@ -81,7 +83,9 @@ def register(subparsers: Subparsers) -> None:
         metavar="URL|env",
         help="HTTP proxy to tunnel through, or env to use https_proxy, http_proxy or all_proxy as curl does; no_proxy applies to both (default: none)",
     )
-    adding.add_argument("--replace", action="store_true", help="replace an existing context")
+    adding.add_argument(
+        "--replace", action="store_true", help="replace an existing context of this name"
+    )
     adding.add_argument("--no-check", action="store_true", help="do not test the connection")
     using = add_node_action(
         actions,
@@ -100,7 +104,7 @@ def register(subparsers: Subparsers) -> None:
         [("novacron context delete prod", "switches to local if prod was current")],
     )
     for parser in (using, deleting):
-        parser.add_argument("name", metavar="CONTEXT", help="context name")
+        parser.add_argument("name", metavar="CONTEXT", help="name of a saved cluster connection")
 
 
 def _parse_context_name(text: str) -> str:

@@ -24,8 +24,6 @@ _LOCAL_VARIABLES = (FILE_VARIABLE, "NOVACRON_DATA_DIR", "NOVACRON_SYSTEM__DATA_D
 
 
 class ContextError(ApiError, InvalidError):
-    """A context cannot be read, used or saved."""
-
     code = "cli.context"
 
 
@@ -35,8 +33,7 @@ class Context(Record):
     address: str
     token_file: str
     ca_file: str = ""  # Empty: the system's CAs.
-    proxy: str = ""
-    """A proxy URL, which may contain a password; ``env`` to use the environment; or empty."""
+    proxy: str = ""  # A URL, which may contain a password; `env` to use the environment; or empty.
 
 
 class Contexts:
@@ -132,10 +129,7 @@ def check_local(args: argparse.Namespace) -> None:
 
 
 def read_token(path: Path, *, required: bool) -> str | None:
-    """Read the API token from *path*; return None if there is none and it is not *required*.
-
-    Raises NodeDeniedError if the file cannot be read.
-    """
+    """Read the API token from *path*, or raise NodeDeniedError; None if absent and not *required*."""
     try:
         with rights.as_reader(path):
             token = decode(path.read_bytes()).strip()

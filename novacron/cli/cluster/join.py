@@ -81,6 +81,7 @@ def register(subparsers: Subparsers) -> None:
 
 
 def join_cluster_ca(args: argparse.Namespace) -> int:
+    """Get this node a certificate from another node's CA with a join token (``novacron join``)."""
     from novacron import documents
     from novacron.cluster.trust.addressed_token import parse_join_token as parse
     from novacron.cluster.trust.join import join_any

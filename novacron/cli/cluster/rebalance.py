@@ -71,6 +71,7 @@ def _format_rebalance_plan(plan: Mapping[str, Any], even: bool) -> str:
 
 
 def _format_node_load_change(migration: Mapping[str, Any], node: int) -> str:
+    """Format the load of a migration's source (*node* 0) or destination (1), before and after."""
     return f"({migration['before'][node]:.0%} to {migration['after'][node]:.0%} full)"
 
 

@@ -60,7 +60,7 @@ def add_cluster_setup_commands(actions: Subparsers) -> None:
     )
     parser.add_argument("name", metavar="NAME", help="name of the new node")
     parser.add_argument(
-        "--ttl", type=parse_duration, metavar="TIME", help="token lifetime (default: 10m)"
+        "--ttl", type=parse_duration, metavar="TIME", help="join token lifetime (default: 10m)"
     )
     add_client_options(parser, forwardable=False)
 

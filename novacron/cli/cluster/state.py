@@ -139,6 +139,7 @@ def _format_cluster_status(response: Mapping[str, Any]) -> str:
 
 
 def _format_node_failure_forecast(node: Mapping[str, Any]) -> str:
+    """Summarize how many of *node*'s fail-over VMs would restart elsewhere if it failed."""
     waiting = [cell(vm["name"]) for vm in node["vms"] if not vm["restarts_on"]]
     count = len(node["vms"])
     text = f"If {cell(node['name'])} fails: {count - len(waiting)} of {count} fail-over VMs restart"
