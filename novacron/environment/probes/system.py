@@ -17,8 +17,7 @@ DMI_FILES = ("product_name", "sys_vendor", "board_vendor", "bios_vendor", "produ
 
 DEVICE_TREE = "/proc/device-tree/hypervisor/compatible"
 """NUL-terminated names, most specific first: ``linux,kvm``, ``xen,xen-4.17``, ``xen,xen``."""
-X86_FLAGS = re.compile(r"^flags\s*:", re.MULTILINE)
-"""ARM has "features" instead, none of which indicates a hypervisor."""
+X86_FLAGS = re.compile(r"^flags\s*:", re.MULTILINE)  # ARM's "features" show no hypervisor
 
 VENDORS = (  # prefixes of DMI fields, and the hypervisor that each indicates
     ("KVM", "kvm"),
@@ -80,10 +79,7 @@ def identify_hypervisor(
 
 
 def probe_virtualisation(host: HostFiles) -> Value:
-    """Return this host's hypervisor, and whether the host can run VMs itself.
-
-    Firmware names come first: a nested or enlightened guest shows another hypervisor's CPUID.
-    """
+    """Return the hypervisor, by firmware first (CPUID misleads if nested), and KVM support."""
     cpuinfo = host.read("/proc/cpuinfo")
     flags = parse_cpuinfo(cpuinfo)["flags"]
     fields = [host.read_optional(f"{DMI_DIR}/{name}") for name in DMI_FILES]

@@ -30,8 +30,7 @@ _seconds = observe.Histogram(
 
 class Job(Record):
     name: str
-    interval_seconds: float
-    """From the end of one run to the start of the next; also the timeout of a run."""
+    interval_seconds: float  # between the end of a run and the next; also a run's timeout
     run: Callable[[], Awaitable[object]]
 
 
