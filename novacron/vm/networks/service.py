@@ -44,7 +44,7 @@ def respond(request: Request, node_arguments: Sequence[str]) -> tuple[dict[str, 
             if bridge not in allowed:
                 raise _bridge_not_allowed_error(bridge[:64], allowed)
             descriptor = tap.open_tap(bridge)
-            log.info("created a tap on %s (bridge)", bridge)
+            log.info("created a tap on %s", bridge)
             return {}, [descriptor]
 
 
