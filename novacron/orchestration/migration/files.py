@@ -113,8 +113,7 @@ async def _open_upload(peers: Peers, node: str, service: str, head: str) -> Asyn
 class FileReceiver:
     """Receives the image and snapshot files of one migration.
 
-    :meth:`close` discards what :meth:`publish` has not published. *fit* maps the source's pools and
-    images to this node's current ones.
+    :meth:`close` discards unpublished files. *fit* maps the source's pools and images to local.
     """
 
     def __init__(

@@ -120,8 +120,7 @@ def estimate_duration(
 async def link_band(peers: Peers, node: str, size: int, *, patient: bool) -> tuple[Band, bool]:
     """Return a link's bytes per second for a transfer of *size*, and whether that is predicted.
 
-    A link without samples is probed; with *patient*, for long enough to collect samples, unless the
-    migration would finish sooner.
+    An unsampled link is probed; with *patient*, until sampled, unless migrating is quicker.
     """
     pba = peers.pba
     if pba is not None and (band := await pba.predict_rate(node, size)):
@@ -135,6 +134,7 @@ async def link_band(peers: Peers, node: str, size: int, *, patient: bool) -> tup
 
 
 async def _saturate_link(peers: Peers, node: str) -> None:
+    """Send random data to *node* at full speed for a while, to warm up the link."""
     data = os.urandom(MIB)
     async with await peers.open_stream(node, SERVICE) as stream:
         with trio.move_on_after(WARM_UP_SECONDS), contextlib.suppress(trio.BrokenResourceError):

@@ -131,10 +131,7 @@ class VmHistoryTransfer:
         await _send_with_retries("history", vm, move, self._send_history, HISTORY_SECONDS)
 
     async def send_rest(self, vm: Vm, move: Move) -> None:
-        """Send the final history and console log after the handover. Never raises.
-
-        Call before the source's QEMU and files are removed.
-        """
+        """Send the last history and console log between handover and clean-up. Never raises."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(
                 _send_with_retries, "history", vm, move, self._send_history, HISTORY_SECONDS
@@ -166,6 +163,7 @@ class VmHistoryTransfer:
         await CONSOLE_LOG.call(self._peers, move.node, request)
 
     def _forget_departed_replica(self, before: Vm | None, after: Vm | None) -> None:
+        """Forget the inherited replication state of a VM that is no longer on this node."""
         if before is not None and after is None:
             self._replicas.inherit(before.id, None)
 
@@ -212,6 +210,7 @@ class VmHistoryTransfer:
         return Empty()
 
     def _apply_history(self, id: str, history: VmHistory, guest: Guest | None) -> None:
+        """Adopt a migrated VM's restart count, last exit, uptime, addresses and counters."""
         self._power.restarts[id] = history.restarts
         if history.last_exit is not None:
             self._power.last_exit[id] = history.last_exit
@@ -302,4 +301,6 @@ def _unpack(text: str) -> bytes:
     try:
         return zlib.decompressobj().decompress(base64.b64decode(text), console_log.RETAINED_BYTES)
     except (ValueError, zlib.error) as exc:
-        raise VmInvalidError("the source sent invalid data", why=str(exc)) from exc
+        raise VmInvalidError(
+            "the source sent invalid data for the VM's history", why=str(exc)
+        ) from exc

@@ -18,6 +18,7 @@ def _mirrored_disks(vm: Vm, shared: Collection[str]) -> list[Disk]:
 
 
 def _state_file_block_nodes(vm: Vm, shared: Collection[str]) -> list[str]:
+    """Return the QEMU block nodes of the VM's state files outside the *shared* pools."""
     return [file.node for file in state_files(vm) if file.pool not in shared]
 
 

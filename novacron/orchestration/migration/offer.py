@@ -37,7 +37,6 @@ class Offer(PeerMessage):
     memory_bytes: int = 0
     """The RAM size of its QEMU."""
     lacking: frozenset[Feature] = frozenset()
-    """See :attr:`GuestCpu.filtered`."""
     running: bool = False
     shared: tuple[str, ...] = ()
     """The source's ``vm.shared_pools``. Nodes without pool probes take these names on trust."""

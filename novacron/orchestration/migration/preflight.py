@@ -39,6 +39,7 @@ class Check(Record):
     error: NovaCronError | None
 
     def to_peer_message(self) -> CheckResult:
+        """Convert the result of a migration preflight check to the form sent to the source."""
         error = Refusal.model_validate(encode_error(self.error)) if self.error else None
         return CheckResult(part=self.part, text=self.text, error=error)
 

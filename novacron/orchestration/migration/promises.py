@@ -16,10 +16,7 @@ from novacron.vm.errors import VmConflictError
 
 
 def build_promise(request: MigrateVm, plan: JsonObject, requested_at: float) -> Promise:
-    """Return the deadline and rate promise to store with a migration task.
-
-    Raises VmConflictError if the deadline cannot be met even in the best case.
-    """
+    """Return a migration's deadline and rate promise; VmConflictError if it cannot be met."""
     deadline_seconds, low = request.deadline_seconds, plan["seconds_low"]
     if deadline_seconds is not None and low is not None and low > deadline_seconds:
         raise VmConflictError(

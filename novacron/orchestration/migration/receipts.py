@@ -15,7 +15,6 @@ from novacron.tasks.stored_records import load_records
 
 KIND: Final = "migration_receipt"
 MAX_RECEIPTS: Final = 2000
-"""The oldest are removed beyond this number."""
 
 
 class _Receipt(Stored):
