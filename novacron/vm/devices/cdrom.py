@@ -1,4 +1,4 @@
-"""An IDE CD-ROM drive. IDE cannot be unplugged: an ejected drive stays in the VM and its snapshots."""
+"""An IDE CD-ROM drive. IDE has no unplug: ejected, it stays in the running VM and saved memory."""
 
 from __future__ import annotations
 
