@@ -281,7 +281,6 @@ def _replace_database(
     source: BackupFile | SqliteSnapshot,
 ) -> int:
     """Verify *source*, ask for confirmation, and restore it over *target*."""
-
     check_revision(source)
     if not args.adopt:
         target.check_snapshot_owner(source)
@@ -310,6 +309,7 @@ def _replace_database(
 def _confirm_replacement(
     args: argparse.Namespace, target: DatabaseAdmin, existing: ExistingContent, *, yes: bool
 ) -> None:
+    """Ask before overwriting a non-empty database; raise DatabaseNotEmptyError if not confirmed."""
     words = _describe_existing_database(existing)
     if not args.json or not yes:
         print(f"{target.place} will be replaced: {words}.", file=sys.stderr)
@@ -379,7 +379,6 @@ def _print_restore_result(
 
 def _describe_file(source: DatabaseSnapshot) -> dict[str, Any]:
     """Return the JSON description of a verified backup."""
-
     document: dict[str, Any] = {"file": source.place}
     if isinstance(source, BackupFile):
         document |= {

@@ -76,7 +76,9 @@ def register(subparsers: Subparsers) -> None:
     verify.add_argument(
         "backup", metavar="BACKUP", nargs="?", help="backup file, or copy of a SQLite file"
     )
-    verify.add_argument("--quick", action="store_true", help="skip index contents")
+    verify.add_argument(
+        "--quick", action="store_true", help="do not verify the contents of the database's indexes"
+    )
 
     _add_backup_restore_copy_commands(actions)
 
@@ -135,7 +137,10 @@ def _add_backup_restore_copy_commands(actions: Subparsers) -> None:
         help="SQLite file to copy (default PATH: this node's)",
     )
     copy.add_argument(
-        "--to", choices=("postgresql",), required=True, help="the server in database.postgresql"
+        "--to",
+        choices=("postgresql",),
+        required=True,
+        help="destination: the server configured in database.postgresql",
     )
     copy.add_argument(
         "--force",

@@ -67,10 +67,15 @@ def register(subparsers: Subparsers) -> None:
     )
     source = train.add_mutually_exclusive_group(required=True)
     source.add_argument(
-        "--samples", metavar="DIR", type=Path, help="directory with one file per message"
+        "--samples",
+        metavar="DIR",
+        type=Path,
+        help="directory of sample messages to train on, one per file",
     )
     source.add_argument(
-        "--from-traffic", action="store_true", help="use the messages that the node recorded"
+        "--from-traffic",
+        action="store_true",
+        help="train on the transfer control messages that the node recorded",
     )
     train.add_argument(
         "--output", metavar="FILE", type=Path, required=True, help="dictionary file to write"
@@ -106,7 +111,7 @@ def show_codecs_and_dictionaries(args: argparse.Namespace) -> int:
         [one["id"], one["origin"], one["bytes"], one["sha256"][:16], one["file"]]
         for one in messages["dictionaries"]
     ]
-    print(f"messages: zstd {messages['library'] or 'missing'}")
+    print(f"compression of control messages: zstd {messages['library'] or 'missing'}")
     if dictionaries:
         print(table(columns, dictionaries, optional=("sha256",)))
     for fault in messages["faults"]:
@@ -162,6 +167,7 @@ def _recorded_messages_dir(args: argparse.Namespace) -> Path:
 
 
 def _format_dictionary_gain(trained: Trained, path: Path) -> str:
+    """Report how much a newly trained compression dictionary saves over the built-in one."""
     dictionary, gain = trained.dictionary, trained.gain
     saved = 1 - gain.trained / gain.shipped if gain.shipped else 0.0
     verdict = (

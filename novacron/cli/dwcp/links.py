@@ -71,6 +71,7 @@ def _link_table_row(link: Mapping[str, Any]) -> list[Any]:
 
 
 def _link_flow_table_row(link: Mapping[str, Any], flow: Mapping[str, Any]) -> list[Any]:
+    """Return the table row of one transfer or migration (*flow*) that is using a network link."""
     name = flow["name"]
     return [
         link["name"],

@@ -46,6 +46,7 @@ def _watch_key(response: Mapping[str, Any]) -> tuple[Any, ...]:
 
 
 def _format_network_mode(response: Mapping[str, Any]) -> str:
+    """Format the node's network mode (datacenter, internet, hybrid) and its path measurements."""
     how = "forced" if response.get("forced") else ""
     if not response.get("measured"):
         how = f"{how}, unmeasured" if how else "unmeasured"
@@ -100,4 +101,5 @@ def _format_percent(value: Any) -> str | None:
 
 
 def _format_mode_score(value: Any) -> str | None:
+    """Format how well a network path matches a network mode; None if it was not scored."""
     return f"{value:.2f}" if isinstance(value, int | float) else None

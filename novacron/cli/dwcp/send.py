@@ -56,20 +56,14 @@ _FILES = {
 
 
 class TransferFailedError(ApiError, UnavailableError):
-    """A transfer failed."""
-
     code = "cli.transfer_failed"
 
 
 class TransferIncompleteError(ApiError, UnavailableError):
-    """A transfer finished, but skipped some files."""
-
     code = "cli.transfer_incomplete"
 
 
 class TransferCancelledError(ApiError, ConflictError):
-    """A transfer was cancelled."""
-
     code = "cli.transfer_cancelled"
 
 
@@ -161,7 +155,7 @@ def _add_transfer_command(
         "--priority",
         choices=("urgent", "normal", "background"),
         default="normal",
-        help="share of the link, weighted 16:4:1 (default: %(default)s)",
+        help="the transfer's share of link bandwidth, weighted 16:4:1 (default: %(default)s)",
     )
     parser.add_argument(
         "--deadline",
@@ -219,6 +213,7 @@ def send_files(args: argparse.Namespace) -> int:
 
 
 def _resolve_path_to_send(staging: FileStaging, text: str, *, recursive: bool) -> str:
+    """Return the absolute path that the node should send: the local file's or its staged copy's."""
     with rights.as_reader(text):
         path = local_path(text)
     copy = staging.stage_source(text, recursive=recursive, is_utf8=locales.is_utf8(path))
@@ -243,9 +238,11 @@ def receive_files(args: argparse.Namespace) -> int:
         into = is_directory or len(paths) > 1 or paths[0].endswith("/.")
 
         def destination_path(name: str) -> Path:
+            """Return the local path at which the received file *name* is to be placed."""
             return Path(path, name) if into else Path(path)
 
         def copy_from_staging() -> None:
+            """Copy the received files from the temporary staging directory to their destination."""
             for received in sorted(inbox.iterdir()):
                 staging.deliver(received, destination_path(received.name), overwrite=args.overwrite)
 

@@ -32,6 +32,7 @@ def register(subparsers: Subparsers) -> None:
 
 
 def show_transport_status(args: argparse.Namespace) -> int:
+    """Print the status of the node-to-node data transport (DWCP) and of its links."""
     response = client_for(args).get("dwcp")
     if args.json:
         print(as_json(response))
@@ -116,6 +117,7 @@ def _path_lines(link: Mapping[str, Any]) -> list[str]:
 
 
 def _stream_table_row(stream: Mapping[str, Any]) -> list[Any]:
+    """Return the table row of one connection (*stream*) of a data link to another node."""
     rtt = stream.get("rtt_us")
     rate = stream.get("delivery_rate")
     return [

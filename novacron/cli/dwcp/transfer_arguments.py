@@ -15,16 +15,14 @@ _MAX_BYTES_PER_SECOND = 2**63 - 1
 
 
 class TransferArgumentError(ApiError, InvalidError):
-    """A node or path argument of a transfer is invalid."""
-
     code = "cli.argument"
 
 
 def split_target(text: str) -> tuple[str, str]:
-    """Split ``NODE:PATH`` into node and path; raise TransferArgumentError without a node.
+    """Split ``NODE:PATH``, or raise TransferArgumentError; no path means the first transfer
+    directory.
 
-    The node ends at the first colon, or at the second if a port number is between them. An IPv6
-    address is in brackets. An empty path means the first transfer directory.
+    The node ends at the first colon, or the second if a port is between them; IPv6 needs brackets.
     """
     if text.startswith("["):
         host, bracket, rest = text.partition("]")
