@@ -80,8 +80,7 @@ class Peers(Protocol):
     ) -> JsonObject:
         """Send a request to a peer and return its response.
 
-        Raises NetworkError on timeout (the request may have been carried out), UnknownRequestError
-        if the peer lacks the method, and VmError if it refused.
+        Raises NetworkError (it may have run), UnknownRequestError (no method) or VmError (refused).
         """
 
     def register_handler(self, method: str, handler: RequestHandler) -> None: ...
@@ -96,8 +95,6 @@ class Peers(Protocol):
 
 
 class NodePeers:
-    """The other nodes of the cluster, over their sessions and links."""
-
     def __init__(self, network: Network, dwcp: Dwcp | None) -> None:
         self._network = network
         self._dwcp = dwcp

@@ -1,7 +1,6 @@
-"""The source of a migration.
+"""The source of a migration, which records the handover before the destination takes over.
 
-It records the handover durably before the destination takes over. From then on, the VM resumes here
-only if the destination confirms that it will never run it.
+Once that record is durable, the VM resumes here only if the destination vows never to run it.
 """
 
 from __future__ import annotations
@@ -133,8 +132,7 @@ class MigrationSource:
         try:
             await self._check_migration_possible(vm, node, offline=params.offline)
         except (VmError, OSError) as exc:
-            # A task may have deleted the files or ended the QEMU that were being checked. The migration
-            # checks again when it runs.
+            # A task may have removed the files or QEMU being checked; the migration rechecks.
             interfered = was_busy and isinstance(exc, VmUnresponsiveError)
             if self._inventory.find_vm(vm.id) is vm and not interfered:
                 raise
@@ -196,6 +194,7 @@ class MigrationSource:
         return response, files_to_send(offer, response, node.name)
 
     async def _offer_for_request(self, params: MigrateVm) -> tuple[Vm, Node, Offer]:
+        """Return the VM, the destination node and the offer for a migration request."""
         vm = self._inventory.find_vm(params.vm)
         node = await self._peers.find_node(params.to)
         return vm, node, await self._build_migration_offer(vm, node, offline=params.offline)
@@ -452,6 +451,7 @@ class MigrationSource:
             task.progress(text, done, rounds.total_bytes, "bytes", speed)
 
         async def poll_pages_read_from_images(read: int) -> int:
+            """Ask the destination how many memory pages it has read from its own images."""
             request = FoundRequest(move=move.id, read=read)
             return (await FOUND.call(self._peers, node.id, request)).read
 
@@ -568,10 +568,7 @@ class MigrationSource:
         await self._resume_vm_on_source(vm, stopped=stopped)
 
     async def _was_recovered(self, vm: Vm) -> bool:
-        """Return whether the VM's shared pool shows a later owner, or is unreadable.
-
-        The VM must then pass the ownership check, as at any start.
-        """
+        """Return whether to check ownership: the VM's pool shows a later owner or is unreadable."""
         if not any(pool.name == vm.pool and pool.shared for pool in self._pools.all()):
             return False
         try:

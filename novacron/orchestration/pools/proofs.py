@@ -73,6 +73,7 @@ class PoolSharingProofs:
         due: dict[tuple[str, str], float] = {}
 
         async def renew_sharing_proof(pool: Pool, node: str) -> None:
+            """Test again that *node* shares *pool*, and schedule the next test."""
             delay_seconds = RETRY_SECONDS
             # If the node is down or runs an older release, the last proof stays.
             with contextlib.suppress(NovaCronError):

@@ -98,6 +98,7 @@ class PoolService:
         return {**view, "vm": vm.name if vm else None, "repaired": repaired}
 
     async def _find_confirmed_problems(self, pool: Pool) -> list[Finding]:
+        """Return the mismatches between a pool's files and the records that two scans find."""
         try:
             await self._pools.require_present([pool.name])
             if not (first := await self._compare_files_with_records(pool)):
@@ -179,6 +180,7 @@ class PoolService:
         return False
 
     async def _trash_orphans_and_merge(self, pool: Pool, findings: list[Finding]) -> None:
+        """Repair a pool: move orphaned files to the trash, and merge leftover overlays."""
         if orphans := [one.file for one in findings if one.kind == "orphan"]:
             await self._trash.add_orphans(pool.name, orphans)
         unmerged = [one.owner for one in findings if one.kind == "unmerged"]

@@ -32,13 +32,11 @@ class IdentityResponse(PeerMessage):
 
 class ProbeRequest(PeerMessage):
     pool: str
-    """The pool's name on the calling node."""
     probe: str = Field(pattern=probes.NAME_PATTERN)
 
 
 class ProbeResponse(PeerMessage):
     pools: tuple[str, ...] = ()
-    """The pools in which the node sees the probe."""
 
 
 POOL_IDENTITY = PeerCall("pool.identity", IdentityRequest, IdentityResponse)
@@ -77,6 +75,7 @@ class PoolSharing:
         found: list[str] = []
 
         async def look_for_probe_file(pool: Pool) -> None:
+            """Record *pool* as shared if it contains the probe file that the peer wrote."""
             with contextlib.suppress(PoolUnavailableError):
                 if await self._pools.in_thread(pool, partial(probes.probe_exists, request.probe)):
                     found.append(pool.name)
