@@ -71,10 +71,7 @@ class PoolDriver(ABC):
 
     @abstractmethod
     async def create(self, name: str, size_bytes: int, first_bytes: bytes = b"") -> int:
-        """Create a zero-filled volume starting with *first_bytes*; return its rounded-up size.
-
-        Raises VmInvalidError: the size is invalid.
-        """
+        """Create a zero-filled volume starting with *first_bytes*; return its rounded-up size."""
 
     @abstractmethod
     async def create_disk_from_image(

@@ -34,7 +34,10 @@ async def complete(guest: RunningVm) -> None:
 
 
 async def flush(guest: RunningVm, node: str) -> None:
-    """Flush a block node; else a kill after QEMU rewrites the backing file name loses copied data."""
+    """Flush a block node's cached tables, which QMP cannot do without pausing the guest.
+
+    QEMU rewrites a backing file name without flushing first; a kill would lose the copied data.
+    """
     command = {"command-line": f'qemu-io {node} "flush"'}
     if refusal := await guest.execute(
         "human-monitor-command", command, within=DISK_TIMEOUT_SECONDS

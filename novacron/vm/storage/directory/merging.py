@@ -277,8 +277,7 @@ class OverlayMerger:
         await guest.refresh_disks()
 
     async def _commit_live(self, guest: RunningVm, merge: Merge) -> None:
-        """Commit a snapshot's overlay under a running guest; QEMU reopens by name, so nothing is
-        renamed."""
+        """Commit a running VM's overlay; QEMU reopens files by name, so the record is updated."""
         overlays = overlays_of(self._tree)
         top = merge.upper
         while opened := [name for name in overlays[top] if name in self._nodes]:
