@@ -1,7 +1,4 @@
-"""Connects to a node's REST API and diagnoses connection failures.
-
-http.client, ssl and Trio are imported by the methods that use them: not every command connects.
-"""
+"""Connects to a node's REST API and diagnoses failures; imports http.client, ssl and Trio lazily."""
 
 from __future__ import annotations
 
@@ -34,10 +31,8 @@ if TYPE_CHECKING:
 
 DEFAULT_PORT = 7400  # The default of api.port, used for an address without scheme and port.
 
-_CONNECT_TIMEOUT_SECONDS = 10.0
-"""For WebSocket connections and for the probe of a certificate's dates."""
-_NAME_MISMATCH = (62, 64)
-"""OpenSSL's verification codes for a host name or IP address mismatch."""
+_CONNECT_TIMEOUT_SECONDS = 10.0  # For WebSockets and for the probe of a certificate's dates.
+_NAME_MISMATCH = (62, 64)  # OpenSSL's verification codes for a host name or IP address mismatch.
 _NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")
 _OLD_TLS = ("TLSV1_ALERT_PROTOCOL_VERSION", "UNSUPPORTED_PROTOCOL")
 
@@ -62,6 +57,7 @@ def parse_address(text: str) -> urls.Url:
 
 
 def port_or_default(url: urls.Url) -> int:
+    """Return the port of a node's API *url*, else its scheme's default port, else 7400."""
     return url.port or urls.DEFAULT_PORTS.get(url.scheme, DEFAULT_PORT)
 
 
@@ -88,6 +84,7 @@ class ApiEndpoint:
 
     @property
     def host_header(self) -> str:
+        """The value of the HTTP Host header for requests to the node."""
         return urls.host_header(*split_address(self.address), self.scheme)
 
     def connect(self, timeout_seconds: float) -> http.client.HTTPConnection:
@@ -280,10 +277,8 @@ class ApiEndpoint:
         return reason or str(exc), "see the log of the node, or of the gateway in front of it"
 
     def tls_context(self) -> ssl.SSLContext | None:
-        """Return a TLS context that trusts the configured CA, or None without TLS.
-
-        Raises NodeUnreachableError if the CA certificate cannot be loaded.
-        """
+        """Return a TLS context trusting the CA (NodeUnreachableError if unreadable); None if no
+        TLS."""
         if not self.tls:
             return None
         import ssl

@@ -1,7 +1,4 @@
-"""Generates the man page ``docs/reference/novacron.1`` from the argument parsers.
-
-Run ``python -m novacron.cli.man_page`` to rewrite it. Packages install it in ``share/man/man1``.
-"""
+"""Generates the man page ``docs/reference/novacron.1``: ``python -m novacron.cli.man_page``."""
 
 from __future__ import annotations
 

@@ -252,6 +252,7 @@ def own_actions(parser: argparse.ArgumentParser) -> list[argparse.Action]:
 
 
 def option_help_rows(parser: argparse.ArgumentParser, actions: Iterable[argparse.Action]) -> Rows:
+    """Return a (syntax, help text) row for each of the command-line options *actions*."""
     formatter = parser._get_formatter()
     return [
         (_format_argument(one), (one.help and formatter._expand_help(one)) or "") for one in actions

@@ -36,8 +36,7 @@ from novacron.units import MIB
 SERVICE_DATA = Path("/var/lib/novacron")  # The data directory of the shipped unit.
 COMMAND_TIMEOUT_SECONDS = 5.0
 MIN_FREE_BYTES = 16 * MIB
-_FOREIGN_ENTRIES = ("vm", "lost+found")
-"""Entries of the data directory that other users own; QEMU's user owns files in ``vm``."""
+_FOREIGN_ENTRIES = ("vm", "lost+found")  # In the data directory, but owned by QEMU's user or root.
 
 
 def is_local(args: argparse.Namespace) -> bool:
@@ -115,6 +114,7 @@ def _unit_properties(name: str) -> dict[str, str] | None:
 
 
 def check_systemd_unit(name: str, unit: Mapping[str, str]) -> Finding:
+    """Turn the state of the systemd unit *name* into a doctor finding with a remedy."""
     state, status = unit["ActiveState"], unit.get("ExecMainStatus", "0")
     journal = f"journalctl -u {name} -n 30"
     if state in ("active", "reloading"):
@@ -241,6 +241,7 @@ def _check_data_directory(root: Path, service_user: str | None) -> Finding | Non
 
 
 def _is_wrongly_root_owned(path: Path, node_uid: int) -> bool:
+    """Return whether root owns *path* although the node runs as another user."""
     return node_uid != 0 and path.lstat().st_uid == 0
 
 

@@ -47,12 +47,12 @@ def register(subparsers: Subparsers) -> None:
         action="append",
         default=[],
         metavar="KIND",
-        help="only these kinds, comma-separated: vm, image, task, node",
+        help="only events of these kinds, comma-separated: vm, image, task, node",
     )
     # Event numbers are per node.
     scope = parser.add_mutually_exclusive_group()
     scope.add_argument(
-        "--after", type=int, default=0, metavar="N", help="only after event number N"
+        "--after", type=int, default=0, metavar="N", help="only events after event number N"
     )
     add_all_nodes_option(scope, "events")
     parser.add_argument(
