@@ -57,6 +57,7 @@ def missing_mount(directory: Path) -> tuple[Path, Path] | None:
 
 
 def _mounts_in_fstab_and_systemd() -> Iterator[tuple[Path, Path]]:
+    """Yield each mount point in fstab and systemd mount units, with the declaring file."""
     for line in _read_file_lines(FSTAB):
         fields = line.split()
         if len(fields) >= 2 and not fields[0].startswith("#"):

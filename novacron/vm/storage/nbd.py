@@ -26,8 +26,7 @@ BITMAP: Final = "qemu:dirty-bitmap:"
 DIRTY: Final = 1  # an extent flag in the context of a bitmap
 MAX_RANGE_BYTES: Final = GIB  # for a request without a payload
 REQUEST_TIMEOUT_SECONDS: Final = 120.0
-FLUSH_TIMEOUT_SECONDS: Final = 3600.0
-"""A flush waits for all that the page cache holds of the disk, which may be tens of GiB."""
+FLUSH_TIMEOUT_SECONDS: Final = 3600.0  # the page cache may hold tens of GiB of the disk
 START_TIMEOUT_SECONDS: Final = 30.0
 RETRY_SECONDS: Final = 0.02
 
@@ -50,10 +49,7 @@ class Extent(Record):
 
 
 class Export:
-    """A client for one NBD export, unusable after any error.
-
-    Methods raise VmError (server error), trio.BrokenResourceError and trio.TooSlowError.
-    """
+    """A client for one NBD export, unusable after VmError, BrokenResourceError or TooSlowError."""
 
     def __init__(self, stream: trio.abc.Stream) -> None:
         self._stream = stream
@@ -139,6 +135,7 @@ class Export:
 
 
 def _encode_length_prefixed(text: str) -> bytes:
+    """Encode a string for NBD: its length in four bytes, then its UTF-8."""
     return len(text.encode()).to_bytes(4) + text.encode()
 
 
@@ -152,7 +149,7 @@ async def receive_exactly(stream: trio.abc.ReceiveStream, count: int) -> bytes:
     while count:
         piece = await stream.receive_some(min(count, MIB))
         if not piece:
-            raise trio.BrokenResourceError("the peer closed the connection")
+            raise trio.BrokenResourceError("the NBD peer closed the connection")
         pieces.append(piece)
         count -= len(piece)
     return b"".join(pieces)

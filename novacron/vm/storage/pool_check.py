@@ -115,9 +115,11 @@ def _follow_chain(
     directory, visited = directory_of(vm.id), set()
 
     def broken_chain_finding(summary: str) -> Finding:
+        """Return the pool check result for a disk whose backing chain is broken."""
         return Finding(pool.name, "broken", volume.name, vm.id, summary, _RESTORE)
 
     def missing_file_finding(file: str) -> Finding:
+        """Return the pool check result for a missing disk or backing file."""
         summary = f"a disk or backing file of {vm.name} is missing"
         return Finding(pool.name, "missing", file, vm.id, summary, _RESTORE)
 

@@ -33,10 +33,7 @@ class PoolMismatchError(Exception):
 
 
 def read_identity(directory: Path) -> str:
-    """Return the pool id stored in *directory*, or an empty string.
-
-    Raises PoolMismatchError if the file is corrupt, and OSError if the directory is unreadable.
-    """
+    """Return the pool id in *directory*, or "". Raises PoolMismatchError if corrupt, OSError."""
     path = directory / IDENTITY_FILE
     try:
         with open(path, "rb") as file:
@@ -147,6 +144,7 @@ class KnownPools:
                 self._unsaved = False
 
     def _load_from_disk_once(self) -> dict[str, KnownPool]:
+        """Return the remembered pool identities, reading their file on first use."""
         if self._pools is None:
             try:
                 self._pools = {

@@ -53,7 +53,7 @@ def parse(text: str) -> Url:
 
 
 def follow_redirect(current_url: Url, location: str, *, verified: bool) -> Url:
-    """Return the target of a redirect. Credentials are passed on only to the same server.
+    """Return a redirect's target, passing credentials only to the same server.
 
     Raises VmInvalidError: it is not HTTP(S), or leaves https without a SHA-256 to verify.
     """
@@ -80,6 +80,7 @@ def _url_path_and_query(url: Url) -> str:
 
 
 def _is_same_server(a: Url, b: Url) -> bool:
+    """Return whether two URLs have the same scheme, host and port."""
     return (a.scheme, a.authority) == (b.scheme, b.authority)
 
 
@@ -167,6 +168,7 @@ class _HttpDownload:
         return f"{why} (through {self._proxy})" if self._proxy else why
 
     async def _handle_response_headers(self, status: int, headers: dict[str, str]) -> None:
+        """Check a download response's status, then resume or restart the file accordingly."""
         current_url, offset = self._current, self._writer.size
         party = (
             "the server"
@@ -191,7 +193,7 @@ class _HttpDownload:
             self._validator = etag if etag.startswith('"') else headers.get("last-modified", "")
             await trio.to_thread.run_sync(self._writer.restart)
         elif status == 416 and offset:
-            raise _RetryableError(f"the server has no more than {offset} bytes")
+            raise _RetryableError(f"cannot resume: the server has no more than {offset} bytes")
         elif status in (401, 403, 407):
             remedy = "add credentials to the URL (https://USER:PASSWORD@HOST/…), or use another URL"
             raise _download_error(self._start, why, remedy)
@@ -244,10 +246,7 @@ async def download(
 ) -> Received:
     """Download *url* into *pool*. *verified* means that the caller will check the SHA-256.
 
-    Raises:
-      VmInvalidError: the URL is invalid, or the server refuses the request.
-      VmUnavailableError: the server is unreachable, or the connection keeps failing.
-      VmCapacityError: there is not enough space.
+    Raises VmInvalidError (bad URL, refusal), VmUnavailableError (connection) or VmCapacityError.
     """
     address = parse(url)
     source = address.display

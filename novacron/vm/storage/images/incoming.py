@@ -46,6 +46,7 @@ class SparseFileWriter:
         self._descriptor = -1
 
     def open(self) -> Self:
+        """Create the new file exclusively and open it for writing."""
         self._descriptor = os.open(
             self.path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600
         )
@@ -120,10 +121,7 @@ async def receive(
 ) -> Received:
     """Store an upload in *pool*. *size* is its announced length, or 0 if unknown.
 
-    Raises:
-      VmCapacityError: there is not enough space.
-      VmInvalidError: the length differs from *size*.
-      VmUnavailableError: the pool is unavailable.
+    Raises VmCapacityError, VmUnavailableError, or VmInvalidError if the length differs from *size*.
     """
     await pools.require_space(pool, size, name)
     async with _closing(chunks), writing(pool, name) as writer:
