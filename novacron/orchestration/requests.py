@@ -43,7 +43,7 @@ class OfVm(Request):
 class PublishedPort(Request):
     """A guest port that is forwarded from a host port."""
 
-    protocol: Literal["tcp", "udp"] = Field("tcp", description="The protocol of both ports.")
+    protocol: Literal["tcp", "udp"] = Field("tcp", description="Protocol of the forwarded port.")
     host_address: str = Field("127.0.0.1", max_length=64, description="Host address to listen on.")
     host_port: int = Field(ge=1, le=65535, description="Host port to listen on.")
     guest_port: int = Field(ge=1, le=65535, description="Guest port to forward to.")
@@ -60,6 +60,7 @@ def _setting_field_type(one: Declaration) -> Any:
 
 
 def _setting_field(one: Declaration, default: object, description: str) -> Any:
+    """Build the pydantic field of a VM setting, with the setting's limits."""
     return Field(default, description=description, **one.setting.limits)
 
 
@@ -323,7 +324,7 @@ class ReadLog(OfVm):
 
 
 class ReadUsage(Request):
-    span: Literal["hour", "day"] = Field("day", description="The period to report.")
+    span: Literal["hour", "day"] = Field("day", description="The period of usage to report.")
 
 
 class ReadVmUsage(ReadUsage, OfVm):
@@ -341,7 +342,7 @@ class OpenConsole(OfVm):
 class OpenPort(OfVm):
     """A TCP connection to a port of the guest."""
 
-    port: int = Field(ge=1, le=65535, description="Port of the guest.")
+    port: int = Field(ge=1, le=65535, description="The guest's TCP port to connect to.")
 
 
 class SendVm(Request):
@@ -387,7 +388,7 @@ class OfPool(Request):
 
 
 class CheckPools(Request):
-    pool: Reference | None = Field(None, description="Only this pool. Null: all.")
+    pool: Reference | None = Field(None, description="Check only this storage pool. Null: all.")
     repair: bool = Field(False, description="Move orphans to the trash, and finish pending merges.")
 
 
@@ -418,8 +419,10 @@ class OfTask(Request):
 
 
 class WatchTask(OfTask):
-    wait: float = Field(0.0, ge=0, le=20, description="Seconds to wait for a newer version.")
-    version: int = Field(0, ge=0, description="The last version that the client has seen.")
+    wait: float = Field(
+        0.0, ge=0, le=20, description="Seconds to wait for a newer version of the task."
+    )
+    version: int = Field(0, ge=0, description="The last task version that the client has seen.")
 
 
 class _EventFilter(Request):

@@ -135,11 +135,13 @@ async def _receive_exactly(stream: trio.abc.Stream, count: int) -> bytes:
 
 
 def _split_byte_range(offset: int, length: int, most: int) -> Iterator[tuple[int, int]]:
+    """Split a byte range into (offset, length) pieces of at most *most* bytes."""
     end = offset + length
     return ((start, min(most, end - start)) for start in range(offset, end, most))
 
 
 def _split_blocks(data: memoryview) -> Iterator[memoryview]:
+    """Split disk *data* into the fixed-size blocks that replication compares."""
     return (data[start : start + BLOCK_BYTES] for start in range(0, len(data), BLOCK_BYTES))
 
 

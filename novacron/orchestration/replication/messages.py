@@ -8,7 +8,6 @@ from novacron.orchestration.replication.replica_index import Round
 
 class BeginResponse(PeerMessage):
     service: str
-    """Name of the stream service that receives the round."""
     moment: str
     """Point-in-time id of the last complete round; empty if there is none."""
     known: tuple[str, ...]
@@ -17,13 +16,11 @@ class BeginResponse(PeerMessage):
 
 class ReplicaRef(PeerMessage):
     id: str
-    """The VM's id."""
 
 
 class FindResponse(PeerMessage):
     held: bool
     why: str = ""
-    """Why the last round failed."""
 
 
 BEGIN = PeerCall("replica.begin", Round, BeginResponse)

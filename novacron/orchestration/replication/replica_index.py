@@ -73,7 +73,6 @@ class ReplicaIndex:
         return [one.round for one in self.by_vm.values() if one.round is not None]
 
     def notify_changed(self, vm_id: str) -> None:
-        """Notify subscribers that a VM's replica record has changed."""
         for callback in self.on_change:
             callback(vm_id)
 

@@ -1,7 +1,4 @@
-"""Stores the replicas of other nodes' VMs.
-
-All disks of a replica reflect one point in time: a round commits with a single record update.
-"""
+"""Stores other nodes' VM replicas; one record update commits all disks of a round at once."""
 
 from __future__ import annotations
 
@@ -163,8 +160,7 @@ class ReplicaStore:
     ) -> None:
         id = round.machine.id
         try:
-            # Outside the cancel scope: an image that outlasts the sender's timeout serves the
-            # retry.
+            # Outside the cancel scope: an image that outlasts the timeout serves the retry.
             for image in round.images:
                 held = HeldImage(image.id, image.name, image.kind, image.sha256, image.file_bytes)
                 source = Source(Node(node, round.node_name), held)

@@ -30,7 +30,6 @@ class CloneReplicaTask(TaskArguments):
 class RemoveCloneFiles(UndoStep):
     KIND = "remove_files"
     machine: Vm
-    """The clone, whose id is new."""
 
 
 class Replicas:

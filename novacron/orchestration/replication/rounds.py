@@ -106,6 +106,7 @@ async def send_round(
 async def _build_round_record(
     pools: Pools, inventory: Inventory, own: Node, vm: Vm, moment: str
 ) -> Round:
+    """Build the record of a replication round: the VM's spec, images and state files."""
     needed = required_images(vm)
     contents = {file.name: await read_state_file(pools, file) for file in state_files(vm)}
     round = Round(

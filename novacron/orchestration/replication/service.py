@@ -273,6 +273,7 @@ class Replication:
             self._events.publish("vm", vm.id, vm.name, replica=self._status.view(vm))
 
     async def _release_disk_snapshot(self, id: str, rounds: _RoundState) -> None:
+        """Release the point-in-time view of a VM's disks that a replication round left."""
         if not rounds.released and (vm := self._vms.get(id)):
             if guest := self._power.guests.get(id):
                 await guest.wait_connected(REPLY_TIMEOUT_SECONDS)

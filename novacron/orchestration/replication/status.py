@@ -34,7 +34,6 @@ class ReplicationStatus:
         self._records = records
         self.by_vm: dict[str, Replicated] = {}
         self.errors: dict[str, str] = {}
-        """Why the last round failed, by VM id."""
         self.inherited: dict[str, ReplicaState] = {}
         """Replica state from a migrated VM's source, by VM id. Valid only once the holder confirms
         it: until then the source may remove the replica."""
