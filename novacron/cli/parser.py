@@ -131,6 +131,7 @@ def _run_command_once_or_watch(args: argparse.Namespace) -> int:
 
 
 def _add_options_before_command(parser: argparse.ArgumentParser) -> None:
+    """Add the global options (``--context``, configuration) that may precede the command name."""
     parser.add_argument("--context", metavar="CONTEXT", help="cluster to connect to")
     add_configuration_options(parser)
 

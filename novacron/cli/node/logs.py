@@ -33,14 +33,10 @@ _CONTROLS = {code: f"\\u{code:04x}" for code in range(127, 160)}
 
 
 class NoLogError(ApiError, NotFoundError):
-    """The node has no log file."""
-
     code = "cli.no_log"
 
 
 class LogDeniedError(ApiError, DeniedError):
-    """Permission to read the log file was denied."""
-
     code = "cli.log_denied"
 
 
@@ -79,7 +75,7 @@ def register(subparsers: Subparsers) -> None:
         "--level", choices=LEVELS, default=LEVELS[0], help="minimum severity to show"
     )
     parser.add_argument(
-        "--component", metavar="NAME", help="only this component, e.g. network or dwcp"
+        "--component", metavar="NAME", help="only log lines of this component, e.g. network or dwcp"
     )
     parser.add_argument("--json", action="store_true", help="print the raw JSON lines")
     add_configuration_options(parser)
@@ -283,6 +279,7 @@ class LogFiles:
             self._partial = b""
 
     def _open_newer_if_rotated(self, file: BinaryIO) -> None:
+        """Queue the newer log files for reading if *file* has been rotated away."""
         here = os.fstat(file.fileno())
         try:
             if not os.path.samestat(os.stat(self._path), here):

@@ -81,7 +81,7 @@ def register(subparsers: Subparsers) -> None:
             type=str.lower,
             choices=("bandwidth", "lifetimes"),
             metavar="MODEL",
-            help="bandwidth or lifetimes",
+            help="prediction model: bandwidth (of links) or lifetimes (of VMs)",
         )
     for parser, default in ((showing, "the one in use"), (promoting, "the newest")):
         parser.add_argument(
@@ -94,7 +94,7 @@ def register(subparsers: Subparsers) -> None:
         help="train bandwidth on this file or directory on the node; requires the admin role",
     )
     training.add_argument(
-        "--seed", type=int, default=0, metavar="N", help="random seed (default: 0)"
+        "--seed", type=int, default=0, metavar="N", help="random seed for training (default: 0)"
     )
     training.add_argument(
         "--promote",
@@ -195,6 +195,7 @@ def roll_back_model_version(args: argparse.Namespace) -> int:
 
 
 def _switch_model_version(args: argparse.Namespace, action: str, body: dict[str, Any]) -> int:
+    """Ask the node to promote or roll back an ML model's version, and print the one in use."""
     model = client_for(args).post(f"models/{quote_segment(args.model)}/{action}", body)
     print(
         as_json(model) if args.json else f"version {model['version']} of {model['name']} is in use"

@@ -36,14 +36,10 @@ _POLL_INTERVAL_SECONDS = 0.05
 
 
 class ForeignNodeError(ApiError, DeniedError):
-    """The node belongs to another user."""
-
     code = "cli.foreign_node"
 
 
 class StillRunningError(ApiError, TransientError):
-    """The node has not stopped yet."""
-
     code = "cli.still_running"
 
 
@@ -62,7 +58,9 @@ def register(subparsers: Subparsers) -> None:
         add_help=False,
     )
     booting.set_defaults(run=lambda args: exec_node(args.options))
-    booting.add_argument("options", nargs=argparse.REMAINDER, metavar="OPTION", help="node options")
+    booting.add_argument(
+        "options", nargs=argparse.REMAINDER, metavar="OPTION", help="options to start the node with"
+    )
     add = partial(add_node_action, subparsers)
     stopping = add(
         "stop",
@@ -81,7 +79,9 @@ def register(subparsers: Subparsers) -> None:
         metavar="TIME",
         help="maximum time to wait, e.g. 90s (default: no limit)",
     )
-    stopping.add_argument("--force", action="store_true", help="abort work in progress")
+    stopping.add_argument(
+        "--force", action="store_true", help="stop the node without finishing work in progress"
+    )
     reloading = add(
         "reload",
         reload_node_config,
@@ -128,10 +128,7 @@ class NodeProcess:
 
 
 def running_process(data: DataDirectory) -> NodeProcess | None:
-    """Return the node process running on the data directory *data*, or None.
-
-    Raises ForeignNodeError if the directory belongs to another user and is unreadable.
-    """
+    """Return the node process on *data*, or None; ForeignNodeError if another user's is unreadable."""
     try:
         file = data.lock.open("rb")
     except (FileNotFoundError, NotADirectoryError):

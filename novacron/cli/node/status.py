@@ -83,6 +83,7 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
 
 
 def _add_node_query_command(*declaration: Any) -> argparse.ArgumentParser:
+    """Add a CLI command that only queries a node, such as ``status``; return its parser."""
     parser = add_node_action(*declaration)
     add_client_options(parser, forwardable=False)
     return parser
@@ -152,6 +153,7 @@ def show_component_health(args: argparse.Namespace) -> int:
 
 
 def show_host_facts(args: argparse.Namespace) -> int:
+    """Print what the node detected about its host and network (``novacron environment``)."""
     response = client_for(args).get("environment")
     print(as_json(response) if args.json else pairs(response.get("facts", response)))
     return 0

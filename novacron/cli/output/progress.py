@@ -127,6 +127,7 @@ def is_complete(view: View) -> bool:
 
 
 def sent_or_received(view: View) -> str:
+    """Return "sent" or "received", according to this node's role in a file transfer."""
     return "sent" if view["role"] == "sender" else "received"
 
 

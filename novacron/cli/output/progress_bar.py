@@ -17,10 +17,7 @@ REDRAW_INTERVAL_SECONDS = 0.1  # Some callers report every few hundred rows.
 
 
 class ProgressDisplay:
-    """A context manager that shows one operation's progress on standard error.
-
-    *lines* prints periodic lines if standard error is not a terminal.
-    """
+    """A context manager showing progress on stderr: a bar on a terminal, else lines if *lines*."""
 
     def __init__(self, *, silent: bool = False, lines: bool = True) -> None:
         self._bar: Progress | None = None

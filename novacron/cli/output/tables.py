@@ -87,6 +87,7 @@ def _fit_widths(
     drop_order += [index for index in range(len(columns) - 1, 0, -1) if index not in drop_order]
 
     def excess_table_width() -> int:
+        """Return by how many characters the table is wider than the terminal."""
         visible = [width for width in found if width]
         return sum(visible) + 2 * (len(visible) - 1) - room
 
