@@ -15,10 +15,7 @@ def join_address(host: str, port: int | None) -> str:
 
 
 def split_address(text: str, *, default_port: int | None = None) -> tuple[str, int]:
-    """Parse ``host:port`` into host and port; the port is optional given *default_port*.
-
-    Raises ValueError: the host is missing, or the port is missing or not between 1 and 65535.
-    """
+    """Parse ``host:port``, the port optional given *default_port*. Raises ValueError if invalid."""
     host, port = partition_address(text)
     if port is None and default_port is not None:
         port = str(default_port)

@@ -16,10 +16,8 @@ from novacron.vm.errors import VmUnavailableError
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
-FIRST_SPEC_VERSION: Final = 1
-"""The version of releases that neither state nor check one."""
-SPEC_VERSION: Final = 2
-"""The newest that this release supports. The first release that adds a field raises it."""
+FIRST_SPEC_VERSION: Final = 1  # of releases that neither state nor check a version
+SPEC_VERSION: Final = 2  # the newest supported; the first release that adds a field raises it
 
 
 class Since:
@@ -77,6 +75,7 @@ def _used_features(value: Any) -> Iterator[tuple[int, str]]:
 
 @cache
 def _fields_with_since_version(record: Any) -> list[tuple[str, Since, Any]]:
+    """Return a model's fields that state the VM spec version which introduced them."""
     return [
         (name, marker, field.get_default(call_default_factory=True))
         for name, field in record.model_fields.items()

@@ -51,8 +51,7 @@ Result = TypeVar("Result")
 LOCAL = "local"
 DIRECTORY_MODE = 0o711
 """Traversable by all, because QEMU runs as another user; each file's own mode protects it."""
-TIMEOUT_SECONDS = 10.0
-"""An unreachable file server would otherwise block the caller forever."""
+TIMEOUT_SECONDS = 10.0  # an unreachable file server would otherwise block the caller forever
 POLL_INTERVAL_SECONDS = 5.0
 ABSENT_POLL_INTERVAL_SECONDS = 1.0
 PEER_POLL_INTERVAL_SECONDS = 30.0
@@ -311,8 +310,7 @@ class Pools:
     async def require_space(self, pool: Pool, size: int, what: str) -> None:
         """Raise VmCapacityError unless *size* more bytes fit into *pool* outside its reserve.
 
-        *what* needs them, as in "image debian-12". Raises PoolUnavailableError as :meth:`check`
-        does.
+        *what* needs them, as in "image debian-12". Raises PoolUnavailableError as :meth:`check`.
         """
         await self.check(pool)
         free = (await self.in_thread(pool, _read_pool_disk_space)).free_bytes
@@ -410,8 +408,6 @@ class Pools:
             return PoolStatus("absent", self._known.identity(pool.name), exc)
         return status
 
-    # --- In a worker thread ----------------------------------------------------------------------
-
     def _verify_identity(self, pool: Pool) -> PoolStatus | None:
         """Compare a pool's directory with its remembered identity; None if there is none."""
         known = self._known.get(pool.name)
@@ -466,6 +462,7 @@ class Pools:
         return PoolStatus("available", found)
 
     def _trust_current_pool_identity(self, pool: Pool) -> None:
+        """Remember the identity now in the pool's directory, creating one if it is invalid."""
         if pool.name == LOCAL:
             make_directory(pool.path, DIRECTORY_MODE)
         try:

@@ -23,6 +23,7 @@ async def temporary_probe(pools: Pools, pool: Pool) -> AsyncIterator[str]:
     path = pool.new_temp_path()
 
     def create_probe_file(pool: Pool) -> None:
+        """Create the empty file by which a peer verifies that it shares this pool."""
         path.touch(0o600, exist_ok=False)
         fsync_directory(pool.incoming)
 

@@ -35,8 +35,7 @@ PROGRAM = "qemu-img"
 NBD_SERVER = "qemu-nbd"
 PACKAGE = "qemu-utils"
 METADATA_STALL_SECONDS = 60.0
-COPY_STALL_SECONDS = 24 * 3600.0
-"""Long, because a copy's final flush does not show as I/O."""
+COPY_STALL_SECONDS = 24 * 3600.0  # long, because a copy's final flush does not show as I/O
 MAX_OUTPUT_BYTES = 4 * MIB
 SIGNALS_OF_BAD_IMAGES = (signal.SIGXCPU, signal.SIGABRT, signal.SIGSEGV, signal.SIGFPE)
 """Any other signal says nothing about the image."""
@@ -53,8 +52,7 @@ class ResourceLimits(Record):
     cpu_seconds: int
 
 
-UNTRUSTED_LIMITS = ResourceLimits(GIB, 300)
-"""Enough to check a full image of 8 TiB."""
+UNTRUSTED_LIMITS = ResourceLimits(GIB, 300)  # enough to check a full image of 8 TiB
 
 
 async def run(
@@ -67,14 +65,9 @@ async def run(
 ) -> str:
     """Run qemu-img and return its output. *what* names the action, as in "clone debian-12".
 
-    On cancellation the process is killed and reaped.
-
-    Raises:
-      VmUnavailableError: qemu-img is not installed, or was killed.
-      VmCapacityError: the disk is full.
-      VmConflictError: a running VM uses the file.
-      VmUnresponsiveError: there was no I/O for *stall_seconds*.
-      VmError: any other failure.
+    On cancellation the process is killed and reaped. Raises VmUnavailableError (not installed, or
+    killed), VmCapacityError (disk full), VmConflictError (a running VM uses the file),
+    VmUnresponsiveError (no I/O for *stall_seconds*) or VmError.
     """
     program = shutil.which(PROGRAM)
     if program is None:
@@ -266,6 +259,7 @@ def _limit_process_memory_and_cpu(pid: int, limits: ResourceLimits) -> None:
 async def _collect_output_or_progress(
     stream: trio.abc.ReceiveStream, output: bytearray, progress: Progress | None
 ) -> None:
+    """Read qemu-img's output into a buffer, or parse its percentages for *progress*."""
     async for chunk in stream:
         if progress is not None:
             for part in re.findall(rb"\(([\d.]+)/100%\)", chunk):

@@ -95,6 +95,7 @@ async def page_index(pools: Pools, image: Image) -> Path | None:
 async def stream_volume_to(
     driver: PoolDriver, name: str, consume: Callable[[bytes], Awaitable[None]]
 ) -> None:
+    """Read a volume's stored bytes and pass each chunk to *consume*."""
     async with driver.stream_volume_bytes(name) as chunks:
         async for data in chunks:
             await consume(data)
@@ -126,6 +127,7 @@ async def missing_volume(pools: Pools, vm: Vm, names: Iterable[str]) -> Volume |
 
 
 def _migration_marker_path(vm_id: str, migration: str) -> str:
+    """Return the path of the file that marks a VM directory as created by a migration."""
     return f"{volumes.directory_of(vm_id)}/.arrival-{migration}"
 
 
@@ -137,6 +139,7 @@ async def claim(pools: Pools, pool: Pool, vm: Vm, migration: str) -> None:
     mark = pool.path_of(_migration_marker_path(vm.id, migration))
 
     def create_marked_vm_directory() -> None:
+        """Atomically create the VM's directory with this migration's marker file in it."""
         place = pool.new_temp_path()
         place.mkdir(0o770 if pool.name == vm.pool else DIRECTORY_MODE)
         try:
@@ -169,6 +172,7 @@ async def remove_claimed(pools: Pools, pool: Pool, vm_id: str, migration: str) -
     mark = pool.path_of(_migration_marker_path(vm_id, migration))
 
     def remove_marked_vm_directory() -> None:
+        """Delete the VM's directory if it holds this migration's marker file."""
         if mark.exists():
             for path in set(mark.parent.iterdir()) - {mark}:
                 path.unlink()

@@ -163,6 +163,7 @@ async def list_trashed_vms(pool: Pool) -> list[TrashedVm]:
 
 
 async def list_file_names(pool: Pool, directory: str) -> list[str]:
+    """Return the names of the files in a trash directory of the pool."""
     return await _run_trash_io_in_thread(
         pool, lambda: [path.name for path in _list_directory(pool.path_of(directory))]
     )
@@ -214,6 +215,7 @@ async def relink(pool: Pool, directory: str) -> None:
 
 
 def _include_backing_chains(overlays: dict[str, Overlay], files: Iterable[str]) -> set[str]:
+    """Return the names of these qcow2 files and of all overlays that back them."""
     needed: set[str] = set()
     for name in map(base_name, files):
         while name in overlays and name not in needed:
