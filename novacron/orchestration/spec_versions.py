@@ -16,6 +16,8 @@ SPEC_VERSION_CALL = PeerCall("vm.spec_version", Empty, SpecVersion)
 
 
 def serve_spec_version(peers: Peers) -> None:
+    """Register the handler that tells peers which VM spec version this node supports."""
+
     async def report_spec_version(node: str, request: Empty) -> SpecVersion:
         return SpecVersion(version=SPEC_VERSION)
 
@@ -23,10 +25,7 @@ def serve_spec_version(peers: Peers) -> None:
 
 
 async def check_spec_supported(peers: Peers, node: Node, vm: Vm, what: str) -> None:
-    """Raise unless the release on *node* supports every setting that *vm* uses.
-
-    *what* is the summary of the VmUnavailableError. May also raise NetworkError.
-    """
+    """Raise VmUnavailableError (*what*) or NetworkError unless *node* supports *vm*'s settings."""
     if required_version(vm) == FIRST_SPEC_VERSION:
         return
     try:

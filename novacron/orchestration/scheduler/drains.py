@@ -154,6 +154,7 @@ class NodeDrainer:
             log.warning("cannot migrate back the VMs that left for a shutdown: %s", exc)
 
     def _is_cordoned_for_past_shutdown(self) -> bool:
+        """Return whether the node is still cordoned from a host shutdown that is over."""
         return not self._shuts_down and self._admission.view([])["reason"] == SHUTDOWN_REASON
 
     async def undrain(self, caller: str) -> Task:
@@ -289,6 +290,7 @@ class NodeDrainer:
         return _Placement(None, "; ".join(refusals) or "the cluster has no other node", may_change)
 
     async def _build_destination_fleet(self, to: str | None) -> Fleet:
+        """Build the placement view of the nodes that a drain may migrate VMs to."""
         only = await self._peers.find_node(to) if to else None
         neighbours = await self._neighbours.query_all()
         hosts = [

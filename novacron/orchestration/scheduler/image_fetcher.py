@@ -41,7 +41,6 @@ class ImageRequest(PeerMessage):
 
 class ImageResponse(PeerMessage):
     service: str
-    """The stream service that sends the image, once."""
 
 
 SEND: Final = PeerCall("image.send", ImageRequest, ImageResponse)
@@ -107,8 +106,7 @@ class ImageFetcher:
     async def locate(self, request: CreateVm) -> tuple[CreateVm, Sequence[Source]]:
         """Resolve a new VM's images to local ids, or to hashes with the sources to fetch from.
 
-        Raises VmError if an image is unknown, ambiguous, being deleted, or only on unreachable
-        nodes.
+        Raises VmError if an image is unknown, ambiguous, being deleted or unreachable.
         """
         references, sources = {}, []
         for field, kind in IMAGE_FIELDS.items():
@@ -122,7 +120,6 @@ class ImageFetcher:
         return request.model_copy(update=references), sources
 
     async def _best_local_copy(self, copies: Sequence[Copy], pool: str) -> Image | None:
-        """Return the best local copy of an image for a VM in *pool*, if there is one."""
         meant, known = copies[0].image, self._inventory.images
         ids = {copy.image.id for copy in copies}
         if any(self._catalog.is_held_for_deletion(copy.image) for copy in copies):

@@ -53,7 +53,6 @@ class _Layout(Record):
 
 class _PlannedMigration(Record):
     vm: str
-    """The VM's id."""
     name: str
     source: Node
     target: Node
@@ -192,10 +191,7 @@ class Rebalancer:
     async def _next_migration(
         self, layout: _Layout, principal: Principal | None, refused: dict[tuple[str, str], str]
     ) -> _PlannedMigration | None:
-        """Return the best migration that both nodes accept, recording refusals in *refused*.
-
-        *principal* is the caller; None means this node, for its own VMs.
-        """
+        """Return the best accepted migration for *principal* (None: this node); fill *refused*."""
         while True:
             step = await trio.to_thread.run_sync(best_step, layout.fleet, layout.vms, refused)
             if step is None:
@@ -301,4 +297,5 @@ class Rebalancer:
 
 
 def _refusal_reasons(refused: dict[tuple[str, str], str]) -> list[str]:
+    """Return the messages that say why nodes refused the migrations of a rebalance."""
     return list(refused.values())

@@ -337,6 +337,7 @@ class Scheduler:
 
 
 def _host_without_vm(host: Host, need: Need) -> Host:
+    """Return *host* as placement would see it with one VM's vCPUs and memory freed."""
     free = {name: amount + need.amounts.get(name, 0) for name, amount in host.free.items()}
     return host._replace(
         free=free,
