@@ -80,7 +80,6 @@ class _AdmissionRequest(Record):
 
     @property
     def adds_vm(self) -> bool:
-        """Whether the operation adds a VM to this node."""
         return self.purpose in _NEW | _ARRIVING
 
     def changes(self, aspect: Callable[[Vm], object]) -> bool:
@@ -192,6 +191,7 @@ class VmAdmission:
     def _ordered_checks(
         self,
     ) -> Sequence[tuple[Part, Callable[[_AdmissionRequest], Awaitable[None]]]]:
+        """Return the admission checks, each with its category, in the order they run."""
         # Capacity comes last: it changes fastest, and the other checks may block.
         return (
             ("node", self._check_spec_version),
@@ -206,6 +206,7 @@ class VmAdmission:
         )
 
     async def _check_spec_version(self, request: _AdmissionRequest) -> None:
+        """Raise unless this node's release supports every setting that the VM uses."""
         check_receiver(request.vm, SPEC_VERSION, request.error_summary, "this node")
 
     async def _check_placement_rules(self, request: _AdmissionRequest) -> None:

@@ -77,10 +77,7 @@ def build_vm(request: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
 
 
 def apply_edit(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
-    """Return a copy of *vm* with the changes in *request* applied.
-
-    Raises VmNotFoundError, VmInvalidError: ``after`` names no VM of this node.
-    """
+    """Return *vm* with *request* applied; VmNotFoundError, VmInvalidError for a bad ``after``."""
     changes = _requested_settings(request, inventory)
     if request.name is not None:
         changes["name"] = request.name

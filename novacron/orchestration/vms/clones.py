@@ -1,7 +1,6 @@
 """Clones of a VM as it is now, or as it was at a snapshot.
 
-A clone shares the original's image if both are in the same pool, but none of the original's own
-volumes, so either VM can be deleted.
+A clone shares the original's image (if in the same pool) but no volume, so either can be deleted.
 """
 
 from __future__ import annotations
@@ -36,11 +35,9 @@ class CreateClone(TaskArguments):
     KIND = "vm.clone"
     original: str
     machine: Vm
-    """The clone as submitted. Only its id and name are used: the original may since have changed.
-    """
+    """The clone as submitted. Only its id and name are used: the original may have changed."""
     start: bool
     snapshot: bool
-    """Whether the source is a snapshot."""
     snapshot_id: str | None = None
     sources: dict[str, tuple[str, str | None]] = Field(default_factory=dict)
     """Stored by earlier releases instead of the snapshot's id: pairs of disk id and volume."""

@@ -288,6 +288,7 @@ class Disks:
                     await self._restores.clean_up_later(vm, [(disk.pool, disk.file)])
 
             def without_removed_disk(now: Vm) -> Vm:
+                """Return the VM with the disk detached and recorded as a trash entry."""
                 rest = tuple(one for one in now.disks if one.id != disk.id)
                 return with_snapshot_added(now.model_copy(update={"disks": rest}), entry)
 
