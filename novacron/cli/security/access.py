@@ -55,10 +55,16 @@ def register(subparsers: Subparsers) -> None:
         ],
         {"0": "allowed", "1": "denied"},
     )
-    check.add_argument("name", metavar="NAME", help="the action, as `list` shows it")
+    check.add_argument(
+        "name", metavar="NAME", help="the action to check, as `novacron access list` shows it"
+    )
     who = check.add_mutually_exclusive_group(required=True)
-    who.add_argument("--role", choices=ROLES, help="check this role, without resource restrictions")
-    who.add_argument("--token", metavar="ID", help="check the node token with this id")
+    who.add_argument(
+        "--role", choices=ROLES, help="check the access of this role, without resource restrictions"
+    )
+    who.add_argument(
+        "--token", metavar="ID", help="check the access of the node token with this id"
+    )
     check.add_argument(
         "--resource",
         action="append",
@@ -78,6 +84,7 @@ def list_access_rules(args: argparse.Namespace) -> int:
 
 
 def check_action_allowed(args: argparse.Namespace) -> int:
+    """Print whether the access rules allow a role or token to perform an action."""
     if args.name not in RULES:
         raise ArgumentError(
             f"unknown action {args.name[:64]!r}",
@@ -101,6 +108,7 @@ def check_action_allowed(args: argparse.Namespace) -> int:
 
 
 def _principal_for_token(args: argparse.Namespace) -> Principal:
+    """Return the identity, role and resources of the active API token named by ``--token``."""
     found = StoredNode(args, change=False).tokens().find_by_id(args.token)
     if found is None:
         raise ArgumentError(
@@ -118,6 +126,7 @@ def _principal_for_token(args: argparse.Namespace) -> Principal:
 
 
 def _parse_resource_option(text: str) -> str:
+    """Validate an access check's ``--resource``: ``tenant:NAME`` or ``directory:/PATH``."""
     kind, colon, name = text.partition(":")
     if not colon or kind not in resources.KINDS or not name:
         raise ArgumentError(

@@ -77,8 +77,7 @@ def register(subparsers: Subparsers) -> None:
     verify.add_argument(
         "--path",
         metavar="PATH",
-        help="verify an exported file (JSON lines or CSV), or the audit-*.jsonl files in a "
-        "directory, without a head",
+        help="verify an exported file (JSON lines or CSV), or the audit-*.jsonl files in a directory, without a head",
     )
     verify.add_argument(
         "--filtered",
@@ -102,7 +101,11 @@ def register(subparsers: Subparsers) -> None:
         ],
     )
     show.add_argument(
-        "--last", type=int, default=20, metavar="N", help="number of records (default: %(default)s)"
+        "--last",
+        type=int,
+        default=20,
+        metavar="N",
+        help="number of audit records to show (default: %(default)s)",
     )
     _add_audit_filter_options(show)
     show.add_argument(
@@ -114,7 +117,10 @@ def register(subparsers: Subparsers) -> None:
         help="show the records of all nodes through a running node, and report unreachable nodes",
     )
     show.add_argument(
-        "--node", dest="at_node", metavar="NODE", help="with --cluster: only this node"
+        "--node",
+        dest="at_node",
+        metavar="NODE",
+        help="with --cluster: only this node's audit records",
     )
     add_address_options(show)
     show.set_defaults(run=show_audit_log)
@@ -140,15 +146,24 @@ def register(subparsers: Subparsers) -> None:
     export.add_argument(
         "--format", choices=FORMATS, default="jsonl", help="output format (default: %(default)s)"
     )
-    export.add_argument("--output", metavar="FILE", help="new file to write")
+    export.add_argument("--output", metavar="FILE", help="new file to export the audit records to")
     export.set_defaults(run=export_audit_log)
 
 
 def _add_audit_filter_options(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--action", dest="only", metavar="PREFIX", help="filter by action prefix")
-    parser.add_argument("--actor", metavar="PREFIX", help="filter by actor prefix")
     parser.add_argument(
-        "--outcome", choices=("started", "success", "denied", "failure"), help="filter by outcome"
+        "--action",
+        dest="only",
+        metavar="PREFIX",
+        help="only audit records whose action has this prefix",
+    )
+    parser.add_argument(
+        "--actor", metavar="PREFIX", help="only audit records whose actor has this prefix"
+    )
+    parser.add_argument(
+        "--outcome",
+        choices=("started", "success", "denied", "failure"),
+        help="only audit records with this outcome",
     )
     parser.add_argument(
         "--since",
@@ -156,16 +171,19 @@ def _add_audit_filter_options(parser: argparse.ArgumentParser) -> None:
         metavar="TIME",
         help="start time: 2026-01-31, 2026-01-31T12:00:00Z, or 24h for the last day",
     )
-    parser.add_argument("--until", type=parse_time, metavar="TIME", help="end time (exclusive)")
+    parser.add_argument(
+        "--until", type=parse_time, metavar="TIME", help="only audit records before TIME"
+    )
 
 
 def _add_after_sequence_option(parser: argparse.ArgumentParser) -> None:
+    """Add ``--after SEQ``, which selects the audit records after a sequence number."""
     parser.add_argument(
         "--after",
         type=int,
         default=0,
         metavar="SEQ",
-        help="only records after this sequence number",
+        help="only audit records after this sequence number",
     )
 
 

@@ -45,12 +45,15 @@ def add_audit_anchors_command(actions: Subparsers) -> None:
             ),
         ],
     )
-    parser.add_argument("--node", metavar="ID", default="", help="list the anchors of this node id")
+    parser.add_argument(
+        "--node", metavar="ID", default="", help="list the audit log anchors of this node id"
+    )
     add_address_options(parser)
     parser.set_defaults(run=list_audit_anchors)
 
 
 def add_anchor_verify_options(verify: argparse.ArgumentParser) -> None:
+    """Add the options for verifying the audit log against its saved checkpoints (anchors)."""
     verify.add_argument(
         "--anchors",
         metavar="FILE",
@@ -68,6 +71,7 @@ def add_anchor_verify_options(verify: argparse.ArgumentParser) -> None:
 
 
 def list_audit_anchors(args: argparse.Namespace) -> int:
+    """Print the audit log's anchors: checkpoint hashes saved in the shared database."""
     response = _fetch_audit_anchors(args, args.node)
     if args.json:
         print(as_json(response))
@@ -86,6 +90,7 @@ def list_audit_anchors(args: argparse.Namespace) -> int:
 
 
 def _fetch_audit_anchors(args: argparse.Namespace, node_id: str) -> Any:
+    """Fetch the audit log's checkpoint hashes (anchors); NotAnchoredError without a shared DB."""
     response = client_for(args).get(f"audit/anchors?node_id={quote(node_id, safe='')}")
     if not response["shared"]:
         raise NotAnchoredError(
@@ -98,10 +103,9 @@ def _fetch_audit_anchors(args: argparse.Namespace, node_id: str) -> Any:
 
 
 def load_anchors(args: argparse.Namespace, node: StoredNode | None) -> list[AuditCheckpoint] | None:
-    """Return the anchors to verify the audit log against, or None without --anchors.
+    """Return the anchors to verify the log of *node* (None with --path) against, if --anchors.
 
-    *node* wrote the log; it is None with --path. Raises ArgumentError if the log's node is unknown,
-    AnchorsInvalidError or ApiError if the anchors cannot be read.
+    Raises ArgumentError if the node is unknown; AnchorsInvalidError or ApiError if unreadable.
     """
     if args.anchors is None:
         if args.node:

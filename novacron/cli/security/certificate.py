@@ -113,7 +113,7 @@ def register(subparsers: Subparsers) -> None:
         ),
         default="unspecified",
         metavar="REASON",
-        help="RFC 5280 reason: %(choices)s",
+        help="revocation reason (RFC 5280): %(choices)s",
     )
     revoke.set_defaults(run=revoke_certificates)
 

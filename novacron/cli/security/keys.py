@@ -64,7 +64,7 @@ def register(subparsers: Subparsers) -> None:
         "--to",
         metavar="REFERENCE",
         required=True,
-        help="pkcs11:token=TOKEN;object=LABEL or file:PATH",
+        help="where to create the master key: pkcs11:token=TOKEN;object=LABEL or file:PATH",
     )
     init.set_defaults(run=create_master_key)
 
@@ -85,8 +85,7 @@ def register(subparsers: Subparsers) -> None:
     rotate.add_argument(
         "--to",
         metavar="REFERENCE",
-        help="with --master: the new master key, as file:PATH, env:NAME, credential:NAME or "
-        "pkcs11:… (default: a new one in secrets/master.key)",
+        help="with --master: the new master key, as file:PATH, env:NAME, credential:NAME or pkcs11:… (default: a new one in secrets/master.key)",
     )
     rotate.set_defaults(run=rotate_data_or_master_key)
 

@@ -140,7 +140,7 @@ def register(subparsers: Subparsers) -> None:
         "--ttl",
         type=parse_duration,
         metavar="TIME",
-        help="new lifetime, counted from now (default: unchanged)",
+        help="new token lifetime, counted from now (default: unchanged)",
     )
     rotate.set_defaults(run=rotate_token_secret)
 
@@ -300,10 +300,7 @@ def _join_warnings(node: StoredNode) -> list[str]:
 
 
 def _wait_for_voters(node: StoredNode, id: str) -> bool:
-    """Wait until the node has published a join token's state to the other voters, if any.
-
-    Return False on a timeout or if the node is not running.
-    """
+    """Wait until other voters, if any, have a join token's state; False on timeout or node down."""
     from novacron.security.pki.ledger import Ledger, key_holders
 
     if not key_holders(Ledger(node.directory).read(), time.time()) - {node.node_id()}:
@@ -321,6 +318,7 @@ def _wait_for_voters(node: StoredNode, id: str) -> bool:
 
 
 def _parse_grace_period(text: str) -> float:
+    """Parse how many seconds a rotated token's old secret stays valid; 0 is allowed."""
     return 0.0 if text in ("0", "0s") else parse_duration(text)
 
 
