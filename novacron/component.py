@@ -111,13 +111,11 @@ class Component(ABC):
     start_timeout: ClassVar[float] = 10.0
     """Seconds one attempt of :meth:`initialize` may take; extended by :class:`Progress`, capped by
     the phase's deadline."""
-    stop_timeout: ClassVar[float] = 5.0
-    """Seconds :meth:`shutdown` may take before the engine abandons it."""
+    stop_timeout: ClassVar[float] = 5.0  # seconds before the engine abandons `shutdown`
     undo_handlers: ClassVar[Mapping[str, UndoHandler]] = {}
     """How to undo each kind of effect this component records in :class:`UndoLog`."""
 
-    available: bool = False
-    """Set by the engine: this component serves, in full or on its fallback."""
+    available: bool = False  # set by the engine: it serves, in full or on its fallback
 
     def preflight(self) -> None:
         """Check that the component could start, without changing anything (``--check``). Blocks.

@@ -110,6 +110,7 @@ class DataDirectory(Record):
         return target
 
     def _new_quarantine_path(self, path: Path) -> Path:
+        """Return an unused, timestamped path to which a corrupt file can be moved."""
         if not self.quarantine_area.is_dir():
             self.quarantine_area.mkdir(mode=0o700, exist_ok=True)
             fsync_directory(self.root)

@@ -33,14 +33,14 @@ def decode(data: bytes) -> dict[str, Any]:
         # The decoder's own message quotes nothing, but its exception holds the document.
         raise ValueError("invalid JSON") from None
     except RecursionError:
-        raise ValueError("the JSON is nested too deeply") from None
+        raise ValueError("the state file's JSON is nested too deeply") from None
     if not isinstance(body, dict):
         raise ValueError("not a JSON object")
     checksum = body.pop("checksum", None)
     try:
         expected = hashlib.sha256(canonical_json(body)).hexdigest()
     except ValueError:
-        raise ValueError("the JSON contains NaN or infinity") from None
+        raise ValueError("the state file's JSON contains NaN or infinity") from None
     if checksum != expected:
         raise ValueError("checksum mismatch")
     return body

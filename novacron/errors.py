@@ -24,11 +24,9 @@ class NovaCronError(Exception):
     No argument may hold a secret: all four reach logs, reports and API responses.
     """
 
-    code: ClassVar[str] = "novacron.error"
-    """Stable dotted identifier; part of the public interface."""
+    code: ClassVar[str] = "novacron.error"  # stable dotted identifier; part of the public interface
 
-    retryable: ClassVar[bool] = False
-    """Whether trying the same thing again later may succeed."""
+    retryable: ClassVar[bool] = False  # whether the same call may succeed later
 
     def __init__(self, what: str, *, why: str = "", remedy: str = "", key: str = "") -> None:
         super().__init__(what)
@@ -46,9 +44,6 @@ class NovaCronError(Exception):
         if self.key:
             text += f" [{self.key}]"
         return text
-
-
-# --- What the caller can do -------------------------------------------------------------------
 
 
 class TransientError(NovaCronError):
@@ -110,9 +105,6 @@ class RemoteProtocolError(NovaCronError):
     """The peer violated the protocol: disconnect it."""
 
     code = "novacron.remote_protocol"
-
-
-# --- Where ------------------------------------------------------------------------------------
 
 
 class ConfigError(NovaCronError):

@@ -36,6 +36,7 @@ class Family:
         _families[name] = self
 
     def _check_label_count(self, labels: Labels) -> Labels:
+        """Return a metric's label values; raise ValueError if their number is wrong."""
         if len(labels) != len(self.label_names):
             raise ValueError(f"{self.name} takes labels {self.label_names}, got {labels}")
         return labels

@@ -127,6 +127,7 @@ def is_validity_error(exc: BaseException) -> bool:
 
 
 def format_utc(seconds: float) -> str:
+    """Format seconds since the epoch as a date and time in UTC."""
     return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(seconds))
 
 

@@ -15,8 +15,7 @@ from novacron.text import unquote
 FROM_ENVIRONMENT = "env"  # the proxy setting that defers to the environment variables
 
 _DEFAULT_PORTS = {"http": 1080, "https": 443}
-FALLBACK_PORT = 80
-"""Tried second for an ``http://`` proxy without a port; the default of earlier releases."""
+FALLBACK_PORT = 80  # tried second for an http:// proxy without a port; the earlier default
 _VARIABLES = {
     # Not HTTP_PROXY: under CGI, a request's Proxy header sets it.
     "http": ("http_proxy", "all_proxy", "ALL_PROXY"),
@@ -60,7 +59,7 @@ class Proxy(Record):
 
 
 def parse(text: str, variable: str = "") -> Proxy:
-    """Parse ``[http://][USER:PASSWORD@]HOST[:PORT]``. Raises ProxyError."""
+    """Parse a proxy URL, ``[http://][USER:PASSWORD@]HOST[:PORT]``. Raises ProxyError."""
     try:
         if re.search("[/?#].*@", text.partition("://")[2] or text):
             # Otherwise a part of the password would be shown as the host or the port.

@@ -38,6 +38,7 @@ class Record(tuple[Any, ...]):
 
     @classmethod
     def _arrange(cls, values: tuple[Any, ...], named: dict[str, Any]) -> list[Any]:
+        """Merge positional, named and default values into a list in the record's field order."""
         found = list(values)
         for name in cls._fields[len(values) :]:
             if name in named:

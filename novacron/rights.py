@@ -171,6 +171,7 @@ def can_access(user: User, path: str | os.PathLike[str], mode: int) -> bool:
 
 @contextmanager
 def _running_as_user(user: User | None) -> Iterator[None]:
+    """Switch the process's uid and groups to *user* during the block."""
     if user is None or user.uid == os.geteuid():
         yield
         return
