@@ -1,8 +1,7 @@
 """Shuts down the guests before the host powers off.
 
-This runs after the node has stopped, so it also works after a crash or hang, and nothing can
-restart a guest or migrate one here meanwhile. The records still say which VMs should run, so they
-start again at boot.
+This runs after the node has stopped, so it works after a crash or hang, and nothing can restart a
+guest or migrate one here. The records still say which VMs should run, so they start at boot.
 """
 
 from __future__ import annotations
@@ -39,8 +38,6 @@ EXIT_SECONDS: Final = 10.0
 
 
 class ShutdownOutcome(Record):
-    """The result of shutting down one VM."""
-
     name: str
     result: Literal["shut_down", "powered_off", "still_running"]
     why: str = ""
@@ -128,6 +125,7 @@ async def _read_records(data: DataDirectory) -> Mapping[str, Vm]:
 
 
 def _placeholder_vm(id: str) -> Vm:
+    """Return a minimal VM record for a QEMU process that has none."""
     return Vm(id=id, name=id, memory_bytes=0)
 
 

@@ -72,8 +72,6 @@ class RemoveImage(UndoStep):
 
 
 class ImageInUseError(VmConflictError):
-    """An image cannot be deleted because it is in use."""
-
     users: Sequence[str] = ()
 
     @classmethod
@@ -179,6 +177,7 @@ class Images:
         return [f"VM {id} on another node" for id in ids]
 
     def _image_users_in_records(self, image: Image) -> Sequence[str]:
+        """Return the VMs, replicas, trash entries and unfinished tasks that use *image*."""
         # A VM that is still being placed refers to its images by name or checksum.
         named = re.compile(
             rf'{image.id}|"(image|iso|kernel|initrd)": "({re.escape(image.name)}|{image.sha256})"',

@@ -153,10 +153,7 @@ class Inventory:
             observer(before, vm)
 
     async def save(self, vm: Vm) -> Vm:
-        """Save the VM's whole record. For an existing VM, :meth:`update` is safe against races.
-
-        Raises VmConflictError: the name was taken meanwhile.
-        """
+        """Save a whole VM record (racy, unlike update); raise VmConflictError on a taken name."""
         async with self._writing:
             return await self._save_vm_and_referrers(vm, self._records.apply)
 
@@ -186,6 +183,7 @@ class Inventory:
         self._volume_subscribers.append(changed)
 
     async def _save_vm_and_referrers(self, vm: Vm, store: Store) -> Vm:
+        """Save *vm* and, if it was renamed, the VMs that refer to it by name."""
         before = self._vms.get(vm.id)
         referrers: list[Vm] = []
         if before is None or before.name.lower() != vm.name.lower():
@@ -254,6 +252,7 @@ class Inventory:
         return self._referring_vms_changed_by(lambda vm: with_current_names(vm, names))
 
     def _referring_vms_changed_by(self, change: Callable[[Vm], Vm]) -> list[Vm]:
+        """Apply *change* to the VMs that refer to other VMs; return those that it alters."""
         related = self.related.values()
         return [new for vm in related if vm.id not in self._newer and (new := change(vm)) is not vm]
 
@@ -279,6 +278,7 @@ class Inventory:
         return sorted(names + [record.name for record in self.unreadable if image in record.body])
 
     def image_to_record(self, image: Image) -> Change:
+        """Return the database change that saves *image*."""
         return Put("image", image.id, image.name, image.model_dump_json())
 
     def cache_image(self, image: Image) -> None:
@@ -298,6 +298,7 @@ class Inventory:
 
 
 def _refers_to_other_vms(vm: Vm) -> bool:
+    """Return whether *vm* names other VMs in its start order or affinity rules."""
     return bool(vm.after or vm.near or vm.away_from)
 
 

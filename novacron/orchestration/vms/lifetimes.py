@@ -144,8 +144,7 @@ class LifetimePredictor:
     ) -> dict[str, tuple[int, float]]:
         """Add to *fleet* a prediction of when each host will be empty.
 
-        *listed* has the VMs by host id. Returns the class and age of each of *new_vms* by name;
-        empty if there is no model.
+        *listed*: VMs by host id. Returns class and age of *new_vms* by name; empty without a model.
         """
         if not self._use_in_placement or self.ml is None or not self.ml.available:
             return {}
@@ -184,6 +183,7 @@ def _predict_when_hosts_empty(
     listed: Mapping[str, Iterable[JsonObject]],
     new_vms: Sequence[VmLifetime],
 ) -> dict[str, tuple[int, float]]:
+    """Set the fleet's forecast of when hosts empty; return each new VM's class and age."""
     import numpy
 
     from novacron.placement.lifetimes import HostEmptyForecast

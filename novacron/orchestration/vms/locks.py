@@ -24,10 +24,7 @@ async def locked_volume(pools: Pools, vm: Vm) -> Volume | None:
 
 
 async def acquire_locks(pools: Pools, vm: Vm, guest: Guest) -> bool:
-    """Acquire the image locks for a running VM that was started without them.
-
-    Returns False if another process still holds one. Raises VmError.
-    """
+    """Lock the images of a VM started without locks; False if one is held. Raises VmError."""
     nodes = [(disk.pool, drive_of(disk).node_name) for disk in writable_disks(vm)]
     nodes += [(file.pool, file.node) for file in state_files(vm)]
     for pool in sorted({pool for pool, _ in nodes}):
