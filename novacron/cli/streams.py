@@ -1,7 +1,4 @@
-"""WebSocket streams to a node: consoles, guest ports and exports.
-
-Trio and trio-websocket are imported lazily, because most commands open no stream.
-"""
+"""WebSocket streams to a node: consoles, guest ports and exports. Trio is imported lazily."""
 
 from __future__ import annotations
 
@@ -68,9 +65,7 @@ class Stream:
     async def receive(self) -> bytes | dict[str, Any] | None:
         """Return the next data or control message, or None at the end of the stream.
 
-        Raises:
-          StreamBrokenError: The connection broke, or the node aborted the stream.
-          ApiError: The node reported an error.
+        Raises StreamBrokenError if the stream broke or was aborted, ApiError for a node's error.
         """
         from trio_websocket import ConnectionClosed
 
@@ -115,6 +110,7 @@ class Stream:
             return
 
     def _error_for_close_reason(self, reason: CloseReason | None) -> StreamBrokenError:
+        """Return the error to raise for a WebSocket stream that was closed with *reason*."""
         message = (reason.reason if reason else None) or ""
         kind = (
             StreamDisconnectedError

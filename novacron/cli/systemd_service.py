@@ -14,8 +14,6 @@ TIMEOUT_SECONDS: Final = 600.0  # systemd has its own limits, which a booting no
 
 
 class ServiceError(BootError, UnavailableError):
-    """systemd failed to start or stop the node."""
-
     code = "cli.service"
 
 
@@ -29,10 +27,7 @@ def can_control(root: Path) -> bool:
 
 
 def systemctl(verb: Literal["start", "stop", "restart"]) -> None:
-    """Run ``systemctl`` on the node's service and wait until it is stopped or READY.
-
-    VMs keep running. Raises ServiceError.
-    """
+    """Run ``systemctl`` on the node's service and wait, or raise ServiceError; VMs keep running."""
     try:
         with rights.as_root():
             # The caller may not be root, so their environment must not reach systemctl.

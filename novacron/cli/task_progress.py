@@ -189,6 +189,7 @@ def task_title(task: Task) -> str:
 
 
 def task_still_running_hint(task: Task) -> str:
+    """Return the message, shown after Ctrl-C, on how to watch or cancel a running task."""
     id = task["id"][:SHORT_ID_LENGTH]
     return f"novacron: still running as task {id}; follow it with `novacron task watch {id}`, or cancel it with `novacron task cancel {id}`"
 

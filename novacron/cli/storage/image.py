@@ -60,7 +60,9 @@ def register(subparsers: Subparsers) -> None:
             ),
         ],
     )
-    importing.add_argument("source", metavar="FILE|URL", help="local file, or http(s) URL")
+    importing.add_argument(
+        "source", metavar="FILE|URL", help="image to import: local file, or http(s) URL"
+    )
     importing.add_argument(
         "--name", type=parse_name, metavar="NAME", help="image name (default: from FILE)"
     )

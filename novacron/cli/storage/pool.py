@@ -40,7 +40,7 @@ def register(subparsers: Subparsers) -> None:
             ("novacron pool check fast --repair", "clean up the pool fast"),
         ],
     )
-    check.add_argument("pool", nargs="?", metavar="POOL", help="only this pool")
+    check.add_argument("pool", nargs="?", metavar="POOL", help="check only this storage pool")
     check.add_argument(
         "--repair", action="store_true", help="move orphans to the trash, and finish pending merges"
     )
@@ -52,7 +52,7 @@ def register(subparsers: Subparsers) -> None:
         "Accept the pool's current directory, although it is not the one that the node recorded. Do not\nuse this for a pool that is merely unmounted: new disks would be written to the mount point.",
         [("novacron pool accept fast", "after its disk was replaced")],
     )
-    accept.add_argument("pool", metavar="POOL", help="pool name")
+    accept.add_argument("pool", metavar="POOL", help="storage pool name")
     add_shared_options(actions)
 
 
@@ -90,6 +90,7 @@ def check_pool_consistency(args: argparse.Namespace) -> int:
 
 
 def accept_new_pool_directory(args: argparse.Namespace) -> int:
+    """Make the node accept a storage pool's new or replaced directory as that pool."""
     pool = client_for(args).post(f"pools/{quote_segment(args.pool)}/accept", None)
     text = f"accepted {pool['path']} for pool {pool['name']}; `novacron pool check` lists missing files"
     return print_result(args, pool, cell(text))

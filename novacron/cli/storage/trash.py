@@ -55,9 +55,9 @@ def register(subparsers: Subparsers) -> None:
         "Restore a trash entry. A saved state replaces the VM's disks, which move to the trash; a running\nVM is restarted. A single disk is reattached. An entry of a deleted VM becomes a new, stopped VM.",
         [("novacron trash restore 3f2a9c1e", "undo a restore of the wrong snapshot")],
     )
-    restore.add_argument("entry", metavar="ENTRY", help="entry id or id prefix")
+    restore.add_argument("entry", metavar="ENTRY", help="trash entry id or id prefix")
     restore.add_argument(
-        "--name", type=parse_name, metavar="NAME", help="name for the new VM or the disk"
+        "--name", type=parse_name, metavar="NAME", help="name for the restored VM or disk"
     )
     purge = add_node_action(
         actions,
@@ -67,8 +67,10 @@ def register(subparsers: Subparsers) -> None:
         "Delete trash entries permanently and free their space.",
         [("novacron trash purge --vm web", "all entries of one VM")],
     )
-    purge.add_argument("entries", nargs="*", metavar="ENTRY", help="entry ids")
-    purge.add_argument("--all", action="store_true", help="every entry that `trash list` shows")
+    purge.add_argument("entries", nargs="*", metavar="ENTRY", help="trash entry ids")
+    purge.add_argument(
+        "--all", action="store_true", help="purge every entry that `trash list` shows"
+    )
     for parser in (listing, purge):
         parser.add_argument("--vm", metavar="VM", help="the entries of the VM with this name or id")
     add_task_options(restore)
@@ -94,7 +96,7 @@ def list_trash_entries(args: argparse.Namespace) -> int:
     ]
     heads = ("id", "vm", "node", "kind", "reason", "contents", "used", "displaced", "expires")
     lines = [
-        table(heads, rows) if rows else "no entries",
+        table(heads, rows) if rows else "no entries in the trash",
         *missing_notes(response, "trash entries"),
     ]
     return print_result(args, response, "\n".join(lines))
@@ -137,6 +139,7 @@ def purge_trash_entries(args: argparse.Namespace) -> int:
         )
 
     def trash_purge_request(entry: str) -> StartTask:
+        """Return a function that asks a node to permanently delete the trash entry *entry*."""
         return lambda client: client.delete(f"trash/{quote_segment(entry)}")
 
     with TaskRunner(args) as runner:
@@ -147,7 +150,7 @@ def purge_trash_entries(args: argparse.Namespace) -> int:
             ids = [one["id"] for one in response["entries"]]
             missing = bool(response.get("missing_nodes"))
         if not ids and not args.json and not args.quiet:
-            print("no entries")
+            print("no entries in the trash")
         status = runner.run(
             [trash_purge_request(entry) for entry in ids],
             lambda task: with_notes(f"purged an entry of {cell(task['subject'])}", task),

@@ -62,8 +62,6 @@ FILES = {
 
 
 class BundleError(ApiError, InvalidError):
-    """The support bundle cannot be created."""
-
     code = "cli.bundle"
 
 
@@ -96,6 +94,7 @@ class SupportBundle:
         self.files[name] = scrub_file(text) if name.endswith(".json") else redact_log_lines(text)
 
     def record_missing_part(self, part: str, error: NovaCronError | OSError) -> None:
+        """Note that *part* could not be collected for the support bundle, and why (redacted)."""
         if isinstance(error, ConfigInvalidError):
             # Locations only: the messages quote the file's contents.
             places = (f"{one.source} {one.key}".strip() for one in error.problems)
