@@ -1,8 +1,4 @@
-"""Linux calls that some builds of Python leave out.
-
-A Python compiled against old kernel headers, as conda-forge's is, lacks these functions although the
-running kernel has them. They then go through the C library.
-"""
+"""Linux calls that a Python built against old kernel headers (conda-forge's) lacks, through libc."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Parses text as people save and type it: encodings, durations, sizes, rates.
-
-Invalid input gives None or a ``UnicodeDecodeError``; the caller reports it in context.
-"""
+"""Parses typed text: encodings, durations, sizes, rates. Invalid gives None or UnicodeDecodeError."""
 
 from __future__ import annotations
 

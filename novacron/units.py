@@ -2,14 +2,12 @@
 
 from typing import NewType
 
-Seconds = NewType("Seconds", float)
-"""A duration on a monotonic clock."""
+Seconds = NewType("Seconds", float)  # a duration on a monotonic clock
 
 Bytes = NewType("Bytes", int)
 BitsPerSecond = NewType("BitsPerSecond", int)
 
-NodeId = NewType("NodeId", str)
-"""A node's stored UUID in canonical lower-case form; never derived from a hostname."""
+NodeId = NewType("NodeId", str)  # a stored UUID in canonical lower case; never from a hostname
 
 KIB = 1024
 MIB = 1024 * KIB

@@ -48,10 +48,7 @@ class Url(Record):
 
 
 def parse(text: str) -> Url:
-    """Parse ``[SCHEME://][USER:PASSWORD@]HOST[:PORT][/PATH][?QUERY][#FRAGMENT]``.
-
-    Raises ValueError, which omits *text* because it may hold a password.
-    """
+    """Parse a URL into its parts. Raises ValueError, which omits *text*: it may hold a password."""
     text = text.strip().lstrip("\ufeff")
     found = re.fullmatch(_URL, text)
     if found is None or re.search(r"[\x00-\x20\x7f]", text):
@@ -59,7 +56,7 @@ def parse(text: str) -> Url:
     scheme, userinfo, authority, path, query = (part or "" for part in found.groups())
     host, written_port = partition_address(authority)
     if not host:
-        raise ValueError("the host is missing")
+        raise ValueError("the host is missing from the URL")
     if ":" in host and not authority.startswith("["):
         raise ValueError("an IPv6 address needs brackets, as in [::1]")
     host = host.replace("%25", "%", 1)

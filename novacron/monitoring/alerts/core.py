@@ -48,6 +48,7 @@ class Alert(Record):
 
 
 def _longest_range_per_metric(rules: Sequence[Rule]) -> dict[str, float]:
+    """Return how many seconds of history the alert rules need of each metric."""
     # Sorted, so that the longest range of each metric wins.
     return dict(sorted(pair for rule in rules for pair in rule.query.ranges.items()))
 

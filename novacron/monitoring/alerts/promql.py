@@ -74,6 +74,7 @@ def _increase(points: Points, start: float, end: float) -> float | None:
 
 
 def _divide_without_raising(left: float, right: float) -> float:
+    """Divide as PromQL does: a zero divisor gives infinity or NaN."""
     return left / right if right else left * math.inf
 
 
@@ -135,7 +136,7 @@ class PromqlQuery:
             syntax.parse(text)
         )
         if not self.ranges:
-            raise ValueError("the expression names no metric")
+            raise ValueError("the PromQL expression names no metric")
 
     def _compile_expression(self, node: syntax.Expr) -> Evaluate:
         match node:
@@ -275,6 +276,7 @@ def _match_series(
 
 
 def _make_label_filter(names: Sequence[str], *, keep: bool) -> Callable[[Labels], Labels]:
+    """Return a function that keeps, or drops, the named labels of a series."""
     return lambda labels: frozenset(pair for pair in labels if (pair[0] in names) == keep)
 
 

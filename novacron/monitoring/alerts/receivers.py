@@ -47,8 +47,8 @@ class AlertReceiver(ABC):
     kind: ClassVar[str]
 
     def __init__(self, settings: MonitoringSettings, node: str, target: str, url: str = "") -> None:
+        # Key in the state file; a digest, since a URL may be a secret.
         self.id = f"{self.kind}-{hashlib.sha256((url or target).encode()).hexdigest()[:16]}"
-        """Key in the state file; a digest, since a URL may be a secret."""
         self._settings = settings
         self._node = node
         self._target = target
@@ -70,6 +70,7 @@ class AlertReceiver(ABC):
         }
 
     def persistent_state(self) -> ReceiverState:
+        """Return the receiver's unsent alerts and last notification time, for saving."""
         return ReceiverState(list(self._unsent.values()), self._notified_at)
 
     def restore(self, state: ReceiverState) -> None:
@@ -147,6 +148,7 @@ class Webhook(AlertReceiver):
             records.append(record | more | {"generatorURL": ""})
 
         def entries_shared_by_all_alerts(field: str) -> dict[str, str]:
+            """Return the labels or annotations that all alerts in the message have in common."""
             return dict(set.intersection(*(set(one[field].items()) for one in records)))
 
         message = {
@@ -176,6 +178,7 @@ class Alertmanager(AlertReceiver):
         self._repeat_seconds, self._min_rank = RESEND_SECONDS, 0
 
     def persistent_state(self) -> ReceiverState:
+        """Return the unsent alerts for saving, without the last notification time."""
         # It drops duplicates itself, and saving the time would cost a write each minute.
         return super().persistent_state()._replace(notified_at=None)
 

@@ -29,6 +29,7 @@ class RuleSet(Record):
         """Return whether two rule sets are equal, ignoring comments and layout."""
 
         def comparable_rule_fields(rules: list[Rule]) -> list[tuple[object, ...]]:
+            """Return the fields of each alert rule that count when rule sets are compared."""
             return [
                 (one.name, one.query.text, one.for_seconds, one.labels, one.annotations)
                 for one in rules
@@ -85,7 +86,7 @@ def _parse_alert_rule(entry: dict[str, Any]) -> Rule:
             f"unsupported key `{min(unknown)}`; the supported keys are {', '.join(_KEYS)}"
         )
     if not entry.get("alert") or not entry.get("expr"):
-        raise ValueError("`alert` and `expr` are required")
+        raise ValueError("`alert` and `expr` are required in an alert rule")
     seconds = text.parse_duration(str(entry.get("for") or "0s"))
     if seconds is None:
         raise ValueError("`for` must be a duration with a unit, such as 5m")

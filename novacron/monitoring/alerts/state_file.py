@@ -97,6 +97,7 @@ def _comparison_key(state: AlertState) -> object:
     """Return the alert state without annotations, which may change at each evaluation."""
 
     def alert_comparison_keys(alerts: list[Alert]) -> object:
+        """Return each alert's labels, state and start time, to detect changes worth saving."""
         return {(alert.key, alert.state, alert.since) for alert in alerts}
 
     return alert_comparison_keys(state.active), {

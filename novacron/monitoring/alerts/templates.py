@@ -37,6 +37,7 @@ def expand(template: str, labels: Mapping[str, str], value: float) -> str:
     """Expand an alert template with labels and a value. Raises ValueError if unsupported."""
 
     def expand_placeholder(action: re.Match[str]) -> str:
+        """Return the text for one ``{{ … }}`` placeholder of an alert template."""
         subject, _, form = (part.strip() for part in action[1].partition("|"))
         if (label := re.fullmatch(r"\$labels\.(\w+)", subject)) and not form:
             return labels.get(label[1], "")
