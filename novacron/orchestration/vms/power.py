@@ -200,8 +200,7 @@ class VmPower:
     async def open_disks(self, vm: Vm, *, incoming: bool = False) -> Guest:
         """Start a QEMU that only opens the disks of *vm*, using no guest memory or ports.
 
-        With *incoming*, the disks are written from outside. Raises as :meth:`start`, except for
-        capacity and ports.
+        *incoming*: disks are written from outside. Raises as :meth:`start`, bar capacity and ports.
         """
         with self._exclusive_launch(vm):
             vm = await self._confirm_owner(vm)
@@ -329,7 +328,6 @@ class VmPower:
         )
 
     def rename_guest(self, id: str, name: str) -> None:
-        """Update the name of a running guest after its VM was renamed."""
         if id in self.guests:
             self.guests[id].name = name
 
@@ -379,6 +377,7 @@ class VmPower:
     async def _start_vm_once_unblocked(
         self, id: str, run: int, slots: trio.CapacityLimiter
     ) -> bool:
+        """Start a VM once nothing blocks it; return False if it no longer needs starting."""
         try:
             while True:
                 async with slots:
@@ -428,7 +427,6 @@ class VmPower:
             await over.wait()
 
     async def wait_launched(self, id: str) -> None:
-        """Wait until no QEMU launch is in progress for the VM."""
         while id in self._launching:
             await self._launching[id].wait()
 
@@ -480,6 +478,7 @@ async def _shut_down(
     """Ask *guest* repeatedly to shut down until it does or *should_force* returns true."""
 
     async def keep_pressing_power_button() -> None:
+        """Send the guest ACPI shutdown requests at intervals until cancelled."""
         while True:
             next_press = trio.current_time() + PRESS_INTERVAL_SECONDS
             with contextlib.suppress(VmError):
@@ -504,6 +503,7 @@ async def _shut_down(
 
 @contextlib.contextmanager
 def _mark_in_progress(in_progress: dict[str, trio.Event], id: str) -> Iterator[None]:
+    """List the VM in *in_progress* during the block, and wake its waiters afterwards."""
     over = in_progress[id] = trio.Event()
     try:
         yield

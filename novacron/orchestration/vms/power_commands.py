@@ -159,8 +159,7 @@ class VmPowerCommands:
     async def _undo_on_cancel(self, context: TaskContext, vm: Vm) -> AsyncIterator[None]:
         """Return *vm* to its previous desired state if the task is cancelled.
 
-        Not a stored undo step: a task interrupted by a node stop is resumed, and its guest must
-        keep running.
+        Not a stored undo step: a task resumed after a node stop must keep its guest running.
         """
         was_running = vm.id in self._power.guests
         try:
@@ -192,8 +191,7 @@ class VmPowerCommands:
     async def _force_stop(self, context: TaskContext, id: str) -> None:
         """Terminate QEMU immediately, without waiting for the task that holds the VM.
 
-        The record is written only after earlier tasks have finished, because they write it too;
-        later tasks wait for this one.
+        The record is written after earlier tasks, which write it too; later tasks wait for this.
         """
         self._check_no_handover(id)
         earlier = list(takewhile(lambda task: task.id != context.task.id, self._tasks.active(id)))

@@ -176,8 +176,7 @@ class VmProvisioner:
         await self._power.stop(vm, force=True, timeout_seconds=0)
         for pool in await self._trash.require_pools(pools_of_vm(vm) - set(skip_pools)):
             await driver_for(self._pools, pool.name).delete_vm(vm.id)
-        # It may once have had a disk in any other pool. Skip new pools: a write would initialise
-        # them.
+        # Any other pool may once have had a disk. Skip new ones: a write would initialise them.
         for pool in self._pools.all():
             other = pool.name not in {*pools_of_vm(vm), *skip_pools}
             if other and self._pools.status(pool).state == "available":

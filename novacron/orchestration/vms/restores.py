@@ -231,6 +231,7 @@ class VmRestores:
         return [entry.summary() for entry in trash_entries_of_vm(vm) if entry.id not in known]
 
     async def _revert_vm_record(self, vm: Vm, undo: UndoRestore) -> Vm:
+        """Undo a snapshot restore: stop the VM, trash any new writes, and revert its record."""
         await self._power.stop(vm, force=True, timeout_seconds=0)
         entry = None
         # The restored guest may have run for a long time if the node was killed mid-task.
@@ -242,6 +243,7 @@ class VmRestores:
                 entry = entry.model_copy(update={"state_files": copies})
 
         def with_pre_restore_state(now: Vm) -> Vm:
+            """Return the VM's record as it was before the snapshot restore."""
             before = without_snapshot(now, undo.entry).with_hardware(undo.hardware)
             changes = {"current": undo.current, "wanted": undo.wanted}
             return with_snapshot_added(before, entry).model_copy(update=changes)

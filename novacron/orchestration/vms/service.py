@@ -148,10 +148,7 @@ class VmService:
         }
 
     async def create(self, request: CreateVm, caller: str, machine_type: str = "") -> Task:
-        """Validate a create request and queue its task. *machine_type* defaults to the newest.
-
-        Raises VmError: the request is refused; nothing was created.
-        """
+        """Validate and queue a VM creation, or raise VmError. *machine_type* defaults to newest."""
         self.check_new(request.name)
         facts = await self._hypervisor.capabilities()
         if request.cpu_model is not None:
