@@ -95,8 +95,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         self._spans: list[spans.Span] = []
         self._exporter: SpanExporter | None = None
         self._alerting: Alerting | None = None
-        self._rule_set: RuleSet | None = None
-        """The active rules, kept while the component is down. None until they are read."""
+        self._rule_set: RuleSet | None = None  # None until read; kept while the component is down
         self._edit_unreported = False
         """Set if a key change already reloaded the files, so that :meth:`reread` reports it."""
         self._reading_rules = trio.Lock()
@@ -207,6 +206,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
             _spans.inc("dropped")
 
     async def _export_spans(self) -> None:
+        """Wait until the node is ready, then send trace spans to the collector forever."""
         seconds = await self._wait_until_ready()
         if self._exporter is None:
             await trio.to_thread.run_sync(import_module, "novacron.monitoring.tracing")

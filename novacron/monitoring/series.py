@@ -127,4 +127,5 @@ def _drop_none_values(values: Mapping[Labels, float | None]) -> dict[Labels, flo
 
 
 def _one_hot_state_series(states: Iterable[str], current: str, *labels: str) -> dict[Labels, float]:
+    """Return a gauge's series for all states: 1 for the current one, 0 for the others."""
     return {(*labels, str(state)): float(state == current) for state in states}

@@ -82,7 +82,7 @@ class SpanExporter:
                     self.failure = ""
                 except NovaCronError as exc:
                     if str(exc) != self.failure:
-                        log.warning("cannot deliver spans: %s", exc)
+                        log.warning("cannot deliver trace spans: %s", exc)
                     self.failure, outcome = str(exc), "dropped"
                     if not isinstance(exc, RejectedError):
                         return

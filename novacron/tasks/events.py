@@ -19,10 +19,8 @@ MAX_EVENTS = 2048
 class Event(Record):
     number: int
     time: float
-    kind: str
-    """vm, image, task or node."""
-    subject: str
-    """The id of what changed."""
+    kind: str  # vm, image, task or node
+    subject: str  # the id of what changed
     name: str
     data: Mapping[str, Any]
 
@@ -41,6 +39,7 @@ class Events:
         return self._next
 
     def publish(self, kind: str, subject: str, name: str, **data: Any) -> None:
+        """Append an event about a VM, image, task or node to the feed, and wake its readers."""
         self._buffer.append(Event(self._next, time.time(), kind, subject, name, data))
         self._next += 1
         self._changed.set()
@@ -55,8 +54,7 @@ class Events:
     ) -> JsonObject:
         """Return the events after number *after*, waiting up to *wait* seconds for the first.
 
-        None means only future events, and 0 all since the node started. Does not wait if any were
-        lost.
+        None means only future events, and 0 all since the node started. No wait if any were lost.
         """
         position = self._next - 1 if after is None else after
         with trio.move_on_after(wait):

@@ -6,8 +6,7 @@ from novacron.record import Record
 
 MIN_SAMPLE_SECONDS = 0.5
 WINDOW_SECONDS = 10.0
-MAX_RESEND_RATIO = 0.9
-"""If this fraction of a round must be resent, the remaining time is unpredictable."""
+MAX_RESEND_RATIO = 0.9  # if this much of a round is resent, the remaining time is unpredictable
 
 
 class Progress(Record):
@@ -15,14 +14,12 @@ class Progress(Record):
     total: int = 0
     unit: str = ""
     text: str = ""
-    per_second: float = 0.0
-    """Units per second; 0 if unknown."""
+    per_second: float = 0.0  # units per second; 0 if unknown
     seconds_left: float | None = None
 
 
 class Speed(Record):
-    per_second: float = 0.0
-    """0 if unknown."""
+    per_second: float = 0.0  # 0 if unknown
     seconds_left: float | None = None
 
 

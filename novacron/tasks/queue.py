@@ -36,8 +36,7 @@ log = logging.getLogger("novacron.tasks")
 ENDED = frozenset({"done", "failed", "cancelled"})
 PROGRESS_INTERVAL_SECONDS = 0.2
 ROLLBACK_RETRY_SECONDS = 5.0
-RETRY_DELAY_SECONDS = 2.0
-"""The delay before the second attempt; doubles each time."""
+RETRY_DELAY_SECONDS = 2.0  # before the second attempt; doubles each time
 
 
 class TaskContext:
@@ -49,6 +48,7 @@ class TaskContext:
 
     @property
     def task(self) -> Task:
+        """The current record of the task that this handler is running."""
         return self._entry.task
 
     @property
@@ -83,8 +83,7 @@ class TaskContext:
 Arguments = TypeVar("Arguments", bound=TaskArguments)
 Step = TypeVar("Step", bound=UndoStep)
 Handler = Callable[[TaskContext], Awaitable[None]]
-BeforeTask = Callable[[Task], Awaitable[None]]
-"""Awaited before each attempt, which fails if it does."""
+BeforeTask = Callable[[Task], Awaitable[None]]  # awaited before each attempt, which fails with it
 
 
 class Tasks:
@@ -97,8 +96,7 @@ class Tasks:
         self._events = events
         self._settings = settings
         self._entries: dict[str, TaskEntry] = {}
-        self._unfinished: dict[str, TaskEntry] = {}
-        """Tasks that are waiting, running or pending rollback, oldest first."""
+        self._unfinished: dict[str, TaskEntry] = {}  # waiting, running or to roll back; by age
         self._handlers: dict[str, Handler] = {}
         self._rollbacks = Rollbacks(self._save_task)
         self._held: set[str] = set()

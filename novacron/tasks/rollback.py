@@ -13,8 +13,7 @@ from novacron.tasks.record import Task
 
 log = logging.getLogger("novacron.tasks")
 
-Trashed = list[JsonObject] | None
-"""The entries that an undo step moved to the trash."""
+Trashed = list[JsonObject] | None  # the entries that an undo step moved to the trash
 UndoHandler = Callable[..., Awaitable[Trashed]]
 
 
@@ -107,6 +106,7 @@ def describe_pending(task: Task) -> str:
 
 
 def pending_rollback_error(pending: Task, task: Task) -> VmConflictError:
+    """Return the error for a task that is blocked by an earlier task's failed rollback."""
     return VmConflictError(
         f"cannot run {task.kind} of {task.subject} now",
         why=describe_pending(pending),
@@ -115,4 +115,5 @@ def pending_rollback_error(pending: Task, task: Task) -> VmConflictError:
 
 
 def _task_label(task: Task) -> str:
+    """Return a task's short id, kind and subject, for log and error messages."""
     return f"task {task.id[:8]} ({task.kind} of {task.subject})"

@@ -17,8 +17,7 @@ Model = TypeVar("Model", bound=Stored)
 class UnreadableRecord(Record):
     """A stored record that is corrupt, or was written by a later release."""
 
-    subject: str
-    """What the record describes, such as VM, image or task."""
+    subject: str  # what the record describes, such as VM, image or task
     body: str
     why: str
 
@@ -29,6 +28,7 @@ class UnreadableRecord(Record):
 
     @property
     def name(self) -> str:
+        """The name or id found in the unreadable database record, for messages."""
         return self._extract_field("name") or self.id or "without a name"
 
     @property
@@ -37,6 +37,7 @@ class UnreadableRecord(Record):
         return f"the record of {self.subject} {self.name} cannot be read ({self.why}); it is retained but not used. Run the release that wrote it, or restore vm/state.db from a backup"
 
     def _extract_field(self, name: str) -> str:
+        """Search the corrupt record's text for a JSON string field; empty if not found."""
         found = re.search(rf'"{name}":\s*"([\w.-]{{1,64}})"', self.body)
         return found[1] if found else ""
 
