@@ -103,7 +103,7 @@ def register(actions: Subparsers) -> None:
         ],
     )
     port.add_argument("name", metavar="NAME", help="VM name")
-    port.add_argument("port", type=_parse_port_number, metavar="PORT", help="the guest's port")
+    port.add_argument("port", type=_parse_port_number, metavar="PORT", help="the guest's TCP port")
 
     execute = add_node_action(
         actions,
@@ -142,7 +142,7 @@ def register(actions: Subparsers) -> None:
         "arguments",
         nargs=argparse.REMAINDER,
         metavar="COMMAND",
-        help="the program, and its arguments",
+        help="the program to run in the guest, and its arguments",
     )
     execute.set_defaults(parser=execute)
 
@@ -311,11 +311,8 @@ _SSH_KEYS = ("id_ed25519", "id_ecdsa", "id_rsa", "id_ed25519_sk", "id_ecdsa_sk")
 
 
 def _sudo_identity_options() -> list[str]:
-    """Return ssh ``-i`` options for the keys of the user who ran sudo.
-
-    `sudo novacron vm create --ssh-key ~/.ssh/…` installed one of those. Naming any key disables
-    ssh's defaults, so root's keys follow.
-    """
+    """Return ssh ``-i`` options for the sudo user's keys, then root's: ``-i`` disables the
+    defaults."""
     person = os.environ.get("SUDO_USER")
     if not person or rights.caller_uid() != 0:
         return []

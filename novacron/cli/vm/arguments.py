@@ -58,6 +58,7 @@ def _parse_port_mapping(text: str) -> dict[str, Any]:
 
 
 def _parse_host_address(text: str, address: str | None) -> str:
+    """Parse the host IP address of a published port; loopback if none is given."""
     if not address or address == "localhost":
         return "127.0.0.1"
     if address == "*":

@@ -25,6 +25,7 @@ class ConsoleTranscript:
         self.tail = b""
 
     def append_output(self, shown: bytes) -> None:
+        """Remember the last 4 KiB of the serial console output that was shown."""
         self.tail = (self.tail + shown)[-_TAIL_BYTES:]
 
     def unseen(self, replay: bytes) -> bytes:
@@ -43,10 +44,7 @@ class ConsoleTranscript:
 async def show_console(
     client: NodeClient, path: str, name: str, seen: ConsoleTranscript
 ) -> int | None:
-    """Relay the terminal to a VM's console until the user detaches or a signal arrives.
-
-    Return the exit status, or None if the node closed the console. The terminal is restored.
-    """
+    """Relay the terminal to a VM's console; return the exit status, or None if the node closed it."""
     modes = TerminalModes()
     detached = False
     exit_status = 0

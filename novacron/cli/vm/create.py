@@ -156,7 +156,7 @@ def register(actions: Subparsers) -> None:
         "Rename a VM. The guest keeps its host name.",
         [("novacron vm rename web web-old", "free the name web")],
     )
-    rename.add_argument("name", metavar="OLD", help="current name")
+    rename.add_argument("name", metavar="OLD", help="current VM name")
     rename.add_argument("new", type=parse_name, metavar="NEW", help="new name")
     add_quiet_option(rename)
 
@@ -307,6 +307,7 @@ def rename_vm(args: argparse.Namespace) -> int:
 
 
 def release_lost_vm_name(args: argparse.Namespace) -> int:
+    """Free the name of a VM on an unreachable node for reuse, without deleting the VM."""
     released = client_for(args).delete(f"cluster/vm-names/{quote_segment(args.name)}")
     if args.json:
         print(as_json(released))

@@ -43,7 +43,10 @@ def register(actions: Subparsers) -> None:
     )
     _add_disk_arguments(add, new=True)
     add.add_argument(
-        "size", type=sizes.parse_disk_size, metavar="SIZE", help=f"for example 100G; {sizes.HELP}"
+        "size",
+        type=sizes.parse_disk_size,
+        metavar="SIZE",
+        help=f"disk size, for example 100G; {sizes.HELP}",
     )
     add.add_argument("--pool", metavar="POOL", help="storage pool (default: the VM's pool)")
 
@@ -60,7 +63,7 @@ def register(actions: Subparsers) -> None:
     )
     _add_disk_arguments(resize, new=False)
     resize.add_argument(
-        "size", type=_parse_resize, metavar="SIZE", help="new size (40G) or increase (+10G)"
+        "size", type=_parse_resize, metavar="SIZE", help="new disk size (40G) or increase (+10G)"
     )
 
     remove = add_node_action(

@@ -40,7 +40,7 @@ def register(actions: Subparsers) -> None:
     migrate.add_argument("names", nargs="+", metavar="NAME", help="VM names")
     migrate.add_argument("--to", metavar="NODE", help="destination node: name, id or address")
     migrate.add_argument(
-        "--offline", action="store_true", help="shut down, migrate, and start again"
+        "--offline", action="store_true", help="shut the VM down, migrate it, and start it again"
     )
     migrate.add_argument(
         "--max-downtime",
@@ -124,6 +124,7 @@ def format_migration(task: Task) -> str:
 
 
 def _format_migration_deadline_result(promise: Mapping[str, Any]) -> str:
+    """Format how a finished migration compared with its deadline and minimum rate."""
     parts = []
     if promise["seconds_low"] is not None:
         word = "guaranteed" if promise["promised"] else "not guaranteed, but expected"

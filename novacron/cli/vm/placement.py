@@ -91,6 +91,7 @@ _COLUMNS = {"distance": "latency", "fetching": "to fetch"}  # A node's load has 
 
 
 def _format_placement_cost(name: str, value: float) -> str:
+    """Format one criterion of a node's ranking for a VM: bytes to fetch, or latency."""
     if name == "fetching":
         return format_size(value) if value else "nothing"
     if value >= _UNKNOWN_DISTANCE_SECONDS:

@@ -38,7 +38,7 @@ def register(actions: Subparsers) -> None:
         type=parse_duration,
         default=None,
         metavar="TIME",
-        help="shutdown timeout: 90s, 5m (default: 60s)",
+        help="guest shutdown timeout: 90s, 5m (default: 60s)",
     )
     restart = _add_power_subcommand(
         actions,
@@ -57,7 +57,9 @@ def register(actions: Subparsers) -> None:
         "was deleted",
         "web",
     )
-    delete.add_argument("-f", "--force", action="store_true", help="delete even if running")
+    delete.add_argument(
+        "-f", "--force", action="store_true", help="delete a VM even if it is running"
+    )
 
     for name, help, description in (
         ("pause", "Pause VMs", "Pause VMs. They keep their memory and use no CPU time."),
@@ -99,6 +101,7 @@ def _start_stop_restart_or_delete_vms(args: argparse.Namespace, *, done: str) ->
         return client.post(f"{path}/{args.action}", body or None)
 
     def describe_power_result(task: Task) -> str:
+        """Return the result line of a finished VM start, stop, restart or delete task."""
         return with_notes(f"{cell(task['subject'])} {done}", task)
 
     starts: list[Callable[[NodeClient], Any]] = [

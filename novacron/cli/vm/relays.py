@@ -19,10 +19,7 @@ INPUT, OUTPUT = 0, 1
 
 
 async def relay_stdio(client: NodeClient, path: str, what: str) -> None:
-    """Relay standard input and output over the stream at *path* until the guest closes it.
-
-    Raises StreamBrokenError if the stream broke, or ended with input left unsent.
-    """
+    """Relay stdin and stdout until the guest closes; StreamBrokenError on a break or unsent input."""
     unsent = False
 
     async def send_stdin_to_guest(stream: Stream) -> None:
