@@ -40,7 +40,6 @@ class SnapshotTask(TaskArguments):
     KIND = "vm.snapshot"
     id: str
     snapshot: str
-    """Id of the new snapshot."""
     name: str
     memory: bool = True
 
@@ -182,6 +181,7 @@ class Snapshots:
         )
 
     async def _remove_saved_file(self, step: RemoveFile) -> None:
+        """Delete a file that a snapshot task wrote, to roll the task back."""
         await driver_for(self._pools, step.pool).delete(step.file)
 
     async def restore(self, request: RestoreSnapshot, caller: str) -> Task:
@@ -226,8 +226,7 @@ class Snapshots:
     ) -> None:
         """Delete a snapshot or trash entry of *vm* with its volumes, and commit the task.
 
-        Once the record is removed the task succeeds even if the merge does not: a failed or
-        cancelled task would suggest that the snapshot still exists.
+        Once the record is gone the task succeeds even if the merge fails: the snapshot is gone too.
         """
         for name in pools_of_vm(vm):
             await self._pools.check(self._pools.get(name))

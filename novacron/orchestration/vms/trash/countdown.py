@@ -1,7 +1,4 @@
-"""Pure computation of the retention time left for each trash entry.
-
-Time counts down only while the node runs: a wrong or jumping clock must not empty the trash.
-"""
+"""Computes trash retention left, counting only node uptime: a wrong clock must not empty it."""
 
 from __future__ import annotations
 
@@ -19,7 +16,6 @@ MIN_INITIAL_SECONDS: Final = 86400.0
 
 class Countdown(Stored):
     seconds_left: dict[str, float] = Field(default_factory=dict)
-    """By entry id."""
 
     def advanced(
         self,

@@ -28,7 +28,6 @@ class UndoRevival(UndoStep):
     KIND = "return_to_trash"
     folder: str
     id: str
-    """Id of the new VM."""
 
 
 class FolderRecovery:
@@ -110,6 +109,7 @@ class FolderRecovery:
         return vm.model_copy(update={"snapshots": tuple(snapshots)})
 
     async def _return_files_to_trash(self, undo: UndoRevival) -> None:
+        """Roll back a restore from the trash by moving the new VM's directories back."""
         folder = self._store.folders.get(undo.folder)
         if folder is None or undo.id in self._inventory.vms:
             return
@@ -154,6 +154,7 @@ def _as_new_vm(old: Vm, vm_id: str, name: str) -> Vm:
 
 
 def _snapshot_for_new_vm(snapshot: Snapshot, vm_id: str, macs: dict[str, str]) -> Snapshot:
+    """Return *snapshot* with the file paths and MACs of the VM restored from the trash."""
     return snapshot.model_copy(
         update={
             "disks": {id: trash.path_in_vm(file, vm_id) for id, file in snapshot.disks.items()},

@@ -157,6 +157,7 @@ class Trash:
             await self._restores.run(context, entry.vm, entry.snapshot)
 
     def _find_entry_with_same_holder(self, entry_id: str, holder_id: str) -> TrashEntry:
+        """Return a trash entry; raise if it now belongs to a different VM or trash folder."""
         entry = self._store.find(entry_id)
         if entry.holder_id != holder_id:
             raise VmConflictError(

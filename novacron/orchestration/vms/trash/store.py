@@ -90,7 +90,6 @@ class TrashStore:
         return True
 
     def image_users(self, image: Image) -> list[str]:
-        """Return the trash entries of deleted VMs that use *image*."""
         return [
             f"trash entry {entry.id[:8]}"
             for folder in self._folders.values()
@@ -243,6 +242,7 @@ class TrashStore:
     async def _add_salvaged_vm(
         self, vm_id: str, name: str, directories: dict[str, str], reason: DisplacedBy
     ) -> list[TrashEntry]:
+        """Rebuild a VM's record from its leftover files, and add the VM to the trash."""
         images = list(self._inventory.images.values())
         vm = await salvage(self._pools, images, vm_id, name, directories, self.new_marker(reason))
         folder = Folder(id=new_id(), directories=directories, created_at=time.time(), vm=vm)
@@ -304,7 +304,6 @@ class TrashStore:
 
 
 def pools_of_vm(vm: Vm) -> set[str]:
-    """Return the names of the pools in which *vm* has a directory."""
     disks = writable_disks(vm)
     disks += [disk for snapshot in vm.snapshots for disk in disks_of(snapshot)]
     return {vm.pool, *(disk.pool for disk in disks)}
