@@ -152,6 +152,7 @@ class BootState:
     def _read_or_quarantine(
         self, path: Path, check: Callable[[JsonObject], object]
     ) -> JsonObject | None:
+        """Read a checksummed boot state file; move it aside and return None if corrupt."""
         try:
             try:
                 body = read_sealed(path)
@@ -226,7 +227,7 @@ def _validate_checkpoint_file(body: JsonObject) -> None:
 
 def _validate_known_good_config(body: JsonObject) -> None:
     if not isinstance(body.get("digest"), str) or not isinstance(body.get("configuration"), dict):
-        raise CorruptFileError("the configuration is missing")
+        raise CorruptFileError("the last known good configuration is missing")
 
 
 def _unusable_boot_state_error(path: Path, exc: OSError) -> StateWriteError:

@@ -1,7 +1,4 @@
-"""Boot time analysis from stored boot reports, modelled on ``systemd-analyze``.
-
-Used by ``--analyze`` and the API's report page; never imported during a boot.
-"""
+"""Boot time analysis like ``systemd-analyze``, from stored reports. Never imported in a boot."""
 
 from __future__ import annotations
 
@@ -20,10 +17,7 @@ main_choices: Final = ("blame", "critical-path", "plot", "json", "diff")  # of `
 
 
 def render(kind: str, *reports: BootReport, as_json: bool = False) -> str:
-    """Render a boot analysis as text, as SVG for ``plot``, or as JSON where supported.
-
-    *reports*: one, or for ``diff`` two, the earlier first.
-    """
+    """Render one boot report (two for ``diff``, the earlier first) as text, SVG or JSON."""
     if kind == "plot":
         return plot.as_svg(*reports)
     if kind == "json":

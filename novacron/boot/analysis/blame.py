@@ -111,6 +111,7 @@ def as_text(report: BootReport) -> str:
 
 
 def _format_startup_remarks(entry: StartupBreakdown) -> str:
+    """Summarize a component's unusual state, retries and fallback time in one table cell."""
     remarks = []
     if entry.state not in ("ready", "stopped"):
         remarks.append(entry.state)

@@ -21,10 +21,7 @@ _MIN_SHOWN_SECONDS: Final = 0.0005
 
 
 class CriticalPathStep(Record):
-    """One segment of the critical path.
-
-    *kind* is ``prelude``, ``wait``, ``component``, ``barrier`` (between phases) or ``unexplained``.
-    """
+    """One segment of a boot's critical path: prelude, wait, component, barrier or unexplained."""
 
     kind: str
     name: str
@@ -48,11 +45,13 @@ def steps(report: BootReport) -> list[CriticalPathStep]:
     path: list[CriticalPathStep] = []
 
     def path_end_time() -> float:
+        """Return the time at which the boot's critical path so far ends."""
         return path[-1].end if path else 0.0
 
     def append_path_step(
         until: float, kind: str, name: str, phase: str = "", because: str = ""
     ) -> None:
+        """Extend the boot's critical path by one step that ends at *until*."""
         if until > path_end_time() or kind == "component":
             path.append(CriticalPathStep(kind, name, path_end_time(), until, phase, because))
 
@@ -102,10 +101,7 @@ def lower_bound_seconds(report: BootReport) -> float:
 
 
 def efficiency(report: BootReport) -> float | None:
-    """Return the boot's parallel efficiency: :func:`lower_bound_seconds` over the actual time.
-
-    1.0 is optimal. None if no component has finished.
-    """
+    """Return the boot's parallel efficiency (1.0 is optimal); None if no component has finished."""
     actual = 0.0
     for phase in report.phases:
         ends = [
@@ -270,6 +266,7 @@ def _last_component_to_finish(records: list[ComponentRecord]) -> ComponentRecord
 
 
 def _required_and_wanted_names(record: ComponentRecord) -> list[str]:
+    """Return the names of a component's required and optional dependencies."""
     return [*record["requires"], *record["wants"]]
 
 

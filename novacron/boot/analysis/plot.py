@@ -81,6 +81,7 @@ class BootChart:
         return self.left + moment * self.scale
 
     def _accessible_description(self) -> str:
+        """Return the boot chart's one-line description for screen readers."""
         return f"NovaCron boot {self.report.boot_id}: {describe_boot_outcome(self.report)}"
 
     def _draw_title(self) -> None:
@@ -148,6 +149,7 @@ class BootChart:
         )
 
     def _draw_pre_engine_steps(self) -> None:
+        """Draw the steps before the boot engine ran, such as imports, as chart rows."""
         for record in self.report.prelude:
             y = self._add_row(record["name"], fill=_MUTED)
             took = duration(record["end"] - record["start"])
