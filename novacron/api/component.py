@@ -46,11 +46,8 @@ if TYPE_CHECKING:
     from novacron.http.reverse_proxy import ReverseProxy
 
 ORCHESTRATION_RETRY_SECONDS = 1.0
-
 MAX_STREAMS_PER_CONNECTION = 100
-
-PROBE_TIMEOUT_SECONDS = 0.5
-"""For the deep health check's connection to this node; half of the check's time limit."""
+PROBE_TIMEOUT_SECONDS = 0.5  # For the deep health check's connection; half of its time limit.
 
 
 class Api(ReloadableComponent, ObservableComponent):

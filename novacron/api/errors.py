@@ -79,19 +79,14 @@ class InvalidRequestError(ApiError, InvalidError):
         self.errors = errors[:MAX_LISTED_ERRORS]
 
 
-MAX_LISTED_ERRORS = 20
-"""One body can contain thousands of validation errors."""
+MAX_LISTED_ERRORS = 20  # One body can contain thousands of validation errors.
 
 
 class RouteNotFoundError(ApiError, NotFoundError):
-    """No route matches the request path."""
-
     code = "api.no_route"
 
 
 class MethodError(ApiError, InvalidError):
-    """The HTTP method is not allowed for the path."""
-
     code = "api.method"
 
     def __init__(self, what: str, *, allowed: str, **fields: str) -> None:
@@ -118,8 +113,6 @@ class StreamInvalidError(ApiError, InvalidError):
 
 
 class UpgradeRequiredError(ApiError, InvalidError):
-    """The path requires a WebSocket upgrade."""
-
     code = "api.upgrade"
 
 

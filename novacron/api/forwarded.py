@@ -36,10 +36,8 @@ log = logging.getLogger("novacron.api")
 MAX_FORWARDED_ROLE: Final = Role.OPERATOR
 """No forwarded operation needs more, and a stolen node certificate must not grant admin rights.
 The one exception is ``gathered`` reads, such as the audit log."""
-AUDIT_TIMEOUT_SECONDS: Final = 2.0
-"""For recording the outcome of a change."""
-MAX_PENDING_STREAMS: Final = 64
-"""Streams requested but not yet opened; beyond this the oldest is dropped."""
+AUDIT_TIMEOUT_SECONDS: Final = 2.0  # For recording the outcome of a change.
+MAX_PENDING_STREAMS: Final = 64  # Requested but not yet opened; beyond this the oldest is dropped.
 _MAX_CALLER_FIELD_CHARS: Final = 200
 
 
@@ -77,6 +75,7 @@ class ForwardedCalls:
         """Authorise a forwarded stream and return a single-use service name for opening it."""
 
         async def register_single_use_stream() -> JsonObject:
+            """Authorise a peer's forwarded stream request and register a one-time service for it."""
             row, caller, request = _parse_request(self._stream_rows, node, body)
             await self._require_permission(row.action, caller, _audit_target(row, request))
             service = f"operation.{secrets.token_hex(16)}"
@@ -98,6 +97,7 @@ class ForwardedCalls:
         request: BaseModel,
         stream: trio.abc.HalfCloseableStream,
     ) -> None:
+        """Run and audit an authorised stream, such as a console, for a client of another node."""
         self._peers.stop_serving_streams(service)
         if service in self._unopened:
             self._unopened.remove(service)

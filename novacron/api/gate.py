@@ -104,8 +104,7 @@ class ApiGate:
 
     @cached_property
     def streams(self) -> Streams:
-        """The handlers of WebSocket streams, uploads and downloads; imported lazily for a fast
-        boot."""
+        """The handlers of WebSocket streams, uploads and downloads."""
         # Imported lazily to keep boot fast.
         from novacron.api.websocket.streams import Streams
 
@@ -119,6 +118,7 @@ class ApiGate:
 
     @cached_property
     def _etcd_token_store(self) -> ClusterStateTokens | None:
+        """The store of cluster-wide API tokens in etcd; None without the cluster state."""
         from novacron.cluster.tokens.state_tokens import ClusterStateTokens
 
         return None if self._services.state is None else ClusterStateTokens(self._services.state)
@@ -288,6 +288,7 @@ class ApiGate:
             raise UnauthenticatedError(exc.what, why=exc.why, remedy=exc.remedy) from exc
 
     def _find_cross_site_origin(self, call: ApiCall, is_stream: bool) -> str:
+        """Return the foreign origin of a cross-site browser request, or "" if it is same-site."""
         scope = call.scope
         login_origin = self._browser_sessions.origin(scope) if call.by_cookie else ""
         is_download = is_stream and call.method == "GET" and not wants_websocket(scope["headers"])
@@ -343,6 +344,7 @@ class ApiGate:
     async def _run_with_audit_records(
         self, call: ApiCall, action: str, app: AsgiApp, receive: Receive
     ) -> None:
+        """Run an API call that makes changes, auditing its start and then its outcome."""
         # Audit first, so no change goes unrecorded; with audit_on_failure: stop, a failure here
         # prevents the change.
         await self._write_audit_record(call, action, "started")
@@ -499,5 +501,6 @@ def _audit_user(call: ApiCall) -> dict[str, str]:
 
 
 def _target_name_for_audit(call: ApiCall) -> str:
+    """Return what an API call acted on, for the audit log: its resource, else its URL path."""
     target = call.caller.target if call.caller else ""
     return target or call.scope["path"][:200]

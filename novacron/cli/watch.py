@@ -54,11 +54,13 @@ def watch(args: argparse.Namespace) -> int:
     drawn = 0
 
     def print_connection_notice(text: str) -> None:
+        """Print on stderr that the node became unreachable or came back during ``--watch``."""
         nonlocal drawn
         drawn = 0  # The table is no longer right above the cursor.
         print(cell(text), file=sys.stderr)
 
     def run_and_capture_output() -> str:
+        """Run the watched CLI command once and return what it printed."""
         with redirect_stdout(_CapturedOutput(terminal)) as output:
             args.show(args)
         return output.getvalue()

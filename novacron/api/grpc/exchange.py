@@ -56,10 +56,8 @@ CODES: dict[int | str, Code] = {
 }
 """gRPC status by error code, or else by HTTP status."""
 
-MAX_ERROR_TEXT_BYTES = 1500
-"""Escaping can triple the size, and clients reject trailers above 8 KiB."""
-_PREFIX = struct.Struct(">BI")
-"""The compressed flag and the length of a message."""
+MAX_ERROR_TEXT_BYTES = 1500  # Escaping can triple the size, and clients reject trailers > 8 KiB.
+_PREFIX = struct.Struct(">BI")  # The compressed flag and the length of a message.
 _TIMEOUT = re.compile(rb"(\d{1,9})([HMSmun])")
 _SECONDS_PER_UNIT = {b"H": 3600, b"M": 60, b"S": 1, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _UNESCAPED = bytes(range(0x20, 0x7F)).replace(b"%", b"")
@@ -189,6 +187,7 @@ class GrpcExchange:
             self._set_status_from_problem(json.loads(message["body"]))
 
     def _set_status_from_problem(self, problem: Mapping[str, Any]) -> None:
+        """Set the gRPC status code and trailers from an RFC 9457 problem document."""
         self.code = CODES.get(problem["code"]) or CODES.get(problem["status"], Code.INTERNAL)
         text = "; ".join(filter(None, [problem["detail"], problem.get("remedy")]))
         self._trailers[b"grpc-message"] = _percent_encode_trailer(text)
@@ -217,6 +216,7 @@ class GrpcExchange:
             await self._send({**self._asgi_response_start(trailers), "complete": True})
 
     def _asgi_response_start(self, more: Headers) -> Message:
+        """Return the ASGI message that starts a gRPC response, with the extra headers *more*."""
         headers = [(b"content-type", b"application/grpc"), *more]
         return {"type": "http.response.start", "status": 200, "headers": headers}
 

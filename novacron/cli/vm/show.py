@@ -194,6 +194,7 @@ _LABELS = {
 
 
 def _format_field_for_display(name: str, value: Any) -> Any:
+    """Format one field of a VM or image for display: sizes, durations, times and ports."""
     if name == "publish":
         return [format_port(one) for one in value]
     if name == "replica":

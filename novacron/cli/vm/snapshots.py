@@ -27,7 +27,9 @@ def register(actions: Subparsers) -> None:
     snapshot.add_argument("name", metavar="NAME", help="VM name")
     snapshot.add_argument("snapshot", type=parse_name, metavar="SNAPSHOT", help="snapshot name")
     snapshot.add_argument(
-        "--no-memory", action="store_true", help="disks only (crash-consistent); faster and smaller"
+        "--no-memory",
+        action="store_true",
+        help="snapshot the disks only (crash-consistent); faster and smaller",
     )
     add_task_options(snapshot)
 

@@ -15,10 +15,9 @@ DETACH_SEQUENCES = (b"\x1b[93;5u", b"\x1b[27;5;93~")
 _MODE_SEQUENCE = re.compile(rb"\x1b(?:\[\?([0-9;]+)([hl])|\[([<>=])[0-9;]*u|([=>]))")
 _MAX_SEQUENCE_BYTES = 32
 _ON_BY_DEFAULT = frozenset({b"7", b"25"})  # Line wrapping and cursor visibility.
-_MODES_TO_RESET = frozenset(
+_MODES_TO_RESET = frozenset(  # They would break the shell: alternate screen, mouse, hidden cursor.
     b"1 7 9 25 47 1000 1002 1003 1004 1005 1006 1015 1016 1047 1049 2004 2026".split()
 )
-"""Modes that would break the shell: alternate screen, mouse reporting, hidden cursor."""
 
 
 class TerminalModes:
