@@ -1,7 +1,4 @@
-"""The boot engine: four phases under cancel scopes, checkpoints, READY, supervision, stop.
-
-It knows no concrete component. Build it from definitions and options, and ``await run()``.
-"""
+"""The boot engine: four phases, checkpoints, READY, supervision, stop. Knows no concrete component."""
 
 from __future__ import annotations
 
@@ -210,6 +207,7 @@ class BootEngine:
             self.runtime.spawn(self._write_checkpoint_and_unlock, self._state, name)
 
     async def _write_checkpoint_and_unlock(self, state: BootState, name: str) -> None:
+        """Write a boot checkpoint, failing the boot on error, and release the boot state lock."""
         try:
             await self._write_checkpoint(state, name)
         except Exception as exc:
@@ -360,6 +358,7 @@ class BootEngine:
             return None
 
     def _request_stop_with_failure_code(self, reason: str) -> None:
+        """Ask the node to stop with a failure exit status."""
         self._code = exits.FAILED
         self.request_stop(reason)
 
@@ -430,7 +429,7 @@ class BootEngine:
             if unit.stop_error is not None
         ]
         for failure in failures:
-            _log.error("stop failed: %s", failure["what"], extra=failure)
+            _log.error("component stop failed: %s", failure["what"], extra=failure)
         if left:
             self._code = exits.FAILED
             await self._abandon(left)

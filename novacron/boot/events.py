@@ -28,10 +28,7 @@ class Event(Record):
 
 
 class BootStarted(Event):
-    """The boot has started; *components* lists their names by phase, in phase order.
-
-    The graph is valid and the data directory is locked.
-    """
+    """The graph is valid, the data directory locked; *components* lists names by phase, in order."""
 
     kind = "boot_started"
     boot_id: str
@@ -193,10 +190,7 @@ class NodeReady(Event):
 
 
 class BootFailed(Event):
-    """The boot failed and has been rolled back.
-
-    *failure* and *rollback* are as in the report; *report_path* is None if it could not be saved.
-    """
+    """The boot failed and was rolled back; *report_path* is None if saving the report failed."""
 
     kind = "boot_failed"
     at: float

@@ -55,10 +55,8 @@ def check_dependencies_exist(edges: Edges) -> None:
 
 
 def topological_order(edges: Edges) -> list[str]:
-    """Return the names with dependencies first; ties follow the mapping's order.
-
-    Raises UnknownDependencyError if a dependency is not in the graph, and CycleError for a cycle.
-    """
+    """Return the names, dependencies first, ties in order. Raises UnknownDependencyError,
+    CycleError."""
     check_dependencies_exist(edges)
     flow = DataflowSchedule(edges)
     order = flow.begin()
@@ -73,11 +71,12 @@ def shortest_cycle(edges: Edges) -> list[str]:
     """Return a shortest dependency cycle (deterministic), with its first member repeated last."""
     cycles = [cycle for name in edges if (cycle := _find_cycle_through_node(name, edges))]
     if not cycles:
-        raise ValueError("the graph has no cycle")
+        raise ValueError("the dependency graph has no cycle")
     return min(cycles, key=len)
 
 
 def _find_cycle_through_node(start: str, edges: Edges) -> list[str] | None:
+    """Return a shortest dependency cycle that contains component *start*, if any."""
     paths, seen = deque([[start]]), set[str]()
     while paths:
         path = paths.popleft()

@@ -46,6 +46,7 @@ class HealthMonitor:
                 nursery.start_soon(self._check_unit_periodically, unit)
 
     async def _check_unit_periodically(self, unit: Unit) -> None:
+        """Run one component's shallow and deep health checks at their intervals, forever."""
         options = self.options
         next_deep = trio.current_time() + options.deep_interval
         while True:
@@ -105,6 +106,7 @@ class HealthMonitor:
         return health
 
     async def _run_check_with_deadline(self, unit: Unit, depth: HealthDepth) -> Health:
+        """Run a component's health check with a timeout, allowing for an overloaded node."""
         ticks = 0
 
         async def count_event_loop_wakeups() -> None:
@@ -138,6 +140,7 @@ class HealthMonitor:
         results: dict[str, Health] = {}
 
         async def check_unit_health(unit: Unit) -> None:
+            """Check one component's health and store the result under its name."""
             results[unit.name] = await self.check(unit, depth)
 
         async with trio.open_nursery() as nursery:

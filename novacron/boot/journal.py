@@ -38,9 +38,9 @@ class UndoStep(Record):
     until_stop: bool
 
     def relocated(self, old_dir: Path, new_dir: Path) -> UndoStep | None:
-        """Return this step with its paths moved from *old_dir* to *new_dir*.
+        """Return this step with its paths moved to *new_dir*; None if it acts outside *old_dir*.
 
-        Returns None if it acts outside the data directory, where another node may be running.
+        Another node may be running there.
         """
         arguments = dict(self.arguments)
         for name, value in arguments.items():
@@ -188,9 +188,9 @@ class UndoJournal:
                 case "clear" if isinstance(entry["id"], str):
                     self._steps.pop(entry["id"], None)
                 case _:
-                    raise CorruptFileError("unknown journal entry type")
+                    raise CorruptFileError("unknown undo journal entry type")
         except (KeyError, TypeError) as exc:
-            raise CorruptFileError("a journal entry is missing a field") from exc
+            raise CorruptFileError("an undo journal entry is missing a field") from exc
 
     def _append_entry_durably(self, entry: Mapping[str, Any]) -> None:
         line = _encode_journal_line(entry)
@@ -247,4 +247,4 @@ def _decode_journal_line(line: bytes) -> Any:
     try:
         return json.loads(text)
     except (ValueError, RecursionError) as exc:
-        raise CorruptFileError("a journal line is not valid JSON") from exc
+        raise CorruptFileError("an undo journal line is not valid JSON") from exc

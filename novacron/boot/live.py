@@ -1,8 +1,4 @@
-"""The live terminal display of a slow boot: its phases and components.
-
-If the boot has not ended after a delay, a thread imports rich and draws until it does. The Trio
-thread only appends to a list and sets an event.
-"""
+"""The live display of a slow boot. A thread imports rich and draws; Trio's only queues events."""
 
 from __future__ import annotations
 
@@ -178,6 +174,7 @@ class LiveView:
         self._thread.join(_STOP_TIMEOUT_SECONDS)
 
     def _draw_after_delay(self) -> None:
+        """Wait for the delay, then draw the live boot display unless the boot has ended."""
         if self._stopped.wait(self._delay):
             return
         try:

@@ -142,6 +142,7 @@ class EngineView:
             self._warnings.append(message)
 
     def withdraw_warning(self, message: str) -> None:
+        """Remove a message from the node's warnings for the operator, if present."""
         if message in self._warnings:
             self._warnings.remove(message)
 

@@ -150,6 +150,7 @@ class SystemdNotifier:
 
     @property
     def _status_line_prefix(self) -> str:
+        """The first word of the systemd status line: Booting, or Restoring once ready."""
         return "Restoring" if self._ready_status else "Booting"
 
     def close(self) -> None:
