@@ -21,8 +21,7 @@ MAX_PAGE_BYTES: Final = 4 * MIB
 
 class Row(Record):
     time: float
-    position: int
-    """The position from which the node's next page starts with this row."""
+    position: int  # From which the node's next page starts with this row.
     content: JsonObject
 
 
@@ -30,8 +29,7 @@ class NodePage(Record):
     """One node's rows, in its own order."""
 
     rows: Sequence[Row]
-    end: int
-    """The position after the last row."""
+    end: int  # The position after the last row.
     continues_at: float | None = None
     """The time of the first row that the node has not scanned; None if there are no more."""
 
@@ -46,6 +44,7 @@ def merge(pages: Mapping[str, NodePage], limit: int, *, newest_first: bool) -> M
     """Merge *pages*, keyed by node id, into at most *limit* rows and each node's new position."""
 
     def iter_node_rows_with_time(node_id: str) -> Iterator[tuple[float, str, Row | None]]:
+        """Yield (time, node id, row) for one node's page, then a marker if it has more rows."""
         page = pages[node_id]
         yield from ((row.time, node_id, row) for row in page.rows)
         if page.continues_at is not None:
@@ -80,6 +79,7 @@ class PageCursor:
         self._positions = {key: int(position) for key, position in pairs}
 
     def position_of_node(self, node_id: str) -> int | None:
+        """Return where the next page starts in a node's event or audit log; None if unknown."""
         return self._positions.get(_short_node_id_hash(node_id))
 
     def advance(self, positions: Mapping[str, int]) -> None:

@@ -12,17 +12,14 @@ from novacron.record import Record
 
 PACKAGE = "novacron.v1"
 SERVICE = f"{PACKAGE}.NovaCron"
-EXTRA_FIELD = "other_fields"
-"""The field that holds the undeclared fields of an open record."""
-WRAPPER_FIELD = "values"
-"""The only field of a message that wraps a list or map to distinguish "empty" from "unset"."""
+EXTRA_FIELD = "other_fields"  # Holds the undeclared fields of an open record.
+WRAPPER_FIELD = "values"  # Sole field of a list or map wrapper, which tells "empty" from "unset".
 
 Kind = Literal["unary", "watch", "upload", "download", "duplex"]
 
 WATCHES = {"event.list": "EventWatch", "task.read": "TaskWatch"}
 """Long-polling operations and their server-streaming methods."""
-DOWNLOADS = frozenset({"vm.export"})
-"""Streams to which the client sends nothing."""
+DOWNLOADS = frozenset({"vm.export"})  # Streams to which the client sends nothing.
 
 
 class GrpcMethod(Record):

@@ -94,6 +94,8 @@ class _GrpcCall:
         self._node = ""
 
     def resolve_route(self, call: ApiCall, path: str) -> tuple[str, str, AsgiApp]:
+        """Return the path, access rule and handler of this gRPC call; raise if the method is
+        unknown."""
         self._call = call
         self._exchange.request_id = call.id
         if self._method is None and not self._reflects:
@@ -129,6 +131,7 @@ class _GrpcCall:
         return {"type": "http.request", "body": b""}
 
     def _update_dry_run_flag(self) -> None:
+        """Mark the API call as a dry run if its operation and request fields make it one."""
         row = self._method and self._method.row
         self._call.dry_run = isinstance(row, Operation) and row.is_dry_run(self._fields)
 
@@ -212,10 +215,9 @@ class _GrpcCall:
 
 
 class _GrpcStream:
-    """Adapts the messages of a gRPC call to the WebSocket interface.
+    """Adapts a gRPC call, opened by the message *first*, to the WebSocket interface.
 
-    *first* opened the stream; each further upload message must arrive within *idle_timeout*
-    seconds.
+    Each further upload message must arrive within *idle_timeout* seconds.
     """
 
     def __init__(

@@ -22,8 +22,7 @@ PROBES = {"": "/readyz", SERVICE: "/readyz", "liveness": "/livez", "startup": "/
 """The probe behind each service name of the health protocol."""
 REQUEST_TIMEOUT_SECONDS = 10.0
 POLL_INTERVAL_SECONDS = 1.0
-MAX_WATCHERS = 1000
-"""Concurrent Watch calls are limited because they need no token."""
+MAX_WATCHERS = 1000  # Concurrent Watch calls are limited because they need no token.
 
 
 class GrpcHealthService:
@@ -36,6 +35,7 @@ class GrpcHealthService:
     async def serve_check_list_or_watch(
         self, method: str, exchange: GrpcExchange, stopping: StopSignal
     ) -> None:
+        """Serve one call of the gRPC health service: Check, List or Watch."""
         try:
             with exchange.cancel_scope:
                 with trio.fail_after(REQUEST_TIMEOUT_SECONDS):
@@ -71,6 +71,7 @@ class GrpcHealthService:
                     await trio.sleep(POLL_INTERVAL_SECONDS)
 
     def _serving_status(self, service: str) -> dict[str, str]:
+        """Return the gRPC health status (SERVING or not) of the probe named *service*."""
         if service not in PROBES:
             return {"status": "SERVICE_UNKNOWN"}
         return {"status": "SERVING" if self._verdict(PROBES[service])[0] else "NOT_SERVING"}

@@ -22,10 +22,8 @@ class Caller:
         """Id of the node that forwarded the call. Only that node has authenticated the caller."""
         self.here = bool(via)
         """Whether the caller addressed this specific node, rather than any suitable one."""
-        self.private = private
-        """Whether the connection is encrypted."""
-        self.target = ""
-        """The audit target, if the path does not identify it."""
+        self.private = private  # Whether the connection is encrypted.
+        self.target = ""  # The audit target, if the path does not identify it.
 
     def __str__(self) -> str:
         """Format the caller as recorded in tasks and the audit log."""

@@ -59,6 +59,7 @@ class ClusterActivity(Group):
         return await reader.read_merged_audit_log(request, Trust(self._services).list_audit_records)
 
     async def _open_cluster_reader(self, caller: Caller, only: str | None) -> ClusterReader:
+        """Return a reader of the events, alerts and audit logs of all nodes, or of the node *only*."""
         # Imported lazily to keep boot fast.
         from novacron.api.operations.cluster_reader import ClusterReader
 

@@ -32,12 +32,10 @@ if TYPE_CHECKING:
     from novacron.orchestration.requests import ReadClusterEvents
 
 TIMEOUT_SECONDS: Final = 3.0
-AUDIT_TIMEOUT_SECONDS: Final = 6.0
-"""Longer, because an audit search reads files."""
+AUDIT_TIMEOUT_SECONDS: Final = 6.0  # Longer, because an audit search reads files.
 POLL_INTERVAL_SECONDS: Final = 0.5
 """Long-polling peers would use up a session's concurrent requests, which migrations need too."""
-_EXHAUSTED: Final = 0
-"""The position in an audit log that has no older records."""
+_EXHAUSTED: Final = 0  # The position in an audit log that has no older records.
 _SEVERITIES: Final = {"critical": 0, "warning": 1}
 
 _Part = TypeVar("_Part")
@@ -156,6 +154,7 @@ class ClusterReader:
         found: _NodeResults[_Part] = _NodeResults()
 
         async def collect_node_result(node: Node) -> None:
+            """Query one node and store its parsed response, or record the node as missing."""
             result = await self._query_node(node, operation, requests[node], local, timeout_seconds)
             if isinstance(result, MissingNode):
                 found.missing.append(result)
@@ -189,6 +188,7 @@ class ClusterReader:
 
 
 def _add_node_fields(node: Node, row: JsonObject) -> JsonObject:
+    """Return a copy of *row* with the name and id of the node that it came from."""
     return {**row, "node": node.name, "node_id": node.id}
 
 

@@ -41,8 +41,7 @@ class Operation(Record):
     """One API operation, whose request and response records are referenced by name.
     They load lazily: Pydantic takes 0.4 ms to build each, and there are a hundred."""
 
-    name: str
-    """Stable: OpenAPI's operationId."""
+    name: str  # Stable: OpenAPI's operationId.
     action: str
     """The rule in :data:`novacron.security.access.policy.RULES` that authorises the call."""
     method: str
@@ -55,8 +54,7 @@ class Operation(Record):
     """Name of the response record in :data:`RESPONSE_MODULE`, for the reference and tests."""
     lasts: str = ""
     """The request field that gives the seconds by which the call may exceed the request timeout."""
-    creates: bool = False
-    """Whether the response is a new resource (201)."""
+    creates: bool = False  # Whether the response is a new resource (201).
     forgiving: bool = False
     """Whether unknown parameters are ignored, for compatibility with the first release."""
     orchestrated: bool = False
@@ -119,6 +117,7 @@ def operation(
     """
 
     def mark_as_operation_handler(handler: _Method) -> _Method:
+        """Attach the API operation's name, route and request type to its handler method."""
         method, path = route.split()
         request = handler.__annotations__["request"].rpartition(".")[2]
         vars(handler)["row"] = dict(
@@ -144,8 +143,7 @@ class Services(Record):
     configuration: Configuration
     directory: DataDirectory
     api: Component
-    cluster_tokens: ClusterTokens | None = None
-    """None if the nodes share no database."""
+    cluster_tokens: ClusterTokens | None = None  # None if the nodes share no database.
     orchestration: Orchestration | None = None
     state: StateComponent | None = None
     monitoring: Monitoring | None = None
