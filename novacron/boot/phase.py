@@ -27,7 +27,7 @@ Abort = Callable[[Unit, BaseException], None]
 
 
 class PhaseRun:
-    """One run of a boot phase. Call :meth:`begin`, then wait for ``done``.
+    """One run of a boot phase: :meth:`begin`, then wait for ``done``.
 
     *abort* is called, possibly repeatedly, when a critical unit fails; nothing is launched then.
     """

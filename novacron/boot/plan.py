@@ -15,10 +15,7 @@ def plan(
     options: EngineOptions,
     durations: Mapping[str, float] | None = None,
 ) -> JsonObject:
-    """Return the boot plan as JSON, with times in seconds from the start of the first phase.
-
-    *durations* holds each component's seconds in an earlier boot; without it, ``expected`` is null.
-    """
+    """Return the boot plan as JSON, in seconds; ``expected`` needs an earlier boot's *durations*."""
     by_name = {one.name: one for one in definitions}
     retry = options.retry
     sleeping = sum(retry.schedule()) * (1 + retry.jitter)

@@ -33,10 +33,7 @@ class ReportStore:
         self.keep: Final = keep
 
     def write(self, report: BootReport) -> Path:
-        """Durably save or replace a boot's report, and delete reports beyond the retention limit.
-
-        Raises OSError if the disk is full or read-only; nothing is removed then.
-        """
+        """Durably save a boot's report, then delete the oldest. On OSError nothing is deleted."""
         make_directory(self.directory)
         paths = self.paths()
         path = next(
@@ -58,10 +55,7 @@ class ReportStore:
         return sorted(found, key=lambda path: path.name, reverse=True)
 
     def read(self, path: Path) -> BootReport:
-        """Read one boot report, or raise ReportNotFoundError.
-
-        A corrupt file is quarantined, and the ReportError says where it was moved.
-        """
+        """Read one boot report. A corrupt file is quarantined; the ReportError says where to."""
         try:
             return read_report(path, checksum_needed=True)
         except ReportNotFoundError:
@@ -194,4 +188,5 @@ def _boot_id_from_file_name(path: Path) -> str:
 
 
 def _describe_report_count(number: int) -> str:
+    """Return "one report is" or "N reports are", for an error message."""
     return "one report is" if number == 1 else f"{number} reports are"

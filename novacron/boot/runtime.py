@@ -93,6 +93,7 @@ class Runtime:
     async def _run_unit_until_stopped(
         self, unit: Unit, deadline: float, attempts: int, settled: Settled
     ) -> None:
+        """Start a component, with retries, and run it until it stops or fails."""
         try:
             await self._start_unit_with_retries(unit, deadline, attempts, settled)
         finally:
@@ -167,6 +168,7 @@ class Runtime:
         return not cancelled
 
     def _mark_unit_ready_and_publish(self, unit: Unit) -> None:
+        """Mark a component as ready and publish the ComponentReady boot event."""
         unit.backoff.note_ready(trio.current_time())
         now = self.uptime()
         unit.start_seconds = now - unit.entered
@@ -195,6 +197,7 @@ class Runtime:
             settled(unit)
 
     def _handle_ready_unit_failure(self, unit: Unit, invocation: Invocation) -> None:
+        """Record the failure of a component that had been running, and report it as lost."""
         assert invocation.error is not None
         if unit.stop_requested:
             # A failure during shutdown is a stop error, not a run-time failure.
@@ -208,6 +211,7 @@ class Runtime:
         self.on_lost(unit, invocation.error)
 
     async def _run_unit_fallback(self, unit: Unit, deadline: float, settled: Settled) -> None:
+        """Start and run a failed component's reduced fallback mode."""
         component = unit.component
         assert isinstance(component, DegradableComponent)
         invocation = unit.fallback = Invocation(
@@ -287,6 +291,7 @@ class Runtime:
 
 
 def _failed_start_outcome(invocation: Invocation) -> str:
+    """Classify a component's failed start as cancelled, timeout or failed."""
     if invocation.cancel_reason is not None:
         return "cancelled"
     return "timeout" if isinstance(invocation.error, StartTimeoutError) else "failed"

@@ -65,6 +65,7 @@ class OrderedStop:
         heapq.heapify(self._deadlines)
 
     async def _stop_units_of_phase(self, phase: Phase) -> None:
+        """Stop the components of one boot phase, dependents first."""
         group = [unit for unit in self._live if unit.phase is phase]
         if self._sequential:
             await self._stop_units_sequentially(group)
@@ -106,6 +107,7 @@ class OrderedStop:
         )
 
     def _on_unit_ended(self, unit: Unit) -> None:
+        """Note that a component has stopped, and stop the dependencies it no longer holds."""
         if unit in self._live:
             self._mark_stopped_and_stop_dependencies(unit)
 
@@ -123,13 +125,14 @@ class OrderedStop:
         while not members.isdisjoint(self._live):
             overdue = self._deadlines[0][0] if self._deadlines else trio.current_time() + 60
             with trio.CancelScope(deadline=overdue):
-                # Checked again: a unit may have ended between the test above and here.
+                # A unit may have ended since the test above.
                 if not self._progress.is_set():
                     await self._progress.wait()
             self._progress = trio.Event()
             self._abandon_units_past_deadline()
 
     def _abandon_units_past_deadline(self) -> None:
+        """Stop waiting for components that have exceeded their shutdown timeout."""
         now = trio.current_time()
         while self._deadlines and (
             self._deadlines[0][0] <= now or self._deadlines[0][2] not in self._live
@@ -169,4 +172,4 @@ async def _drain_component(unit: Unit) -> None:
     try:
         await unit.component.drain()
     except Exception:
-        _log.exception("drain failed", extra={"component": unit.name})
+        _log.exception("component drain failed", extra={"component": unit.name})

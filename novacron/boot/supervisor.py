@@ -29,10 +29,7 @@ NOTIFY_TIMEOUT_SECONDS = 5.0  # the time limit for a component's ``dependency_ch
 
 
 class Supervisor:
-    """Restarts components that fail at run time.
-
-    *stop_node* ends the node; *on_restored* gets a recovered unit before its dependents are told.
-    """
+    """Restarts components that fail at run time. *on_restored* runs before dependents are told."""
 
     def __init__(
         self,
@@ -60,6 +57,7 @@ class Supervisor:
     def _spawn_unless_stopping(
         self, task: Callable[..., Awaitable[object]], *arguments: object
     ) -> None:
+        """Start a background task of the supervisor, unless the node is stopping."""
         # Ignore a fallback that reports after the stop has begun.
         if self._nursery is not None and not self._nursery.cancel_scope.cancel_called:
             self._nursery.start_soon(task, *arguments)
@@ -167,6 +165,7 @@ class Supervisor:
                 )
 
     async def _restart_critical_unit(self, unit: Unit) -> None:
+        """Restart a failed critical component and its dependents, one restart at a time."""
         unit.restoring = True
         try:
             async with self._restart_lock:
@@ -197,6 +196,7 @@ class Supervisor:
             await self._restart_dependent_unit(dependent)
 
     async def _restart_dependent_unit(self, unit: Unit) -> None:
+        """Start a component again after the dependency that it needs was restarted."""
         if any(not dependency.serving for dependency in unit.requires):
             started = False
         else:

@@ -52,10 +52,7 @@ class JournalledUndoLog:
 
 
 async def undo(state: BootState, runtime: Runtime) -> tuple[list[JsonObject], list[JsonObject]]:
-    """Run the pending undo steps in reverse order; return those that succeeded and failed.
-
-    Failed steps stay pending, as do steps of unknown components, so no side effect is forgotten.
-    """
+    """Run the pending undo steps in reverse; return the done and the failed, which stay pending."""
     undone: list[JsonObject] = []
     failed: list[JsonObject] = []
     for step in reversed(state.journal.pending):
