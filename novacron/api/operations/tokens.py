@@ -89,6 +89,7 @@ class Tokens(Group):
 
     @cached_property
     def _etcd_token_store(self) -> ClusterStateTokens | None:
+        """The store of cluster-wide API tokens in etcd; None without the cluster state."""
         from novacron.cluster.tokens.state_tokens import ClusterStateTokens
 
         return None if self._services.state is None else ClusterStateTokens(self._services.state)

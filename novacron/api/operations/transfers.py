@@ -1,7 +1,4 @@
-"""Operations on transfers between nodes.
-
-The gate checks the role. Handlers check tenant and directory restrictions, which need the request.
-"""
+"""Operations on transfers. The gate checks the role; handlers check tenants and directories."""
 
 from __future__ import annotations
 
@@ -130,6 +127,7 @@ class Transfers(Group):
 
     @property
     def _required_dwcp_component(self) -> Dwcp:
+        """The data transfer (DWCP) component; raises NotHereError if the node runs without it."""
         dwcp = self._services.dwcp
         if dwcp is None:
             raise NotHereError(

@@ -41,8 +41,7 @@ def own_addresses(services: Services) -> NodeAddresses:
 
 
 async def other_voters(services: Services, own: NodeAddresses) -> list[NodeAddresses]:
-    """Return the addresses of the connected voters, assuming they use this node's API port. If one
-    does not, the joining host tries the next."""
+    """Return the connected voters' addresses, assuming our API port; a joiner skips wrong ones."""
     state, network = services.state, services.network
     if state is None or network is None or not state.available or state.is_standalone:
         return []

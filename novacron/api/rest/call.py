@@ -40,19 +40,15 @@ class ApiCall:
         self.source: str = client[0] if client else ""
         self.id = secrets.token_hex(8)
         self.scope["state"]["request_id"] = self.id
-        self.route = ""
-        """The path template; set after authentication and rate limiting."""
+        self.route = ""  # The path template; set after authentication and rate limiting.
         parent = spans.parse_traceparent(find_header(scope["headers"], b"traceparent"))
         self.span = spans.begin(self.method, "server", parent)
         self.principal: Principal | None = None
-        self.caller: Caller | None = None
-        """Set once the call is authorised."""
-        self.status: int | None = None
-        """Set once the response has started."""
+        self.caller: Caller | None = None  # Set once the call is authorised.
+        self.status: int | None = None  # Set once the response has started.
         self.reading = False
         self.by_cookie = False
-        self.operation: Operation | None = None
-        """Set once a REST call is routed."""
+        self.operation: Operation | None = None  # Set once a REST call is routed.
         self.dry_run = False
 
     async def send(self, message: Message) -> None:
@@ -94,6 +90,7 @@ def replay_body(body: bytes, receive: Receive) -> Receive:
     delivered = False
 
     async def receive_buffered_body_first() -> Message:
+        """Return the already read request body on the first call, then further ASGI messages."""
         nonlocal delivered
         if not delivered:
             delivered = True
@@ -107,6 +104,7 @@ def linger_on_close(send: Send, receive: Receive) -> Send:
     """Return an ASGI ``send`` that discards the unread request body before ending the response."""
 
     async def send_then_discard_request_body(message: Message) -> None:
+        """Send an ASGI response message; before ending the response, drain the unread request."""
         if message["type"] != "http.response.body" or message.get("more_body", False):
             await send(message)
             return

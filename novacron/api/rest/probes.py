@@ -34,8 +34,7 @@ class Frontend:
         self._inner = inner
         self._grpc: AsgiApp | None = None
         self.reverse_proxy: ReverseProxy | None = None
-        self.draining = False
-        """Set during shutdown, so that the readiness probe fails regardless of the node's state."""
+        self.draining = False  # Set during shutdown: the readiness probe then always fails.
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":

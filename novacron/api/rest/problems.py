@@ -52,8 +52,7 @@ STATUS: tuple[tuple[type[NovaCronError], int], ...] = (
 """The first matching class wins. The first five have a more specific HTTP status than their
 category; an error that matches none is an internal error (500)."""
 
-RETRY_AFTER_SECONDS = 1
-"""Sent with 503. Short, because transient failures here are restarts and locks."""
+RETRY_AFTER_SECONDS = 1  # Sent with 503. Short, since transient failures are restarts and locks.
 
 
 class Problem(Record):
@@ -64,6 +63,7 @@ class Problem(Record):
     headers: list[tuple[bytes, bytes]]
 
     async def send_http_response(self, send: Send, request_id: str) -> None:
+        """Send this error to the client as an RFC 9457 problem document."""
         await respond_problem(
             send,
             self.status,
