@@ -1,8 +1,4 @@
-"""Boot output on stdout: a live display, plain lines or JSON lines, then a summary.
-
-Output must never slow down or fail a boot, so a closed pipe is ignored. The live display runs in
-its own thread and starts only if the boot is slow, because importing rich costs 35 ms of CPU.
-"""
+"""Boot output on stdout, which never slows or fails a boot. Importing rich costs 35 ms of CPU."""
 
 from __future__ import annotations
 
