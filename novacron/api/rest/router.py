@@ -29,8 +29,7 @@ from novacron.security.access.policy import RULES
 if TYPE_CHECKING:
     from novacron.api.operations import requests
 
-REMOTE_READ_TIMEOUT_SECONDS = 4.0
-"""How long to wait for a VM's node before falling back to the VM's record in the cluster state."""
+REMOTE_READ_TIMEOUT_SECONDS = 4.0  # Then a VM is read from the cluster state instead of its node.
 _JSON = json.JSONEncoder(allow_nan=False, separators=(",", ":"))
 
 
@@ -140,6 +139,8 @@ class Router:
         stranded, vm = orchestration.failover.stranded, getattr(request, "vm", "")
 
         def stranded_vm_handler(id: str) -> Handler:
+            """Return the handler for a VM whose node is down: it can be read, but other calls
+            raise."""
             if operation.name != "vm.read":
                 raise stranded.unavailable_error(id)
             by_id = request.model_copy(update={"vm": id})
@@ -155,12 +156,14 @@ class Router:
             return operation.handler
 
         async def forward_to_owner(caller: Caller, request: Any) -> JsonObject:
+            """Forward the API call to the node that it targets or that hosts its VM or task."""
             lasts = getattr(request, operation.lasts) if operation.lasts else 0.0
             return await forwarder.forward(
                 owner, operation.name, request, caller.principal, extra_seconds=lasts
             )
 
         async def forward_or_read_from_catalog(caller: Caller, request: Any) -> JsonObject:
+            """Read a VM from its node or, if that times out, from its record in the cluster state."""
             # The session with a host that lost power stays open for a while.
             with trio.move_on_after(REMOTE_READ_TIMEOUT_SECONDS):
                 return await forward_to_owner(caller, request)

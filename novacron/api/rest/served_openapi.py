@@ -1,7 +1,4 @@
-"""The OpenAPI document that a node serves, for client generators.
-
-It adds uploads, downloads, probes, logins, headers, the proxy's prefix and lenient input forms.
-"""
+"""The served OpenAPI document: adds files, probes, logins, headers, prefix and lenient inputs."""
 
 from __future__ import annotations
 
@@ -41,11 +38,10 @@ _SESSION_CALLS: Final = {
     "post": ("session.open", "Log a browser in: the response sets a cookie to replace the token."),
     "delete": ("session.close", "Log a browser out."),
 }
-_SCHEMAS: Final = {
+_SCHEMAS: Final = {  # Description, and the name and type of the only field.
     "Probe": ("The result of a probe.", "state", "string"),
     "Session": ("Whether a browser is logged in.", "open", "boolean"),
 }
-"""Description, and the name and type of the only field."""
 
 
 def served_document(operations: Sequence[Operation], path_prefix: str) -> Object:
@@ -152,6 +148,7 @@ def _describe_simple_call(name: str, description: str, schema: str, *, needs_tok
 
 
 def _allow_node_suffix_in_vm_parameter(parameters: list[Object]) -> None:
+    """Let the OpenAPI path parameter ``vm`` also accept the form ``NAME@NODE``."""
     for parameter in parameters:
         if (parameter["name"], parameter["in"]) == ("vm", "path"):
             parameter["schema"] = {"type": "string", "pattern": _VM_AT_NODE}
@@ -168,8 +165,7 @@ def _allow_coercions(schema: Object) -> None:
 def _move_defaults(schema: Object) -> None:
     """Move schema defaults from ``default`` to ``x-default`` and the description.
 
-    Otherwise openapi-typescript makes such fields mandatory, and openapi-python-client always sends
-    them, which a node of an older release may reject.
+    Else openapi-typescript requires them, and openapi-python-client sends them to older nodes.
     """
     for member in schema.get("properties", {}).values():
         if (default := member.pop("default", None)) is not None:

@@ -135,6 +135,7 @@ def _parent_record(record: type[BaseModel], place: tuple[str | int, ...]) -> typ
 
 
 def _find_model_in_annotation(annotation: Any, base: type[BaseModel]) -> type[BaseModel] | None:
+    """Return the first Pydantic model class within a type annotation, or None."""
     if isinstance(annotation, type) and issubclass(annotation, base):
         return annotation
     for argument in getattr(annotation, "__args__", ()):

@@ -20,15 +20,13 @@ if TYPE_CHECKING:
     from novacron.security.audit.log import AuditLog
 
 SESSION_LIFETIME_SECONDS = 12 * 3600
-MAX_SESSIONS_PER_TOKEN = 32
-"""Beyond this, the token's oldest session ends."""
+MAX_SESSIONS_PER_TOKEN = 32  # Beyond this, the token's oldest session ends.
 MAX_SESSIONS = 8192
 
 
 class _Login(Record):
     authorization: bytes
-    origin: str
-    """Origin of the login page: a cross-origin login needs a CORS preflight, which is refused."""
+    origin: str  # Of the login page: a cross-origin login needs a CORS preflight, which is refused.
 
 
 class BrowserSessions:

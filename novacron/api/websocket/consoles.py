@@ -8,8 +8,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 READ_SIZE_BYTES = 65536
-MAX_BUFFER_BYTES = 256 * 1024
-"""Per client. A slower client loses the oldest output rather than stall the guest or others."""
+MAX_BUFFER_BYTES = 256 * 1024  # Per client; a slow one loses old output rather than stall others.
 
 
 class SerialConsolesByVm:
@@ -28,6 +27,7 @@ class SerialConsolesByVm:
             return SerialConsoleStream(line, lambda: self._forget_if_no_clients(vm, line))
 
     def _forget_if_no_clients(self, vm: str, line: _SharedConnection) -> None:
+        """Drop the shared connection to *vm*'s serial console once no client is attached."""
         if not line.views and self._open.get(vm) is line:
             del self._open[vm]
 
@@ -71,6 +71,7 @@ class SerialConsoleStream(trio.abc.Stream):
         line.views.add(self)
 
     def buffer_output(self, data: bytes) -> None:
+        """Queue guest console output for this client, dropping the oldest beyond the limit."""
         self._buffer.append(data)
         self._size += len(data)
         while self._size > MAX_BUFFER_BYTES:
@@ -86,6 +87,7 @@ class SerialConsoleStream(trio.abc.Stream):
         return found
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+        """Send this client's input to the guest's serial console."""
         async with self._line.writing:
             await self._line.guest.send_all(data)
 

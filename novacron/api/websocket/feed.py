@@ -1,7 +1,4 @@
-"""Broadcasts events to many clients. A client has no queue, only a position in the feed.
-
-Waking a task costs several writes, so one task serves all clients except those that are behind.
-"""
+"""Broadcasts events from one task, as waking one per client is costly; clients hold a position."""
 
 from __future__ import annotations
 
@@ -23,10 +20,8 @@ if TYPE_CHECKING:
     from novacron.api.operations.task_events import TaskEvents
     from novacron.orchestration.requests import FollowEvents
 
-MAX_CONNECTION_FRACTION = 0.75
-"""Of connections and open files; the rest is reserved for calls and probes."""
-BATCH_SIZE = 64
-"""Events per write, and clients written to before yielding to other tasks."""
+MAX_CONNECTION_FRACTION = 0.75  # Of connections and open files; the rest is for calls and probes.
+BATCH_SIZE = 64  # Events per write, and clients written to before yielding to other tasks.
 TASK_WAIT_SECONDS = 20.0
 
 _followers = observe.Gauge(
@@ -78,6 +73,7 @@ class EventFeed:
     async def _run_senders_until_client_closes(
         self, stream: WebSocket, *senders: Callable[[], Awaitable[None]]
     ) -> None:
+        """Accept an event stream WebSocket and run *senders* on it until the client closes."""
         if self._count >= self._max_clients:
             raise FeedFullError(
                 "too many event stream clients",
@@ -98,6 +94,7 @@ class EventFeed:
             self._adjust_client_count(-1)
 
     async def _send_backlog_when_behind(self, events: Events, client: _Client) -> None:
+        """Send a lagging client the events that it missed, whenever it falls behind the feed."""
         while True:
             while client.position != events.number - 1:
                 lost = events.missed(client.position)

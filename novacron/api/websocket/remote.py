@@ -19,8 +19,7 @@ ACCEPT: Final = 0
 BYTES: Final = 1
 TEXT: Final = 2
 PROBLEM: Final = 3
-END: Final = 4
-"""The client has closed or, in the other direction, the stream has completed."""
+END: Final = 4  # The client has closed or, in the other direction, the stream has completed.
 CLOSE_TIMEOUT_SECONDS: Final = 5.0
 
 

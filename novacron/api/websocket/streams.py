@@ -50,9 +50,7 @@ if TYPE_CHECKING:
     from novacron.orchestration import requests
 
 STOPPED = "the node is shutting down; reconnect once it is back"
-
 TOKEN_RECHECK_SECONDS = 5.0
-
 
 Handler = Callable[["Caller", Any, Any], Awaitable[None]]
 """Takes caller, request and a stream; an error before ``accept`` is a normal error response."""
@@ -66,12 +64,9 @@ class StreamOperation(Record):
     path: str
     handler: Handler
     request: str
-    uploads: bool = False
-    """Whether the data can also be sent as a ``PUT`` body, which is four times as fast."""
-    resumable: bool = False
-    """Whether clients can resume, so that a slow reader may be disconnected."""
-    downloads: bool = False
-    """Whether a plain ``GET`` returns the data as its body."""
+    uploads: bool = False  # Whether the data can also be a PUT body, which is four times as fast.
+    resumable: bool = False  # Whether clients can resume, so a slow reader may be disconnected.
+    downloads: bool = False  # Whether a plain GET returns the data as its body.
 
     def request_record(self) -> type[BaseModel]:
         """Return the Pydantic class of this stream's request."""
@@ -87,6 +82,7 @@ class Streams(Group):
 
     @cached_property
     def _event_feed(self) -> EventFeed:
+        """The broadcaster of this node's events to WebSocket clients."""
         return EventFeed(self._services.configuration.loaded.settings.api.max_connections)
 
     async def events(
@@ -186,6 +182,7 @@ class Streams(Group):
         await stream.send_json({"end": True, "sha256": found.hexdigest()})
 
     def list_stream_operations(self) -> tuple[StreamOperation, ...]:
+        """Return the table of streaming API operations: events, consoles, ports, exports, uploads."""
         row = StreamOperation
         one = "/vms/{vm}"
         return (
@@ -257,8 +254,7 @@ class Streams(Group):
                 raise
 
         async def clear_deadline_and_send(message: Any) -> None:
-            # An open stream has no deadline.
-            scope["state"]["deadline"].deadline = math.inf
+            scope["state"]["deadline"].deadline = math.inf  # An open stream has no deadline.
             await send(message)
 
         await serve_websocket(
@@ -275,6 +271,7 @@ class Streams(Group):
         caller.here = bool(node)
 
         async def run_or_relay_stream(stream: WebSocket | HttpUpload) -> None:
+            """Serve a client's stream on this node, or relay it to the node that it targets."""
             if owner is None:
                 await self.run(row, caller, request, stream)
                 return
@@ -338,6 +335,7 @@ async def _receive_upload(stream: WebSocket | HttpUpload) -> AsyncIterator[bytes
 
 
 def _is_end_marker(message: str) -> bool:
+    """Return whether a WebSocket text message is ``{"end": true}``, which ends a side's data."""
     try:
         content = json.loads(message)
     except (ValueError, RecursionError):
@@ -350,6 +348,7 @@ async def _relay(stream: WebSocket, guest: trio.abc.Stream) -> bool:
     undelivered = reset = False
 
     async def copy_to_guest() -> None:
+        """Forward the client's WebSocket data to the guest's console, screen or port."""
         nonlocal undelivered
         while (message := await stream.receive()) is not None:
             if isinstance(message, bytes):
