@@ -27,7 +27,6 @@ class _UsageSeries:
         self.last_step = last_step
         """Number of the newest step since the epoch."""
         self.samples = samples
-        """The number of samples in the newest step."""
 
     def add_sample(self, step: int, value: float) -> None:
         if step != self.last_step:
