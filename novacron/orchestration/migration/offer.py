@@ -35,7 +35,6 @@ class Offer(PeerMessage):
     """Id of the backing image, by disk id."""
     accelerator: str = ""
     memory_bytes: int = 0
-    """The RAM size of its QEMU."""
     lacking: frozenset[Feature] = frozenset()
     running: bool = False
     shared: tuple[str, ...] = ()
