@@ -1,6 +1,6 @@
-"""The source of a migration, which records the handover before the destination takes over.
+"""The source of a migration. It records the handover durably before the destination takes over.
 
-Once that record is durable, the VM resumes here only if the destination vows never to run it.
+From then on, the VM resumes here only if the destination confirms that it will never run it.
 """
 
 from __future__ import annotations
