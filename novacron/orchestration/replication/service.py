@@ -56,7 +56,6 @@ class _RoundState:
         self.lock = trio.Lock()
         self.scope = trio.CancelScope()
         self.released = False
-        """Whether QEMU is known to hold no leftovers of a round."""
         self.began = -inf
         """Start of the last successful round, by Trio's clock."""
         self.failing_since = inf
