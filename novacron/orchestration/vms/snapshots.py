@@ -181,7 +181,7 @@ class Snapshots:
         )
 
     async def _remove_saved_file(self, step: RemoveFile) -> None:
-        """Delete a file that a snapshot task wrote, to roll the task back."""
+        """Delete a snapshot's saved memory or state file from its pool."""
         await driver_for(self._pools, step.pool).delete(step.file)
 
     async def restore(self, request: RestoreSnapshot, caller: str) -> Task:
