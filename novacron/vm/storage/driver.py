@@ -237,10 +237,7 @@ class PoolDriver(ABC):
 
     @abstractmethod
     async def open_file(self, name: str, *, create: bool = False) -> BinaryIO:
-        """Open a large state file, such as saved memory, unbuffered. Raises VmNotFoundError.
-
-        With *create* it is written in place, and the caller deletes it on failure.
-        """
+        """Open a large state file, or *create* it in place; the caller deletes a failed one."""
 
     @abstractmethod
     async def read_file(self, name: str) -> bytes:
