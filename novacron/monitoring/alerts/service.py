@@ -35,8 +35,7 @@ class NoReceiverError(MonitoringError, ConflictError):
 class Alerting:
     """Evaluates and delivers the alerts of a *node* that started at *since*.
 
-    The constructor blocks on the disk, and reads the rule files unless *rule_set* is given. The
-    file at *state_path* preserves alerts across restarts.
+    The constructor blocks, reading the saved alerts and, unless *rule_set* is given, the rules.
     """
 
     def __init__(
