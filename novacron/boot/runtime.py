@@ -35,10 +35,9 @@ class StoppedError(BootError, UnavailableError):
 
 
 class Runtime:
-    """The units of one node and the nursery they live in.
+    """The units of one node and their nursery. Times are from *origin*, the process start.
 
-    All times are relative to *origin*, the process start on Trio's clock. ``on_lost`` is called
-    when a ready component ends unexpectedly.
+    ``on_lost`` is called when a ready component ends unexpectedly.
     """
 
     def __init__(
