@@ -55,8 +55,7 @@ def check_dependencies_exist(edges: Edges) -> None:
 
 
 def topological_order(edges: Edges) -> list[str]:
-    """Return the names, dependencies first, ties in order. Raises UnknownDependencyError,
-    CycleError."""
+    """Sort names, dependencies first, stably. Raises UnknownDependencyError or CycleError."""
     check_dependencies_exist(edges)
     flow = DataflowSchedule(edges)
     order = flow.begin()
