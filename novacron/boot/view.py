@@ -1,4 +1,4 @@
-"""Boot output on stdout, which never slows or fails a boot. Importing rich costs 35 ms of CPU."""
+"""Boot output on stdout. It never slows or fails a boot: rich (35 ms) loads only in a slow one."""
 
 from __future__ import annotations
 
