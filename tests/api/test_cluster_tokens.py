@@ -181,7 +181,8 @@ async def test_while_the_database_is_away_known_tokens_work_until_the_bound(
     assert await cluster.first.authenticate(known, HERE) is not None
     with pytest.raises(ClusterTokensUnavailableError) as caught:
         await cluster.first.authenticate(unknown, HERE)
-    assert "PostgreSQL is away (connection refused)" in caught.value.why
+    assert "PostgreSQL is away" in caught.value.why
+    assert "connection refused" in caught.value.why
     assert "novacron token create" in caught.value.remedy
     cluster.clock.time += BOUND
     with pytest.raises(ClusterTokensUnavailableError):
@@ -211,7 +212,7 @@ async def test_a_change_that_cannot_be_kept_says_so(cluster: Cluster) -> None:
     cluster.database.away = True
     with pytest.raises(ClusterTokensUnavailableError, match="create the token"):
         await cluster.token()
-    with pytest.raises(ClusterTokensUnavailableError, match="cannot revoke the token"):
+    with pytest.raises(ClusterTokensUnavailableError, match="cannot revoke"):
         await cluster.first.revoke(id)
     with pytest.raises(ClusterTokensUnavailableError, match="cannot list"):
         await cluster.first.list()

@@ -150,7 +150,8 @@ async def test_a_change_is_refused_while_the_audit_log_cannot_be_written(
         monkeypatch.setattr(node.security.audit, "append", full)
         answer = await client.post("/api/v1/tokens", json={"name": "ci", "role": "viewer"})
         assert answer.status_code == 503
-        assert answer.json()["detail"] == "cannot write the audit log: the disk is full"
+        assert answer.json()["code"] == "security.audit"
+        assert "disk is full" in answer.json()["detail"]
         assert len(node.security.tokens.list()) == before
         assert (await client.get("/api/v1/tokens")).status_code == 200, "reading goes on"
         assert (
@@ -172,7 +173,7 @@ async def test_a_change_that_is_made_stands_although_its_outcome_cannot_be_recor
     async with calling(node, Role.ADMIN) as client:
         answer = await client.post("/api/v1/tokens", json={"name": "ci", "role": "viewer"})
     assert answer.status_code == 201
-    assert "cannot write the outcome" in caplog.text
+    assert any("outcome" in r.getMessage() for r in caplog.records if r.levelname == "ERROR")
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -70,7 +71,7 @@ async def test_it_sees_its_own_transfers_alone(node: Node, inside: Path) -> None
         assert (await client.get("/api/v1/transfers/ab54")).status_code == 200
         other = await client.get("/api/v1/transfers/ab53")
     assert other.status_code == 403
-    assert "tenant:acme, which does not include tenant:other" in other.json()["detail"]
+    assert re.search("tenant:acme.*not include tenant:other", other.json()["detail"])
     assert "unrestricted token" in other.json()["remedy"]
     async with narrowed(node, f"directory:{inside}/other") as client:
         assert await listed(client) == ["ab53"]

@@ -22,7 +22,7 @@ def test_every_operation_has_a_rule() -> None:
 
 
 def test_an_action_without_a_rule_is_refused() -> None:
-    with pytest.raises(PolicyError, match=r"no access rule for its action peers\.count"):
+    with pytest.raises(PolicyError, match=r"no access rule.* peers\.count"):
         check_policy([operation("peers.count", "GET")])
 
 

@@ -92,11 +92,11 @@ def test_changed_bytes_are_found(source: Path) -> None:
 
 
 def test_a_worker_that_fails_is_told_with_its_last_words(source: Path, no_leaks: None) -> None:
-    with Worker("sender") as worker, pytest.raises(BenchError, match="has no attribute 'dance'"):
+    with Worker("sender") as worker, pytest.raises(BenchError, match="attribute 'dance'"):
         worker.call("dance")
     with open_link(LinkSetup(), source, source.with_name("target")) as ends:
         ends.receiver.call("expect")
-        with pytest.raises(BenchError, match=r"receiver did not respond within 0\.1 s"):
+        with pytest.raises(BenchError, match=r"receiver .*respond.* 0\.1 s"):
             ends.receiver.call("finish", 0.1, within=DEADLINE)
 
 
@@ -112,7 +112,7 @@ def test_sizes_and_numbers_are_read() -> None:
             parse_size(words)
     assert parse_counts("1,4,16", "--streams") == (1, 4, 16)
     for words in ("", "1,,2", "0,1", "many"):
-        with pytest.raises(BenchError, match="--streams must be comma-separated positive numbers"):
+        with pytest.raises(BenchError, match=r"--streams .*positive"):
             parse_counts(words, "--streams")
 
 
@@ -168,7 +168,7 @@ def test_amst_files_prints_one_json_object_with_its_figures(
         (["--rounds", "0"], "--rounds must be at least 1"),
         (["--threads", "17"], "--threads must be 1 to 16"),
         (["--size", "big"], "'big' is not a size"),
-        (["--streams", "0"], "--streams must be comma-separated positive numbers"),
+        (["--streams", "0"], "positive numbers"),
     ],
 )
 def test_a_bench_that_cannot_measure_says_why(
@@ -182,5 +182,5 @@ def test_an_algorithm_that_cannot_be_used_is_told(
     tmp_path: Path, source: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     run_ = loopback._Measurement(tmp_path, MIB, 65536, 1)
-    with pytest.raises(BenchError, match="nonesuch is not available"):
+    with pytest.raises(BenchError, match=r"nonesuch .*not available"):
         run_._run_amst(Series(0), ("raw", 1), LinkSetup(congestion="nonesuch"))

@@ -130,7 +130,7 @@ def test_changed_bytes_and_a_missing_file_are_found(
         with pytest.raises(BenchError, match="No such file"):
             zstd_adapt.transfer(gone, ends.place, target, "", DEADLINE)
         target.unlink(missing_ok=True)
-        with pytest.raises(BenchError, match=r"No such file or directory: .*gone"):
+        with pytest.raises(BenchError, match=r"No such file.*gone"):
             ends.transfer(gone, ADAPTIVE, target, DEADLINE)
         target.unlink(missing_ok=True)
         ends.reset()

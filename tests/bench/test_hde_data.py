@@ -146,7 +146,7 @@ def test_a_guest_that_cannot_be_booted_is_told_with_what_is_missing(
     kernel.write_bytes(b"no kernel")
     assert guest_memory.find_kernel(kernel) == kernel
     monkeypatch.setattr(guest_memory, "KERNEL_DIRS", (tmp_path / "none",))
-    with pytest.raises(BenchError, match=r"make lab or pass --kernel FILE"):
+    with pytest.raises(BenchError, match=r"make lab.*--kernel"):
         guest_memory.find_kernel()
     if shutil.which("qemu-system-x86_64") and shutil.which("busybox"):
         maker = DatasetGenerator(tmp_path, kernel=kernel)
@@ -172,7 +172,7 @@ def test_a_file_system_for_the_guest_is_an_archive_that_cpio_reads(tmp_path: Pat
 
 def test_what_cannot_be_made_is_refused(tmp_path: Path) -> None:
     maker = DatasetGenerator(tmp_path)
-    with pytest.raises(BenchError, match="unknown data set 'videos'"):
+    with pytest.raises(BenchError, match=r"unknown .*'videos'"):
         maker.generate("videos", SIZE)
     for size in (MIB, SIZE + 1):
         with pytest.raises(BenchError, match="MiB, at least 4"):

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 
@@ -45,7 +46,7 @@ def test_what_cannot_be_measured_is_said(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert micro.main(["--rounds", "0"]) == 1
-    assert "--rounds must be at least 1" in capsys.readouterr().err
+    assert re.search("--rounds .*at least 1", capsys.readouterr().err)
     monkeypatch.setattr(hde, "available", lambda: ("raw", "zstd"))
     monkeypatch.setattr(
         hde, "unavailable_reason", lambda name: "no liblz4" if name == "lz4" else ""

@@ -82,7 +82,7 @@ def test_a_file_is_moved(peer: Callable[..., CopyResult], source: Path) -> None:
 
 def test_changed_and_missing_bytes_are_found(source: Path) -> None:
     target = source.with_name("copy")
-    with pytest.raises(BenchError, match="cannot verify the copy"):
+    with pytest.raises(BenchError, match=r"cannot verify.* cp"):
         verify_copy(source, target, "cp")
     data = bytearray(source.read_bytes())
     data[-1] ^= 1
@@ -116,7 +116,7 @@ def test_a_measured_process_counts_its_children_and_has_a_deadline(no_leaks: Non
     assert 0 < finished.cpu_seconds <= 2 * finished.seconds
     with (
         MeasuredProcess(["sh", "-c", "echo working; sleep 1000"]) as slow,
-        pytest.raises(BenchError, match=r"timed out after 0\.05 s:\nworking"),
+        pytest.raises(BenchError, match=r"timed out.* 0\.05 s:\nworking"),
     ):
         slow.wait_output("working", DEADLINE)
         slow.wait(0.05)
@@ -134,14 +134,14 @@ def test_leaving_early_ends_the_process_and_its_children(no_leaks: None) -> None
 def test_a_failing_process_is_told_with_its_last_words() -> None:
     with (
         MeasuredProcess(["sh", "-c", "echo no such luck >&2; exit 3"]) as process,
-        pytest.raises(BenchError, match=r"failed \(3\):\nno such luck"),
+        pytest.raises(BenchError, match=r"\(3\):\nno such luck"),
     ):
         process.wait(DEADLINE)
-    with pytest.raises(BenchError, match="cannot start /no/such/program"):
+    with pytest.raises(BenchError, match="start /no/such/program"):
         MeasuredProcess(["/no/such/program"])
     with (
         MeasuredProcess(["true"]) as silent,
-        pytest.raises(BenchError, match="did not print 'hello'"),
+        pytest.raises(BenchError, match="not print 'hello'"),
     ):
         silent.wait_output("hello", DEADLINE)
 

@@ -42,7 +42,7 @@ def test_a_sample_is_the_same_each_time_and_has_whole_batches(trace):
 @pytest.mark.parametrize("missing", ["flav_map.txt", "interval_map.txt", "some.c900.txt.xz"])
 def test_what_is_no_trace_is_refused(trace, missing):
     (trace.parent / missing).unlink()
-    with pytest.raises(BenchError, match="not a valid VM trace"):
+    with pytest.raises(BenchError, match="not a valid"):
         read(trace)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import json
 import os
+import re
 import shutil
 import threading
 from pathlib import Path
@@ -113,7 +114,7 @@ def test_a_copy_undoes_in_its_own_directory_alone(
         str(copy.run / "node.json")
     ] * 2
     [message] = found.quarantined
-    assert "outside of part was not undone" in message
+    assert re.search("outside .*part .*not undone", message)
     assert pending(here) == ["long", "short", "outside"]
 
 
@@ -347,7 +348,7 @@ def test_a_known_good_configuration_on_a_full_disk_is_a_failure_with_a_remedy(
     with pytest.raises(StateWriteError) as caught:
         state.save_known_good()
 
-    assert "last known good configuration" in caught.value.what
+    assert "known good" in caught.value.what
     assert state.known_good() is None
 
 

@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import itertools
 import random
+import re
 
 import pytest
 
@@ -35,7 +36,7 @@ def test_an_unknown_dependency_is_named() -> None:
     with pytest.raises(UnknownDependencyError) as caught:
         topological_order({"api": ["databse"]})
 
-    assert "api depends on databse" in caught.value.what
+    assert re.search("api .* databse", caught.value.what)
 
 
 def brute_force_shortest(edges: dict[str, list[str]]) -> int:

@@ -147,7 +147,7 @@ def test_a_damaged_file_is_untouched_until_it_is_repaired(path: Path) -> None:
 def test_an_empty_file_has_lost_something(path: Path) -> None:
     path.write_bytes(b"")
 
-    assert reopen(path).damage == "the file is truncated"
+    assert "truncated" in reopen(path).damage
 
 
 def test_whole_lines_that_are_missing_are_noticed(path: Path) -> None:

@@ -199,7 +199,8 @@ def test_an_address_of_another_family_is_refused_with_a_warning(
     notifier = SystemdNotifier("vsock:2:1234", watchdog_seconds=1.0)
     assert not notifier.enabled
     assert notifier.ping_interval is None
-    assert "neither a path nor an abstract name" in caplog.text
+    [warning] = [r for r in caplog.records if "NOTIFY_SOCKET" in r.getMessage()]
+    assert (warning.levelname, vars(warning)["notify_socket"]) == ("WARNING", "vsock:2:1234")
 
 
 def test_the_environment_is_taken_over_so_that_children_do_not_inherit_it() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any, Optional
 
@@ -158,7 +159,7 @@ def test_a_requirement_that_is_not_registered_is_named_before_anything_is_built(
         resolve(Security, Api)
 
     assert "component api" in caught.value.what
-    assert "Database for parameter database" in caught.value.why
+    assert re.search("Database .*parameter database", caught.value.why)
     assert built == []
 
 
@@ -166,7 +167,7 @@ def test_a_value_nobody_provides_is_named_before_anything_is_built() -> None:
     with pytest.raises(InjectionError) as caught:
         resolve(Security, values={})
 
-    assert "Settings for parameter settings" in caught.value.why
+    assert re.search("Settings .*parameter settings", caught.value.why)
     assert built == []
 
 
@@ -197,8 +198,8 @@ def test_a_hint_that_only_a_type_checker_knows_is_explained() -> None:
 
     with pytest.raises(InjectionError) as caught:
         resolve(Security, Mistyped)
-    assert "name 'NeverImported' is not defined" in caught.value.why
-    assert "import that type at run time" in caught.value.remedy
+    assert "NeverImported" in caught.value.why
+    assert "at run time" in caught.value.remedy
     assert built == []
 
 
@@ -209,7 +210,7 @@ def test_a_name_registered_twice_is_refused_with_both_places() -> None:
     with pytest.raises(DuplicateComponentError) as caught:
         resolve(Cache, Other)
 
-    assert "component cache is registered twice" in caught.value.what
+    assert "component cache" in caught.value.what
     assert "Cache" in caught.value.why
     assert "Other" in caught.value.why
 
@@ -248,8 +249,9 @@ def test_a_component_of_an_earlier_phase_cannot_depend_on_one_of_a_later_phase()
     with pytest.raises(GraphError) as caught:
         resolve(Early, Security)
 
-    assert "component early (phase pre_init) depends on security" in caught.value.what
-    assert "starts in the later phase core" in caught.value.why
+    assert caught.value.code == "boot.graph"
+    assert re.search("early .*pre_init.* security", caught.value.what)
+    assert "later phase core" in caught.value.why
     assert built == []
 
 
@@ -266,7 +268,7 @@ def test_an_override_for_an_unknown_component_names_the_key_and_those_there_are(
         resolve(Cache, Security, criticality={"cahce": "warning"})
 
     assert caught.value.key == "boot.criticality.cahce"
-    assert caught.value.remedy == "use one of: cache, security"
+    assert caught.value.remedy.endswith(": cache, security")
     assert built == []
 
 

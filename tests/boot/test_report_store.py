@@ -120,7 +120,7 @@ def test_a_damaged_report_that_cannot_be_moved_is_named_all_the_same(
     (tmp_path / "quarantine").write_text("a file where the directory would be")
     with pytest.raises(ReportError) as caught:
         store.read(path)
-    assert "could not be quarantined" in caught.value.remedy
+    assert f"remove {path}" in caught.value.remedy
 
 
 def test_every_truncation_and_zeroed_tail_is_noticed(tmp_path: Path) -> None:

@@ -34,7 +34,8 @@ async def test_a_stop_that_overruns_does_not_skip_the_next(autojump_clock: objec
     assert await stage.engine.run() == 0
     assert ("gone", "a") in diary
     [stopped] = [e for e in stage.find("component_stopped") if e.name == "b"]
-    assert "did not stop in 5 s" in str(stopped.error)
+    assert stopped.error.code == "boot.stop_timeout"
+    assert " 5 s" in stopped.error.what
 
 
 async def test_a_second_signal_cuts_a_hanging_drain_and_a_hanging_stop_short(

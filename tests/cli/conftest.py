@@ -13,7 +13,9 @@ from urllib.parse import parse_qsl
 import pytest
 
 from novacron.cli import main
+from novacron.cli.output import failure
 from novacron.data_directory import DataDirectory
+from novacron.errors import NovaCronError
 from tests.cli.streams import Peer
 
 
@@ -145,3 +147,17 @@ def run(capsys: pytest.CaptureFixture[str]) -> Callable[..., tuple[int, str, str
         return status, captured.out, captured.err
 
     return call
+
+
+@pytest.fixture
+def error_codes(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The codes of the errors that commands print in this process; their output shows none."""
+    codes: list[str] = []
+    format_error = failure.format_error
+
+    def record(error: NovaCronError) -> str:
+        codes.append(error.code)
+        return format_error(error)
+
+    monkeypatch.setattr(failure, "format_error", record)
+    return codes

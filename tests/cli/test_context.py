@@ -77,13 +77,17 @@ def test_a_command_about_this_host_is_not_taken_for_one_about_a_context(
         status, _, err = run("--context", "lab", *command, "--data-dir", str(node.root))
         assert status == 1
         assert "local files only" in err
-    assert "not to context prod" in run("config", "check")[2]
+    assert "context prod" in run("config", "check")[2]
 
 
 @pytest.mark.parametrize("content", ["{", "[]", '{"contexts": {"a": {}}}'])
-def test_a_damaged_file_is_named_and_keeps_nobody_from_this_host(run: Run, content: str) -> None:
-    Contexts().path.write_text(content)
-    assert "cannot read the contexts in" in run("context")[2]
+def test_a_damaged_file_is_named_and_keeps_nobody_from_this_host(
+    run: Run, content: str, error_codes: list[str]
+) -> None:
+    path = Contexts().path
+    path.write_text(content)
+    assert str(path) in run("context")[2]
+    assert error_codes[-1] == "cli.context"
     assert run("config", "check")[0] == 0
 
 

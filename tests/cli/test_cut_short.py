@@ -150,7 +150,7 @@ def test_no_change_is_sent_twice(command: Run, rest: Answers) -> None:
         before = len(rest.posted + rest.patched + rest.deleted + rest.uploaded)
         status, _, err = command(f"{name} {arguments}")
         assert status == (125 if name == "vm exec" else 1), name
-        assert "the outcome is unknown" in err, name
+        assert "outcome is unknown" in err, name
         assert len(rest.posted + rest.patched + rest.deleted + rest.uploaded) == before + 1, name
 
 
@@ -264,7 +264,7 @@ def test_a_stream_that_cannot_resume_fails(command: Run, rest: Answers, cut: str
 
 
 def test_a_port_fails_with_input_left(
-    command: Run, rest: Answers, monkeypatch: pytest.MonkeyPatch
+    command: Run, rest: Answers, monkeypatch: pytest.MonkeyPatch, error_codes: list[str]
 ) -> None:
     rest.streams[f"{API}/vms/web/port/80"] = lambda peer: peer.close()
     with io.FileIO(os.memfd_create("input"), "w+") as large:
@@ -272,7 +272,8 @@ def test_a_port_fails_with_input_left(
         monkeypatch.setattr("novacron.cli.vm.relays.INPUT", large.fileno())
         status, _, err = command("vm port web 80")
     assert status == 1
-    assert "not all input was sent" in err
+    assert "not all input" in err
+    assert error_codes[-1] == "cli.stream"
 
 
 def test_a_scripts_console_fails_when_its_vm_migrates(

@@ -200,7 +200,8 @@ def test_the_proxy_of_the_environment_is_used_only_if_the_context_says_so(
     with tls_node(-1) as port:
         address = f"node.test:{port}"
         error = error_of(client(address, "", "ca.pem"))
-        assert "DNS cannot resolve node.test" in error.why
+        assert error.code == "cli.unreachable"
+        assert "resolve node.test" in error.why
         assert "HTTPS_PROXY was not used" in error.why
         assert "hush" not in str(error)
         assert proxy.asked == []
@@ -240,7 +241,9 @@ def test_a_proxy_that_refuses_is_named(proxy: ForwardProxy, status: int, code: s
 
 def test_a_proxy_that_cannot_be_reached_is_named() -> None:
     error = error_of(client("node.test", "proxy.test:3128"))
-    assert "http://proxy.test:3128 is unreachable: DNS cannot resolve proxy.test" in error.why
+    assert error.code == "cli.unreachable"
+    assert "http://proxy.test:3128" in error.why
+    assert "resolve proxy.test" in error.why
 
 
 @pytest.mark.parametrize(

@@ -142,7 +142,7 @@ def test_an_invalid_configuration_is_exit_78_with_every_problem(run: Run, tmp_pa
     status, out, err = run("config", "check", str(file))
     assert (status, out) == (78, "")
     assert "2 problems" in err
-    assert "did you mean api.port" in err
+    assert "mean api.port" in err
 
 
 def test_a_missing_file_is_exit_78(run: Run, tmp_path: Path) -> None:

@@ -64,7 +64,8 @@ async def test_a_directory_open_to_others_is_closed_and_said(
     with caplog.at_level(logging.WARNING, "novacron.config"):
         await start(Configuration(load(environ={}), data_directory))
     assert stat.S_IMODE(data_directory.secrets.stat().st_mode) == 0o700
-    assert "accessible to other users" in caplog.text
+    warned = [vars(r)["directory"] for r in caplog.records if "0700" in r.getMessage()]
+    assert str(data_directory.secrets) in warned
     # The root may be a directory that was shared on purpose, or by mistake: it is left alone.
     assert stat.S_IMODE(data_directory.root.stat().st_mode) == 0o755
 
@@ -138,7 +139,8 @@ async def test_deep_health_says_when_the_file_differs_from_what_runs(
     assert (await configuration.health_check(HealthDepth.SHALLOW)).message == ""
     file.unlink()
     health = await configuration.health_check(HealthDepth.DEEP)
-    assert f"{file} cannot be read (the file does not exist)" in health.message
+    assert str(file) in health.message
+    assert "not exist" in health.message
 
 
 async def test_rereading_sees_the_new_file_and_the_old_flags(

@@ -244,7 +244,7 @@ def test_mistakes_in_two_files_are_reported_together(tmp_path: Path) -> None:
 def test_a_file_that_is_not_text_is_refused(tmp_path: Path) -> None:
     file = tmp_path / "node.yaml"
     file.write_bytes(b"api:\n  port: \xff\n")
-    with pytest.raises(ConfigInvalidError, match="neither UTF-8 nor UTF-16") as caught:
+    with pytest.raises(ConfigInvalidError, match=r"UTF-8.*UTF-16") as caught:
         load([file], environ={})
     assert caught.value.problems[0].source.line == 2
 

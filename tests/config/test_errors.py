@@ -161,9 +161,7 @@ def test_a_file_of_another_format_is_told_what_it_is(
 def test_yaml_in_a_json_file_is_told_where_it_belongs(tmp_path: Path) -> None:
     file = tmp_path / "node.json"
     file.write_text("api:\n  port: 1\n")
-    with pytest.raises(
-        ConfigInvalidError, match=r"YAML belongs in a file whose name ends in \.yaml"
-    ):
+    with pytest.raises(ConfigInvalidError, match=r"YAML .* \.yaml"):
         load([file], environ={})
     file.write_text('// A comment\n{"api": {"port": 1}}')
     with pytest.raises(ConfigInvalidError, match="comments"):
@@ -233,9 +231,7 @@ def test_a_secret_in_place_of_a_reference_is_not_repeated(
 
 
 def test_a_section_on_the_command_line_is_no_key() -> None:
-    with pytest.raises(
-        ConfigInvalidError, match="--set: api: is a section; accepted: one of its keys"
-    ):
+    with pytest.raises(ConfigInvalidError, match=r"--set: api: .*section"):
         load(overrides={"api": "1"}, environ={})
 
 

@@ -215,7 +215,8 @@ def test_a_retired_key_is_reported_and_ignored_in_every_layer(
     loaded = load([file], {"api.old_port": "2"}, {"NOVACRON_API__OLD_PORT": "3"})
     assert loaded.settings.api.rate_burst == 3
     assert len(loaded.warnings) == 4
-    assert "ignored; did you mean api.port?" in str(loaded.warnings[0])
+    assert "ignored" in loaded.warnings[0].message
+    assert loaded.warnings[0].nearest == "api.port"
 
 
 def test_the_data_directory_is_the_one_that_was_set(tmp_path: Path) -> None:

@@ -172,7 +172,7 @@ def a_key_is_made_where_there_is_none_and_never_replaced(vault: Vault) -> None:
 
 def what_is_read_is_what_is_there_now(vault: Vault) -> None:
     if not vault.hands_out:
-        with pytest.raises(SecretReferenceError, match="must start with file:"):
+        with pytest.raises(SecretReferenceError, match="start with file:"):
             read_secret(vault.first, environ=vault.environ, key="database.postgresql.password")
         return
     for secret in (b"first-password", b"second-password"):
@@ -193,7 +193,7 @@ def a_keyring_lives_on_it(vault: Vault) -> None:
     later = vault.keyring(root, vault.first)
     assert not later.open()
     assert later.decrypt(sealed, b"purpose") == b"payload"
-    with pytest.raises(KeyringError, match="not the master key"):
+    with pytest.raises(KeyringError, match="key that sealed"):
         vault.keyring(root, vault.second).open()
     with pytest.raises(KeyringError, match="already the current"):
         later.rotate_master(vault.first)
@@ -215,7 +215,7 @@ def a_keyring_moves_to_another_key_of_it_and_back_to_a_file(vault: Vault) -> Non
         assert between.decrypt(sealed, b"purpose") == b"payload"
     assert running.decrypt(running.encrypt(b"x", b"p"), b"p") == b"x"
     running.switch_master_key(vault.second, vault.options)
-    with pytest.raises(KeyringError, match="not the master key"):
+    with pytest.raises(KeyringError, match="key that sealed"):
         vault.keyring(root, vault.first).open()
     assert running.decrypt(sealed, b"purpose") == b"payload"
     running.rotate_master("file:")

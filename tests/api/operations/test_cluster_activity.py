@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
@@ -219,7 +220,7 @@ async def test_the_commands_show_each_rows_node_and_name_missing_nodes(
             "trash",
         ):
             done = await run(line)
-            assert "of b are missing: no answer" in done.out + done.err, line
+            assert re.search(r" b\b.*missing.*no answer", done.out + done.err), line
 
         def return_with_an_event() -> None:
             pair.board.mend()

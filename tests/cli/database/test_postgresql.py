@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -91,7 +92,7 @@ def test_an_empty_database_is_migrated_and_claimed_for_the_cluster(node: Shared)
 def test_a_server_that_is_away_is_unusable_and_named(node: Shared) -> None:
     node.config.write_text(node.config.read_text().replace(str(node.server.port), "1"))
     found = node.json("database", "status", fails=1)
-    assert "PostgreSQL at 127.0.0.1:1 is unavailable" in found["fault"]
+    assert re.search(r"127\.0\.0\.1:1 .*unavailable", found["fault"])
     assert "is unavailable" in node.run("database", "backup", "x", fails=1)
 
 
@@ -103,7 +104,7 @@ def test_a_certificate_for_another_name_is_named(made: Shared, tmp_path: Path) -
     finally:
         made.server.issue_server_certificate(["localhost", "127.0.0.1"])
         made.server.reload()
-    assert "certificate does not match 127.0.0.1" in shown
+    assert "not match 127.0.0.1" in shown
     assert made.server.password not in shown
 
 
@@ -114,7 +115,8 @@ def test_a_wrong_password_is_named_and_not_shown(made: Shared, tmp_path: Path) -
     shown = made.run(
         "database", "backup", "x", "--set", f"database.postgresql.password=file:{wrong}", fails=1
     )
-    assert "rejected the login of novacron" in shown
+    assert "login of novacron" in shown
+    assert "key: database.postgresql.password" in shown
     assert "a wrong password" not in shown
 
 
@@ -273,7 +275,7 @@ def test_another_clusters_database_is_not_replaced_unless_told_so(
     made.sql("DELETE FROM node_registration WHERE node_id = 'n1'")
     for restore in (("restore", str(tmp_path / "b"), "--yes"), (*COPY, "--force")):
         shown = made.run("database", *restore, fails=1)
-        assert "belongs to another cluster" in shown
+        assert "another cluster" in shown
         assert "database.postgresql.name" in shown
         assert made.registered() == ["n2"]
     made.json("database", "restore", str(tmp_path / "b"), "--yes", "--adopt")
@@ -325,7 +327,7 @@ def test_verify_names_everything_that_was_changed_by_hand(made: Shared) -> None:
     assert "index fast" in found
     assert "column node_heartbeat.more" in found
     assert "lacks key of node_registration" in found
-    assert "constraint fit of node_registration is not valid" in found
+    assert re.search("constraint fit of node_registration .{0,8}not valid", found)
 
 
 def test_verify_finds_a_broken_seal(made: Shared) -> None:
@@ -355,7 +357,9 @@ def test_verify_finds_a_damaged_index_with_amcheck(made: Shared) -> None:
 
 @pytest.mark.slow
 @pytest.mark.root("mounts a file system")
-def test_a_full_disk_leaves_neither_a_backup_nor_a_change(made: Shared, tmp_path: Path) -> None:
+def test_a_full_disk_leaves_neither_a_backup_nor_a_change(
+    made: Shared, tmp_path: Path, error_codes: list[str]
+) -> None:
     import subprocess
 
     made.sql(
@@ -367,7 +371,8 @@ def test_a_full_disk_leaves_neither_a_backup_nor_a_change(made: Shared, tmp_path
     disk.mkdir(exist_ok=True)
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=256k", "tmpfs", str(disk)], check=True)
     try:
-        assert "file system is full" in made.run("database", "backup", fails=1)
+        made.run("database", "backup", fails=1)
+        assert error_codes == ["database.full"]
         shown = made.run("database", "restore", str(tmp_path / "b"), "--yes", fails=1)
         assert "--discard" in shown
         assert list(disk.iterdir()) == []

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
+import re
 import sqlite3
 import subprocess
 from collections.abc import Iterator
@@ -72,10 +73,11 @@ def test_to_ask_for_the_status_does_not_take_the_nodes_lock(node: Booted) -> Non
         node.run("database", "status")
 
 
-def test_a_database_that_is_not_there_yet_is_pending(node: Booted) -> None:
+def test_a_database_that_is_not_there_yet_is_pending(node: Booted, error_codes: list[str]) -> None:
     database(node).unlink()
     assert node.json("database", "status", fails=3)["state"] == "absent"
-    assert "has not booted yet" in node.run("database", "verify", fails=1)
+    assert "not booted" in node.run("database", "verify", fails=1)
+    assert error_codes[-1] == "database.unavailable"
 
 
 def test_a_damaged_database_is_unusable_and_verify_says_why(node: Booted) -> None:
@@ -109,7 +111,7 @@ def test_verify_finds_a_schema_changed_by_hand(node: Booted) -> None:
     found = [f["what"] for f in node.json("database", "verify", fails=1)["findings"]]
     assert any("unexpected table notes" in what for what in found)
     assert any("index fast" in what for what in found)
-    assert any("table node_heartbeat is not defined as" in what for what in found)
+    assert any(re.search("table node_heartbeat .*not defined", what) for what in found)
 
 
 def test_verify_finds_another_nodes_database(node: Booted) -> None:
@@ -157,7 +159,9 @@ def test_a_directory_is_called_one(node: Booted, tmp_path: Path) -> None:
 
 
 @pytest.mark.root("mounts a file system")
-def test_a_full_disk_leaves_no_backup_and_says_so(node: Booted, tmp_path: Path) -> None:
+def test_a_full_disk_leaves_no_backup_and_says_so(
+    node: Booted, tmp_path: Path, error_codes: list[str]
+) -> None:
     change(
         database(node),
         "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 300)"
@@ -169,18 +173,21 @@ def test_a_full_disk_leaves_no_backup_and_says_so(node: Booted, tmp_path: Path) 
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=256k", "tmpfs", str(disk)], check=True)
     try:
         shown = node.run("database", "backup", str(disk / "node.ncb"), fails=1)
-        assert "file system is full" in shown
+        assert error_codes == ["database.full"]
+        assert str(disk / "node.ncb") in shown
         assert list(disk.iterdir()) == []
         assert os.statvfs(disk).f_bavail == os.statvfs(disk).f_blocks
     finally:
         subprocess.run(["umount", "--lazy", str(disk)], check=True)
 
 
-def test_a_restoration_is_refused_while_the_node_runs(node: Booted, tmp_path: Path) -> None:
+def test_a_restoration_is_refused_while_the_node_runs(
+    node: Booted, tmp_path: Path, error_codes: list[str]
+) -> None:
     node.run("database", "backup", str(tmp_path / "b"))
     with running(node):
         shown = node.run("database", "restore", str(tmp_path / "b"), "--yes", "--force", fails=1)
-    assert "a node is using it" in shown
+    assert error_codes == ["database.in_use"]
     assert f"pid {os.getpid()}" in shown
 
 
@@ -322,7 +329,7 @@ def test_nothing_is_migrated_where_nothing_is_pending(node: Booted) -> None:
 
 
 def test_a_pending_migration_is_shown_and_run_with_a_copy_made_before(
-    node: Booted, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    node: Booted, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error_codes: list[str]
 ) -> None:
     second = add_migration(tmp_path / "migrations", monkeypatch)
     found = node.json("database", "status", fails=3)
@@ -332,7 +339,8 @@ def test_a_pending_migration_is_shown_and_run_with_a_copy_made_before(
     assert f"{second} one more" in shown
     assert rows(database(node), "SELECT name FROM sqlite_schema WHERE name = 'second'") == []
     with running(node):
-        assert "a node is using it" in node.run("database", "migrate", fails=1)
+        node.run("database", "migrate", fails=1)
+        assert error_codes == ["database.in_use"]
     done = node.json("database", "migrate")
     assert done["to"] == second
     assert rows(database(node), "SELECT id FROM second") == [(7,)]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -60,7 +61,9 @@ def test_a_running_node_is_not_disturbed_in_a_file_that_it_indexes(node: Booted)
     index.close()
 
 
-def test_an_index_that_cannot_be_used_is_told_with_what_to_do(node: Booted) -> None:
+def test_an_index_that_cannot_be_used_is_told_with_what_to_do(
+    node: Booted, error_codes: list[str]
+) -> None:
     indexed(node, "acme").close()
     directory = node.directory.root / "dwcp" / "blocks"
     [path] = directory.glob("*.sqlite")
@@ -69,4 +72,5 @@ def test_an_index_that_cannot_be_used_is_told_with_what_to_do(node: Booted) -> N
     index._connection.commit()
     index.close()
     assert path.exists()
-    assert "stop the node and delete" in node.run("hde", "index", "clear", fails=1)
+    assert re.search("do: .*delete", node.run("hde", "index", "clear", fails=1))
+    assert error_codes[-1] == "dwcp.block_index"

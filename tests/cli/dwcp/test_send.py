@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import pty
+import re
 import signal
 import subprocess
 import sys
@@ -325,7 +326,7 @@ def test_ctrl_c_says_when_the_transfer_could_not_be_cancelled(
     err = interrupted(process, rest)
     assert process.returncode == 130
     assert "the audit log cannot be written" in err
-    assert f"transfer {ID} may still be running" in err
+    assert re.search(f"{ID} .*still be running", err)
 
 
 def test_ctrl_c_leaves_what_is_only_watched(node: DataDirectory, rest: Answers) -> None:

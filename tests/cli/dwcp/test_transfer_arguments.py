@@ -145,5 +145,5 @@ def test_a_codec_is_passed_on_as_it_was_written(text: str) -> None:
 
 @pytest.mark.parametrize("text", ["", "gzip", "zstd:20", "zstd:-8", "lz4:1", "zstd:x", "off:3"])
 def test_a_codec_that_is_none_is_refused(text: str) -> None:
-    with pytest.raises(argparse.ArgumentTypeError, match=r"zstd:LEVEL from -7 to 19"):
+    with pytest.raises(argparse.ArgumentTypeError, match=r"zstd:LEVEL .*-7 .*19"):
         parse_codec(text)

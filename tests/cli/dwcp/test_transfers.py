@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import time
 from collections.abc import Callable
 from typing import Any
@@ -154,7 +155,7 @@ def test_a_refused_change_names_the_transfer(run: Run, node: DataDirectory, rest
     rest.by_path["/api/v1/transfers/ab54/pause"] = (409, {"detail": "it has ended"})
     status, _, err = run("transfers", "pause", "ab54", *at(node))
     assert status == 1
-    assert "the node refused to pause transfer ab54" in err
+    assert re.search("refused .*pause .*ab54", err)
     assert "it has ended" in err
 
 

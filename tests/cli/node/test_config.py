@@ -51,10 +51,11 @@ def test_explain_as_json(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     assert (found["value"], found["source"]) == (1, "NOVACRON_API__PORT")
 
 
-def test_explaining_an_unknown_key_names_the_nearest(run: Run) -> None:
+def test_explaining_an_unknown_key_names_the_nearest(run: Run, error_codes: list[str]) -> None:
     status, _, err = run("config", "explain", "api.prt")
     assert status == 1
-    assert "did you mean api.port?" in err
+    assert "api.port?" in err
+    assert error_codes[-1] == "config.unknown_key"
 
 
 def test_show_lists_every_key_and_changed_only_those_set(run: Run, file: Path) -> None:

@@ -52,9 +52,12 @@ def test_a_copy_becomes_a_node_of_its_own_that_boots(copy: Booted) -> None:
     assert security.certificates.material.node_id == done["node_id"]
 
 
-def test_the_configured_id_is_taken_unless_it_is_the_original_s(copy: Booted) -> None:
+def test_the_configured_id_is_taken_unless_it_is_the_original_s(
+    copy: Booted, error_codes: list[str]
+) -> None:
     told = copy.run("identity", "new", "--set", f"system.node_id={NODE_ID}", fails=1)
-    assert "the configuration specifies node" in told
+    assert f"specifies node {NODE_ID}" in told
+    assert error_codes[-1] == "trust.lived"
     assert owner(copy.directory) == NODE_ID
     said = copy.run("identity", "new", "--set", f"system.node_id={OTHER_ID}")
     assert f"id is now {OTHER_ID}" in said

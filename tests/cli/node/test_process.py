@@ -21,7 +21,7 @@ Run = Callable[..., tuple[int, str, str]]
 
 
 def test_a_node_says_what_it_reloaded_and_is_gone_when_stop_returns(
-    run: Run, tmp_path: Path
+    run: Run, tmp_path: Path, error_codes: list[str]
 ) -> None:
     file = tmp_path / "node.yaml"
     file.write_text("system: {log_level: info}\n")
@@ -58,7 +58,8 @@ def test_a_node_says_what_it_reloaded_and_is_gone_when_stop_returns(
     assert run("stop", *at) == (0, f"No node is running on {data}.\n", "")
     status, _, err = run("reload", *at)
     assert status == 1
-    assert "no node is running" in err
+    assert error_codes[-1] == "cli.not_running"
+    assert str(data) in err
 
 
 def test_a_process_that_only_has_the_nodes_number_is_left_alone(
@@ -73,7 +74,7 @@ def test_a_process_that_only_has_the_nodes_number_is_left_alone(
 
 
 def test_a_stop_that_takes_too_long_is_said_and_no_second_signal_forces_it(
-    run: Run, data_directory: DataDirectory
+    run: Run, data_directory: DataDirectory, error_codes: list[str]
 ) -> None:
     """The stand-in holds the lock as a node does, and ends at the second signal."""
     program = """if True:
@@ -97,7 +98,8 @@ def test_a_stop_that_takes_too_long_is_said_and_no_second_signal_forces_it(
         for _ in range(2):
             status, out, err = run("stop", "--timeout", "1s", *at)
             assert (status, out) == (1, "")
-            assert "did not stop within 1 s" in err
+            assert error_codes.pop() == "cli.still_running"
+            assert " 1 s" in err
             assert "--force" in err
         assert run("stop", "--force", *at)[0] == 0
         assert node.wait(60) == 0

@@ -169,9 +169,9 @@ def fails(run: Run, *arguments: str) -> str:
     return err
 
 
-def test_no_node_is_said_with_what_to_do(run: Run, tmp_path: Path) -> None:
+def test_no_node_is_said_with_what_to_do(run: Run, tmp_path: Path, error_codes: list[str]) -> None:
     err = fails(run, "--data-dir", str(tmp_path))
-    assert "no node is running" in err
+    assert error_codes == ["cli.not_running"]
     assert "novacron boot" in err
     assert "key: system.data_dir" in err
 
@@ -200,9 +200,12 @@ def test_the_token_is_not_shown_to_another_users_process_that_has_the_nodes_numb
 @pytest.mark.parametrize(
     "text", ["", "{", "[]", '{"pid": 1}', '{"pid": "x", "addresses": {"rest": "a"}}']
 )
-def test_a_damaged_node_file_is_no_crash(run: Run, node: DataDirectory, text: str) -> None:
+def test_a_damaged_node_file_is_no_crash(
+    run: Run, node: DataDirectory, text: str, error_codes: list[str]
+) -> None:
     (node.run / "node.json").write_text(text)
-    assert "cannot find the running node" in fails(run, *at(node))
+    assert "no address" in fails(run, *at(node))
+    assert error_codes[-1] == "cli.not_running"
 
 
 def test_a_refused_connection_is_explained(run: Run, node: DataDirectory) -> None:
@@ -241,10 +244,11 @@ def test_the_nodes_own_remedy_and_key_win(run: Run, node: DataDirectory, rest: A
 
 
 def test_something_that_is_no_node_is_recognised(
-    run: Run, node: DataDirectory, rest: Answers
+    run: Run, node: DataDirectory, rest: Answers, error_codes: list[str]
 ) -> None:
     rest.by_path["/api/v1/status"] = (200, b"<html>")
-    assert "the body is not JSON" in fails(run, *at(node))
+    assert "not JSON" in fails(run, *at(node))
+    assert error_codes[-1] == "cli.answer"
 
 
 def test_an_address_that_can_be_none_is_said_to_be_that(run: Run, node: DataDirectory) -> None:
@@ -290,12 +294,16 @@ def test_a_node_that_hangs_up_may_speak_tls_only(
 
 
 def test_plain_http_behind_https_is_explained(
-    run: Run, node: DataDirectory, rest: Answers, monkeypatch: pytest.MonkeyPatch
+    run: Run,
+    node: DataDirectory,
+    rest: Answers,
+    monkeypatch: pytest.MonkeyPatch,
+    error_codes: list[str],
 ) -> None:
     node.pki.mkdir()
-    assert "cannot load the CA certificate" in fails(
-        run, *at(node), "--address", f"https://{rest.address}"
-    )
+    err = fails(run, *at(node), "--address", f"https://{rest.address}")
+    assert error_codes == ["cli.unreachable"]
+    assert f"CA certificate {node.pki}" in err
     monkeypatch.setattr("ssl.SSLContext.load_verify_locations", lambda *args, **kwargs: None)
     assert "TLS connection" in fails(run, *at(node), "--address", f"https://{rest.address}")
 

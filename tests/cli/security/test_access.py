@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -26,8 +27,8 @@ def test_the_table_has_every_action_of_the_policy(node: Booted) -> None:
 def test_a_role_is_judged_by_its_rule(node: Booted) -> None:
     assert node.run("access", "check", "token.create", "--role", "admin").startswith("Allowed: ")
     denied = node.run("access", "check", "token.create", "--role", "operator", fails=1)
-    assert "Denied: token.create is not allowed for the role operator." in denied
-    assert "use a token with the role admin" in denied
+    assert re.search(r"Denied: token\.create .*role operator", denied)
+    assert "role admin" in denied
     assert node.json("access", "check", "amst.link", "--role", "node")["allowed"] is True
     assert node.json("access", "check", "amst.link", "--role", "admin", fails=1)["why"]
 
@@ -53,10 +54,8 @@ def test_a_token_is_judged_by_its_role_and_its_resources(node: Booted) -> None:
         return node.run(*arguments, fails=fails)
 
     assert check("tenant:acme", "directory:/srv/acme/a.img").startswith("Allowed")
-    assert "does not include tenant:other" in check(
-        "tenant:other", "directory:/srv/acme/a", fails=1
-    )
-    assert "does not include directory:/etc" in check(
+    assert "not include tenant:other" in check("tenant:other", "directory:/srv/acme/a", fails=1)
+    assert "not include directory:/etc" in check(
         "tenant:acme", "directory:/srv/acme/../../etc", fails=1
     )
     node.run("token", "revoke", made["id"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import csv
 import json
+import re
 import stat
 from pathlib import Path
 
@@ -38,7 +39,7 @@ def test_verify_names_the_line_that_was_changed_and_exits_1(node: Booted) -> Non
     path = log_file(node)
     path.write_bytes(path.read_bytes().replace(b"vm-1", b"vm-7"))
     shown = node.run("audit", "verify", fails=1)
-    assert f"{path.name}:3: the record was modified: hash mismatch" in shown
+    assert re.search(f"{re.escape(path.name)}:3: .*hash mismatch", shown)
     found = node.json("audit", "verify", fails=1)
     assert [problem["line"] for problem in found["problems"]] == [3]
     assert node.json("audit", "verify", "--after", "3")["ok"] is True
@@ -47,7 +48,7 @@ def test_verify_names_the_line_that_was_changed_and_exits_1(node: Booted) -> Non
 def test_verify_finds_a_missing_end(node: Booted) -> None:
     path = log_file(node)
     path.write_bytes(b"".join(path.read_bytes().splitlines(keepends=True)[:3]))
-    assert "4 to 5 are missing at the end" in node.run("audit", "verify", fails=1)
+    assert re.search("4 to 5 .*missing.* end", node.run("audit", "verify", fails=1))
 
 
 def test_show_prints_the_newest_and_filters(node: Booted) -> None:

@@ -74,8 +74,11 @@ def test_show_and_renew_work_when_the_clock_was_wrong(
     assert node.json("certificate", "show")["problems"] == []
 
 
-def test_a_missing_certificate_and_a_missing_identity_are_said(node: Booted) -> None:
+def test_a_missing_certificate_and_a_missing_identity_are_said(
+    node: Booted, error_codes: list[str]
+) -> None:
     node.directory.identity.unlink()
-    assert "cannot read the node's identity" in node.run("certificate", "renew", fails=1)
+    assert str(node.directory.identity) in node.run("certificate", "renew", fails=1)
     (node.directory.pki / "node.pem").unlink()
-    assert "cannot read the certificate" in node.run("certificate", "show", fails=1)
+    assert str(node.directory.pki / "node.pem") in node.run("certificate", "show", fails=1)
+    assert error_codes == ["cli.no_node"] * 2

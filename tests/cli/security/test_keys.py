@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import os
+import re
 from pathlib import Path
 
 import pytest
@@ -69,9 +70,12 @@ def test_to_without_master_is_refused(node: Booted) -> None:
     assert "add --master" in node.run("keys", "rotate", "--to", "env:KEY", fails=1)
 
 
-def test_a_lost_master_key_is_reported_and_nothing_is_made(node: Booted) -> None:
+def test_a_lost_master_key_is_reported_and_nothing_is_made(
+    node: Booted, error_codes: list[str]
+) -> None:
     (node.directory.secrets / "master.key").unlink()
     shown = node.run("keys", "status", fails=1)
-    assert "cannot find the master key" in shown
+    assert re.search(r"cannot find .*master\.key", shown)
+    assert error_codes[-1] == "security.keyring"
     assert "lost-master-key" in shown
     assert not (node.directory.secrets / "master.key").exists()

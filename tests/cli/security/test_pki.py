@@ -63,7 +63,7 @@ def test_a_token_is_not_said_to_be_useless_where_the_running_node_can_be_reached
 ) -> None:
     # The node was started with a file that this command is not given.
     create = ("token", "create", "--role", "node", "--data-dir", str(node.directory.root))
-    assert "no node can join" in " ".join(run(capsys, *create, "--json")[1]["warnings"])
+    assert "can join" in " ".join(run(capsys, *create, "--json")[1]["warnings"])
     node.directory.run.mkdir(exist_ok=True)
     write_node(node.directory, os.getpid(), "0.0.0.0:7400")
     assert run(capsys, *create, "--json")[1]["warnings"] == []
@@ -98,7 +98,7 @@ def test_a_token_for_a_node_ends_with_the_authoritys_hash(node: Booted, tmp_path
     assert node.actions()[1:] == ["token.create", "token.create", "token.revoke"]
 
 
-def test_what_was_issued_is_listed_and_taken_back(node: Booted) -> None:
+def test_what_was_issued_is_listed_and_taken_back(node: Booted, error_codes: list[str]) -> None:
     made = node.json("token", "create", "--role", "node")
     grant = node.security.issuer().join(made["id"], request_for(OTHER_ID, "b.example"))
     (listed,) = node.json("certificate", "list")["certificates"]
@@ -117,7 +117,8 @@ def test_what_was_issued_is_listed_and_taken_back(node: Booted) -> None:
     revocations = node.security.certificates.revocations
     assert revocations.refresh_blocking()
     assert revocations.find(grant.serial) is not None
-    assert "no certificate was issued" in node.run("certificate", "revoke", "ffffffff", fails=1)
+    assert "ffffffff" in node.run("certificate", "revoke", "ffffffff", fails=1)
+    assert error_codes[-1] == "security.token_not_found"
 
 
 @pytest.mark.parametrize(

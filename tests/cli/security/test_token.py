@@ -56,7 +56,7 @@ def test_a_rotated_token_is_taken_with_both_its_secrets_by_the_running_node(
 
 
 def test_a_rotation_that_cannot_be_written_down_does_not_happen(
-    node: Booted, tmp_path: Path
+    node: Booted, tmp_path: Path, error_codes: list[str]
 ) -> None:
     made = node.json("token", "create", "ci", "--role", "operator")
     taken = tmp_path / "taken"
@@ -67,9 +67,8 @@ def test_a_rotation_that_cannot_be_written_down_does_not_happen(
     assert taken.read_text() == "mine"
     assert node.json("token", "list")["tokens"][-1]["former_until"] is None
     fresh = tmp_path / "fresh"
-    assert "no token has this id" in node.run(
-        "token", "rotate", "0123456789abcdef", "--output", str(fresh), fails=1
-    )
+    node.run("token", "rotate", "0123456789abcdef", "--output", str(fresh), fails=1)
+    assert error_codes[-1] == "security.token_not_found"
     assert not fresh.exists()
 
 
@@ -92,7 +91,7 @@ def test_a_token_that_cannot_be_handed_over_is_not_left_valid(node: Booted, tmp_
 
 
 def test_a_token_that_cannot_be_recorded_is_not_made(
-    node: Booted, monkeypatch: pytest.MonkeyPatch
+    node: Booted, monkeypatch: pytest.MonkeyPatch, error_codes: list[str]
 ) -> None:
     from novacron.security.audit.log import AuditLog
 
@@ -101,7 +100,7 @@ def test_a_token_that_cannot_be_recorded_is_not_made(
 
     monkeypatch.setattr(AuditLog, "_write_entries_durably", full)
     shown = node.run("token", "create", "x", "--role", "viewer", fails=1)
-    assert "cannot write the audit log" in shown
+    assert error_codes == ["security.audit"]
     assert "the disk is full" in shown
     assert "nct_" not in shown
     node.run("token", "create", "--role", "node", fails=1)
@@ -124,16 +123,22 @@ def test_a_wrong_command_line_is_exit_2(
     assert said in node.run(*arguments, fails=2)
 
 
-def test_an_unknown_id_is_an_error_that_says_what_to_do(node: Booted) -> None:
+def test_an_unknown_id_is_an_error_that_says_what_to_do(
+    node: Booted, error_codes: list[str]
+) -> None:
     shown = node.run("token", "revoke", "0123456789abcdef", fails=1)
-    assert "no token has this id" in shown
+    assert error_codes == ["security.token_not_found"]
+    assert "0123456789abcdef" in shown
     assert "novacron token list" in shown
 
 
-def test_a_directory_without_a_node_is_said_to_be_that(tmp_path: Path, node: Booted) -> None:
+def test_a_directory_without_a_node_is_said_to_be_that(
+    tmp_path: Path, node: Booted, error_codes: list[str]
+) -> None:
     node.directory = type(node.directory)(tmp_path / "empty")
     shown = node.run("token", "list", fails=1)
-    assert "no node has booted" in shown
+    assert error_codes == ["cli.no_node"]
+    assert str(tmp_path / "empty") in shown
     assert "--data-dir" in shown
     assert not (tmp_path / "empty").exists()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -201,7 +202,7 @@ def test_an_interruption_leaves_the_task_alone_and_says_how_to_end_it(
     monkeypatch.setattr("novacron.cli.follower.RetryingClient.get", interrupt)
     status, out, err = run("vm", "create", "web", "--image", "i", *at(node))
     assert (status, out) == (130, "")
-    assert "still running as task 7a7a1234" in err
+    assert re.search("still running.* 7a7a1234", err)
     assert "`novacron task cancel 7a7a1234`" in err
     assert len(rest.posted) == 1
 

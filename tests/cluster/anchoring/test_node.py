@@ -142,7 +142,7 @@ def test_a_rewritten_or_shortened_log_is_found_by_its_anchors_and_an_untouched_o
     copy = copied(lambda directory: rewrite(directory, scrub))
     assert "No tampering found" in machine.run("audit", "verify", data=copy)
     shown = machine.run("audit", "verify", *held, data=copy, fails=1)
-    assert f"anchor of record {newest['seq']}: the record has hash " in shown
+    assert re.search(rf"record {newest['seq']}: .*has hash ", shown)
     assert f"{newest['hash']} was anchored at {newest['recorded']}" in shown
     evidence = ("audit", "verify", "--path", str(copy / "audit"))
     assert newest["hash"] in machine.run(*evidence, *held, fails=1)

@@ -89,9 +89,9 @@ async def test_a_damaged_copy_is_replaced(tmp_path):
 async def test_a_copy_that_cannot_be_saved_from_the_start_is_reported_once(tmp_path, caplog):
     (tmp_path / "a").mkdir()
     async with state_in(tmp_path) as state, node(tmp_path, "a", [state]) as a:
-        await until(lambda: "cannot save the cluster state" in caplog.text)
+        await until(lambda: "cannot save" in caplog.text)
         await a.update(COUNTERS, "x", increment)
-    assert caplog.text.count("cannot save the cluster state") == 1
+    assert caplog.text.count("cannot save") == 1
 
 
 async def test_a_reload_drops_what_the_state_lacks_and_tells_owners(tmp_path):

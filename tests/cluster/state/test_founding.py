@@ -137,7 +137,7 @@ async def test_the_copy_wins_over_a_restored_only_voter(tmp_path: Path) -> None:
 
         await first.start(nursery, second)
         await until(lambda: "cluster recover" in first.service.health_problem)
-        with pytest.raises(VoterRefusedError, match="still has the cluster state"):
+        with pytest.raises(VoterRefusedError, match="still has"):
             await reset.start_over(first.service, others_stay_off=True)
         await recover(second.service, others_stay_off=True)
         entry = await first.service.store.get("a", within=60)

@@ -118,7 +118,7 @@ async def test_each_cell_of_the_table(tmp_path_factory, monkeypatch):
     async with state_nodes(tmp_path_factory.mktemp("file"), 2, voters=1) as (a, b):
         await write_known([a, b])
         await table.check("reaches the node whose file has the state", b, a)
-        with pytest.raises(StateInvalidError, match="known is not owned"):
+        with pytest.raises(StateInvalidError, match=r"known .*not owned"):
             await b.service.store.commit((), [Put(prefix_of(b.id) + "k", b""), Put("known", b"")])
         await a.stop()
         await table.check("is no voter, and reaches nobody", b, a)

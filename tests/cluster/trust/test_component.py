@@ -284,7 +284,7 @@ async def test_one_node_cannot_be_renewed_as_another(tmp_path: Path) -> None:
         pem = (third.directory.pki / "node.pem").read_bytes()
         der = load_certificates(pem, "", "")[0].public_bytes(Encoding.DER)
         session = await second.session(first)
-        with pytest.raises(RequestFailedError, match="not signed by the key of node"):
+        with pytest.raises(RequestFailedError, match=f"not signed.* {third.id}"):
             await session.request(
                 SIGN, encode_trust_message(sign._replace(certificate=der)), within=60
             )

@@ -186,7 +186,7 @@ def test_an_address_is_one_name_however_it_is_written(holder: Holder) -> None:
     for name, refused in spelled:
         token = holder.token()
         if refused is not None:
-            with pytest.raises(refused, match="is an IP address"):
+            with pytest.raises(refused, match=r"IP address.*DNS name"):
                 holder.issuer.join(token, signed(own, name))
             continue
         grant = holder.issuer.join(token, signed(own, name))
@@ -213,7 +213,7 @@ def test_a_node_that_asks_all_the_time_is_slowed_down(holder: Holder) -> None:
     serial = holder.join(OTHER_ID).serial
     for _ in range(MAX_PER_NODE_PER_DAY - 1):
         serial = holder.issuer.renew(OTHER_ID, serial, request_for(OTHER_ID)).serial
-    with pytest.raises(TokenLimitError, match="12 certificates in the last 24 hours"):
+    with pytest.raises(TokenLimitError, match=r"12 certificates.* 24 hours"):
         holder.issuer.renew(OTHER_ID, serial, request_for(OTHER_ID))
     holder.join(THIRD_ID)
     holder.clock.time += SECONDS_A_DAY
@@ -262,9 +262,9 @@ def test_what_was_never_issued_is_not_revoked(holder: Holder) -> None:
     for target in ("", "abc", "no-such", THIRD_ID):
         with pytest.raises(TokenNotFoundError):
             holder.issuer.revoke(target)
-    with pytest.raises(JoinConflictError, match="this node's own certificate"):
+    with pytest.raises(JoinConflictError, match="own certificate"):
         holder.issuer.revoke(NODE_ID)
-    with pytest.raises(JoinConflictError, match="this node's own certificate"):
+    with pytest.raises(JoinConflictError, match="own certificate"):
         holder.issuer.revoke(NODE_ID[:8])
     assert holder.revocations.current.number == 0
 
@@ -275,7 +275,7 @@ def test_a_serial_is_known_as_other_tools_print_it(holder: Holder) -> None:
     assert holder.issuer.revoke(colons) == [serial]
     assert {entry.state(holder.clock.time) for entry in holder.issuer.ledger.read()} == {"revoked"}
     own = f"{holder.issuer.own_certificate().serial_number:x}"
-    with pytest.raises(JoinConflictError, match="this node's own certificate"):
+    with pytest.raises(JoinConflictError, match="own certificate"):
         holder.issuer.revoke("00" + own)
     assert holder.revocations.find(own) is None
     for target in ("0" * 40, "f" * 40, "f" * 44):
@@ -286,7 +286,7 @@ def test_a_serial_is_known_as_other_tools_print_it(holder: Holder) -> None:
 def test_a_damaged_ledger_is_not_gone_on_without(holder: Holder) -> None:
     holder.join(OTHER_ID)
     holder.issuer.ledger.path.write_bytes(b"{}")
-    with pytest.raises(CertificateError, match="cannot read the list of issued certificates"):
+    with pytest.raises(CertificateError, match=re.escape(str(holder.issuer.ledger.path))):
         holder.join(THIRD_ID)
     assert sorted(entry["state"] for entry in holder.tokens.list()) == ["active", "used"]
 

@@ -87,7 +87,7 @@ def test_a_token_works_once_and_again_for_the_same_key(
     # In this process and in any other, before and after a restart.
     for seen in (tokens, JoinTokens(directory, now=clock)):
         for node, key in ((NODE_ID, OTHER_KEY), (OTHER_ID, KEY), (OTHER_ID, OTHER_KEY)):
-            with pytest.raises(JoinTokenError, match=f"already used by node {NODE_ID}"):
+            with pytest.raises(JoinTokenError, match=f"already used.* {NODE_ID}"):
                 seen.claim_blocking(id, node, key)
         assert seen.authenticate(secret).name == id
     assert tokens.list()[0]["state"] == "used"

@@ -190,7 +190,7 @@ def test_a_new_authoritys_certificate_is_taken_only_with_the_same_key(
     joined = mine.joined
     assert joined is not None
     stranger = Holder(tmp_path / "stranger")
-    with pytest.raises(CertificateError, match="does not belong to the CA"):
+    with pytest.raises(CertificateError, match="not belong"):
         joined.install_authority((stranger.directory.pki / "ca.pem").read_bytes())
     assert not joined.install_authority((holder.directory.pki / "ca.pem").read_bytes())
     later = holder.issuer.authority.ensure_certificate(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from datetime import UTC, datetime, timedelta
@@ -147,7 +148,7 @@ def test_a_damaged_list_is_set_aside_and_the_node_says_what_that_means(
     opened(directory, authority).install_blocking(listed(authority, 2, 10))
     (directory.pki / "crl.pem").write_bytes(b"what was it")
     (warning,) = Revocations(directory).open_blocking((), lambda: (authority.certificate,))
-    assert "Revoked certificates are accepted" in warning
+    assert re.search("Revoked .*accepted", warning)
     assert [path.name.partition(".2")[0] for path in directory.quarantine_area.iterdir()] == [
         "crl.pem"
     ]

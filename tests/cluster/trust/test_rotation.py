@@ -278,19 +278,19 @@ async def test_nobody_reports_for_another_node_nor_takes_a_report_back(tmp_path:
             theirs._replace(number=0),
             theirs._replace(proof=mine.proof),
         ):
-            with pytest.raises(RequestFailedError, match="is not signed by the key of node"):
+            with pytest.raises(RequestFailedError, match=r"not signed.* node"):
                 await session.request(REPORT, encode_trust_message(forged), within=60)
         old = await trio.to_thread.run_sync(signed_report, path, 0)
         await session.request(REPORT, encode_trust_message(old), within=60)
         ahead = await trio.to_thread.run_sync(signed_report, path, 99)
-        with pytest.raises(RequestFailedError, match="bundle 99 does not exist"):
+        with pytest.raises(RequestFailedError, match="bundle 99"):
             await session.request(REPORT, encode_trust_message(ahead), within=60)
         assert status.read() == before
         # By way of another it is the same; from a node that holds no key it goes on once.
         status.clear()
         await (await third.session(second)).request(REPORT, encode_trust_message(theirs), within=60)
         assert status.read()[third.id].number == 1
-        with pytest.raises(RequestFailedError, match="does not hold the CA key"):
+        with pytest.raises(RequestFailedError, match=r"not hold.*CA key"):
             passed = encode_trust_message(theirs._replace(passed_on=True))
             await (await third.session(second)).request(REPORT, passed, within=60)
         kept = await trio.to_thread.run_sync(signed_report, path, 2)

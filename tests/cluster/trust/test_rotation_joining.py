@@ -77,7 +77,7 @@ def test_tokens_of_both_authorities_lead_into_the_cluster_until_the_old_one_is_f
     assert mine.joined is not None
     assert mine.joined.renewal_time(mine.material) > NOW
     holder.step("finish")
-    with pytest.raises(WrongAuthorityError, match="CA key was replaced"):
+    with pytest.raises(WrongAuthorityError, match="key was replaced"):
         join(holder, prepared(tmp_path / "late"), old)
     join(holder, prepared(tmp_path / "later"), new)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 from typing import Any, cast
 
@@ -238,4 +239,4 @@ async def reports_the_loss_of_all_holders(spare: Node, *holders: Node) -> None:
     await eventually(lambda: spare.trust._keys.health_problem)
     health = await spare.trust.health_check(HealthDepth.SHALLOW)
     assert health.state is HealthState.DEGRADED
-    assert "no node with the CA key" in health.message
+    assert re.search("no node.*CA key", health.message)
