@@ -57,9 +57,7 @@ def register(subparsers: Subparsers) -> None:
         ],
     )
     _add_node_argument(cordon)
-    cordon.add_argument(
-        "--reason", default="", metavar="TEXT", help="reason for the cordon, shown in errors"
-    )
+    cordon.add_argument("--reason", default="", metavar="TEXT", help="reason for the cordon")
     cordon.add_argument(
         "--until",
         type=parse_future_time,
