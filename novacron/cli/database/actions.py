@@ -162,7 +162,6 @@ def migrate_database_schema(args: argparse.Namespace) -> int:
 def verify_database(args: argparse.Namespace) -> int:
     if args.backup:
         return _verify_backup_file(args)
-
     target = operations_of(StoredNode(args, change=False))
     result = target.verify(full=not args.quick)
     _print_verification_findings(target.place, result, as_document=args.json)

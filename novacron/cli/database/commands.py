@@ -76,9 +76,7 @@ def register(subparsers: Subparsers) -> None:
     verify.add_argument(
         "backup", metavar="BACKUP", nargs="?", help="backup file, or copy of a SQLite file"
     )
-    verify.add_argument(
-        "--quick", action="store_true", help="do not verify the contents of the database's indexes"
-    )
+    verify.add_argument("--quick", action="store_true", help="do not verify database indexes")
 
     _add_backup_restore_copy_commands(actions)
 
@@ -122,8 +120,7 @@ def _add_backup_restore_copy_commands(actions: Subparsers) -> None:
         "Copy a node's SQLite database to the configured PostgreSQL database in one transaction, and\nverify row counts and checksums. The SQLite file is not modified. The copy is owned by the\ncluster instead of a single node. Stop the node, copy, set database.engine to postgresql, and\nstart the node.",
         [
             (
-                "novacron database copy --from sqlite:/var/lib/novacron/database/novacron.db "
-                "--to postgresql",
+                "novacron database copy --from sqlite:/var/lib/novacron/database/novacron.db --to postgresql",
                 "copy a file to the configured server",
             ),
             ("novacron database copy --from sqlite: --to postgresql", "copy this node's own file"),
@@ -137,10 +134,7 @@ def _add_backup_restore_copy_commands(actions: Subparsers) -> None:
         help="SQLite file to copy (default PATH: this node's)",
     )
     copy.add_argument(
-        "--to",
-        choices=("postgresql",),
-        required=True,
-        help="destination: the server configured in database.postgresql",
+        "--to", choices=("postgresql",), required=True, help="copy to database.postgresql's server"
     )
     copy.add_argument(
         "--force",

@@ -64,8 +64,7 @@ def _encoding_footnotes(coding: Mapping[str, Any]) -> list[str]:
         )
     if coding["budget_chunks"]:
         notes.append(
-            f"{coding['budget_chunks']} chunks were sent raw: the encoding CPU budget was exhausted "
-            "[dwcp.hde.cpu]"
+            f"{coding['budget_chunks']} chunks were sent raw: the encoding CPU budget was exhausted [dwcp.hde.cpu]"
         )
     return ["", *notes] if notes else []
 

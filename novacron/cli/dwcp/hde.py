@@ -67,15 +67,10 @@ def register(subparsers: Subparsers) -> None:
     )
     source = train.add_mutually_exclusive_group(required=True)
     source.add_argument(
-        "--samples",
-        metavar="DIR",
-        type=Path,
-        help="directory of sample messages to train on, one per file",
+        "--samples", metavar="DIR", type=Path, help="training messages, one per file"
     )
     source.add_argument(
-        "--from-traffic",
-        action="store_true",
-        help="train on the transfer control messages that the node recorded",
+        "--from-traffic", action="store_true", help="train on the node's recorded messages"
     )
     train.add_argument(
         "--output", metavar="FILE", type=Path, required=True, help="dictionary file to write"

@@ -43,7 +43,6 @@ from novacron.errors import ApiError, ConflictError, NovaCronError, UnavailableE
 EXIT_FAILED = 1
 _MAX_LISTED_FILES = 20
 _RENAME = "rename the file, for example with convmv"
-
 _EXIT_CODES = {
     "0": "all files were transferred and verified",
     "1": "failed, cancelled, or files were skipped; see standard error",
@@ -178,8 +177,7 @@ def _add_transfer_command(
     parser.add_argument(
         "--tenant",
         metavar="NAME",
-        help="the owner of the files; blocks of other tenants are never reused (default: "
-        "dwcp.hde.tenant)",
+        help="the owner of the files; blocks of other tenants are never reused (default: dwcp.hde.tenant)",
     )
     parser.add_argument(
         "--detach", action="store_true", help="print the transfer id and exit without waiting"

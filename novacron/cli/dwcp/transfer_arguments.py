@@ -19,10 +19,10 @@ class TransferArgumentError(ApiError, InvalidError):
 
 
 def split_target(text: str) -> tuple[str, str]:
-    """Split ``NODE:PATH``, or raise TransferArgumentError; no path means the first transfer
-    directory.
+    """Split ``NODE:PATH`` into node and path; raise TransferArgumentError without a node.
 
-    The node ends at the first colon, or the second if a port is between them; IPv6 needs brackets.
+    The node ends at the first colon, or at the second if a port number is between them. An IPv6
+    address is in brackets. An empty path means the first transfer directory.
     """
     if text.startswith("["):
         host, bracket, rest = text.partition("]")
@@ -34,8 +34,7 @@ def split_target(text: str) -> tuple[str, str]:
         raise TransferArgumentError(
             f"no node given in {text!r}",
             why="expected NODE:PATH",
-            remedy="use a form such as node-2:/srv/images/ or 192.0.2.11:7401:in/; `novacron peers` "
-            "lists the nodes",
+            remedy="use a form such as node-2:/srv/images/ or 192.0.2.11:7401:in/; `novacron peers` lists the nodes",
         )
     port, colon, path = rest.partition(":")
     if colon and port.isascii() and port.isdigit():
