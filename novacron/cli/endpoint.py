@@ -1,4 +1,4 @@
-"""Connects to a node's REST API and diagnoses failures; imports http.client, ssl and Trio lazily."""
+"""Connects to a node's REST API and diagnoses failures. Lazy imports: not every command connects."""
 
 from __future__ import annotations
 
@@ -277,8 +277,10 @@ class ApiEndpoint:
         return reason or str(exc), "see the log of the node, or of the gateway in front of it"
 
     def tls_context(self) -> ssl.SSLContext | None:
-        """Return a TLS context trusting the CA (NodeUnreachableError if unreadable); None if no
-        TLS."""
+        """Return a TLS context that trusts the configured CA, or None without TLS.
+
+        Raises NodeUnreachableError if the CA certificate cannot be loaded.
+        """
         if not self.tls:
             return None
         import ssl

@@ -44,9 +44,7 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
         "Show a key's value, source (file and line, variable, flag, profile), default, meaning and accepted values, and whether SIGHUP applies a change.",
         "novacron config explain api.port",
     )
-    explained.add_argument(
-        "key", metavar="KEY", help="configuration key, e.g. boot.criticality.cache"
-    )
+    explained.add_argument("key", metavar="KEY", help="config key, e.g. boot.criticality.cache")
     explained.add_argument("--json", action="store_true", help="print one JSON object")
     add_configuration_options(explained)
     explained.set_defaults(run=explain_config_key)
@@ -57,9 +55,7 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
         "Show the effective configuration: every key with its value and source. References to secrets are shown, but never the secrets themselves.",
         "novacron config show",
     )
-    shown.add_argument(
-        "--changed", action="store_true", help="show only keys with non-default values"
-    )
+    shown.add_argument("--changed", action="store_true", help="only non-default settings")
     shown.add_argument("--json", action="store_true", help="print the values as one JSON object")
     add_configuration_options(shown)
     shown.set_defaults(run=show_configuration)
@@ -70,12 +66,7 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
         "Validate the configuration files, variables and options, and report all errors.",
         "novacron config check --config node.yaml",
     )
-    checked.add_argument(
-        "files",
-        nargs="*",
-        metavar="FILE",
-        help="configuration files to check; the same as --config FILE",
-    )
+    checked.add_argument("files", nargs="*", metavar="FILE", help="configuration files to check")
     add_configuration_options(checked)
     checked.set_defaults(run=validate_configuration)
 
