@@ -29,9 +29,7 @@ from novacron.node.process_state import read_process_state
 from novacron.system_calls import pidfd_open, pidfd_send_signal
 
 _QUIET_SECONDS = 2.0  # How long a stop may take before a progress message is printed.
-
 _RELOAD_TIMEOUT_SECONDS = 30.0
-
 _POLL_INTERVAL_SECONDS = 0.05
 
 
