@@ -48,23 +48,16 @@ def register(subparsers: Subparsers) -> None:
         [
             ("novacron access check transfer.start --role operator", "check a role"),
             (
-                "novacron access check transfer.start --token 5f0c2b9d41e7a836 "
-                "--resource tenant:acme --resource directory:/srv/acme/a.img",
+                "novacron access check transfer.start --token 5f0c2b9d41e7a836 --resource tenant:acme --resource directory:/srv/acme/a.img",
                 "check a token for a tenant and a file",
             ),
         ],
         {"0": "allowed", "1": "denied"},
     )
-    check.add_argument(
-        "name", metavar="NAME", help="the action to check, as `novacron access list` shows it"
-    )
+    check.add_argument("name", metavar="NAME", help="action to check, from `access list`")
     who = check.add_mutually_exclusive_group(required=True)
-    who.add_argument(
-        "--role", choices=ROLES, help="check the access of this role, without resource restrictions"
-    )
-    who.add_argument(
-        "--token", metavar="ID", help="check the access of the node token with this id"
-    )
+    who.add_argument("--role", choices=ROLES, help="check this role, without resource restrictions")
+    who.add_argument("--token", metavar="ID", help="check the node token with this id")
     check.add_argument(
         "--resource",
         action="append",

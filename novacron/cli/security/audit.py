@@ -101,11 +101,7 @@ def register(subparsers: Subparsers) -> None:
         ],
     )
     show.add_argument(
-        "--last",
-        type=int,
-        default=20,
-        metavar="N",
-        help="number of audit records to show (default: %(default)s)",
+        "--last", type=int, default=20, metavar="N", help="records to show (default: %(default)s)"
     )
     _add_audit_filter_options(show)
     show.add_argument(
@@ -117,10 +113,7 @@ def register(subparsers: Subparsers) -> None:
         help="show the records of all nodes through a running node, and report unreachable nodes",
     )
     show.add_argument(
-        "--node",
-        dest="at_node",
-        metavar="NODE",
-        help="with --cluster: only this node's audit records",
+        "--node", dest="at_node", metavar="NODE", help="with --cluster: only this node's records"
     )
     add_address_options(show)
     show.set_defaults(run=show_audit_log)
@@ -133,8 +126,7 @@ def register(subparsers: Subparsers) -> None:
         [
             ("novacron audit export --after 5120 | gzip > audit.jsonl.gz", "new records only"),
             (
-                "novacron audit export --format csv --since 2026-01-01 --until 2026-02-01 "
-                "--output january.csv",
+                "novacron audit export --format csv --since 2026-01-01 --until 2026-02-01 --output january.csv",
                 "a month, for a spreadsheet",
             ),
             ("novacron audit export --format cef --since 1h | logger -t novacron", "into syslog"),
@@ -151,19 +143,10 @@ def register(subparsers: Subparsers) -> None:
 
 
 def _add_audit_filter_options(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--action", dest="only", metavar="PREFIX", help="audited action's prefix")
+    parser.add_argument("--actor", metavar="PREFIX", help="filter audit records by actor prefix")
     parser.add_argument(
-        "--action",
-        dest="only",
-        metavar="PREFIX",
-        help="only audit records whose action has this prefix",
-    )
-    parser.add_argument(
-        "--actor", metavar="PREFIX", help="only audit records whose actor has this prefix"
-    )
-    parser.add_argument(
-        "--outcome",
-        choices=("started", "success", "denied", "failure"),
-        help="only audit records with this outcome",
+        "--outcome", choices=("started", "success", "denied", "failure"), help="audited outcome"
     )
     parser.add_argument(
         "--since",
@@ -171,9 +154,7 @@ def _add_audit_filter_options(parser: argparse.ArgumentParser) -> None:
         metavar="TIME",
         help="start time: 2026-01-31, 2026-01-31T12:00:00Z, or 24h for the last day",
     )
-    parser.add_argument(
-        "--until", type=parse_time, metavar="TIME", help="only audit records before TIME"
-    )
+    parser.add_argument("--until", type=parse_time, metavar="TIME", help="only records before TIME")
 
 
 def _add_after_sequence_option(parser: argparse.ArgumentParser) -> None:

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 
 
 class NotAnchoredError(SecurityError, NotFoundError):
-    """The node has no shared database, and so no anchors."""
-
     code = "cli.not_anchored"
 
 
@@ -45,9 +43,7 @@ def add_audit_anchors_command(actions: Subparsers) -> None:
             ),
         ],
     )
-    parser.add_argument(
-        "--node", metavar="ID", default="", help="list the audit log anchors of this node id"
-    )
+    parser.add_argument("--node", metavar="ID", default="", help="this node id's audit anchors")
     add_address_options(parser)
     parser.set_defaults(run=list_audit_anchors)
 

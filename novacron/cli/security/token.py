@@ -69,8 +69,7 @@ def register(subparsers: Subparsers) -> None:
             ),
             ("novacron token create --role node --ttl 10m", "for `novacron join` on another host"),
             (
-                "novacron token create acme --role operator --resource tenant:acme "
-                "--resource directory:/srv/acme",
+                "novacron token create acme --role operator --resource tenant:acme --resource directory:/srv/acme",
                 "limited to one tenant's files in one directory",
             ),
         ],
