@@ -24,8 +24,7 @@ from novacron.cli.times import format_time
 from novacron.errors import ApiError, UnavailableError
 
 Task = Mapping[str, Any]
-StartTask = Callable[[NodeClient], Any]
-"""Sends a request whose response contains a ``task``."""
+StartTask = Callable[[NodeClient], Any]  # Sends a request whose response contains a `task`.
 
 EXIT_FAILED = 1
 ENDED = frozenset({"done", "failed", "cancelled"})

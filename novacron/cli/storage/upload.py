@@ -20,8 +20,7 @@ from novacron.cli.task_progress import Task, TaskRunner, task_error
 
 BLOCK_BYTES = 1024 * 1024
 _MAX_NAME_LENGTH = 63
-REFERENCE = r"[A-Za-z0-9._-]{1,128}(@[A-Za-z0-9._-]+)?"
-"""Matches a reference to a VM or image: a name, an id or an id prefix."""
+REFERENCE = r"[A-Za-z0-9._-]{1,128}(@[A-Za-z0-9._-]+)?"  # A VM's or image's name, id or id prefix.
 
 
 def open_file(text: str, action: str) -> tuple[BufferedReader, int]:
