@@ -311,8 +311,10 @@ _SSH_KEYS = ("id_ed25519", "id_ecdsa", "id_rsa", "id_ed25519_sk", "id_ecdsa_sk")
 
 
 def _sudo_identity_options() -> list[str]:
-    """Return ssh ``-i`` options for the sudo user's keys, then root's: ``-i`` disables the
-    defaults."""
+    """Return ssh ``-i`` options for the keys of the user who ran sudo, as `--ssh-key` installs.
+
+    Naming any key disables ssh's defaults, so root's keys follow.
+    """
     person = os.environ.get("SUDO_USER")
     if not person or rights.caller_uid() != 0:
         return []

@@ -37,9 +37,7 @@ def register(actions: Subparsers) -> None:
         [("novacron vm export web web.tar", "restore it with `novacron vm import web.tar`")],
     )
     export.add_argument("name", metavar="NAME", help="VM name")
-    export.add_argument(
-        "file", metavar="FILE", help="local archive file to write; - for standard output"
-    )
+    export.add_argument("file", metavar="FILE", help="archive to write; - for standard output")
     export.add_argument("--overwrite", action="store_true", help="replace an existing file")
     add_quiet_option(export)
 
@@ -112,8 +110,7 @@ def _export_vm_to_file(runner: TaskRunner, vm: Mapping[str, Any], path: Path) ->
     ):
 
         def export_from_beginning() -> tuple[int, str]:
-            """Truncate the output file and export the VM into it again; return its length and
-            SHA-256."""
+            """Truncate the output file and export the VM into it; return length and SHA-256."""
             # The disks keep changing, so an export cannot be resumed.
             file.seek(0)
             file.truncate()

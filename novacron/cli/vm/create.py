@@ -38,14 +38,12 @@ def register(actions: Subparsers) -> None:
         "Create a VM from a disk image, an ISO or a kernel, and start it. Add images with\n`novacron image import`.",
         [
             (
-                "novacron vm create web --image debian-12 --cpus 2 --memory 2G --disk 20G "
-                "--ssh-key ~/.ssh/id_ed25519.pub --publish 8080:80",
+                "novacron vm create web --image debian-12 --cpus 2 --memory 2G --disk 20G --ssh-key ~/.ssh/id_ed25519.pub --publish 8080:80",
                 "from an image; forward host port 8080 to guest port 80",
             ),
             ("novacron vm create box --iso debian-12-netinst.iso --disk 20G", "from an ISO"),
             (
-                "novacron vm create small --kernel vmlinuz --initrd initrd.img "
-                "--append 'console=ttyS0'",
+                "novacron vm create small --kernel vmlinuz --initrd initrd.img --append 'console=ttyS0'",
                 "boot a kernel",
             ),
             (
@@ -226,13 +224,12 @@ def create_vm(args: argparse.Namespace) -> int:
 
 
 def _shared_fields(args: argparse.Namespace) -> dict[str, Any]:
-    """Return the request fields that ``create`` and ``edit`` share."""
+    """Return the request fields that ``vm create`` and ``vm edit`` share."""
     ports = None if args.publish is None else [one for some in args.publish for one in some]
     return given_settings(args) | {"publish": ports}
 
 
 def _drop_unset(body: Mapping[str, Any]) -> dict[str, Any]:
-    """Drop the request fields that are None, so that the node uses its defaults."""
     return {name: value for name, value in body.items() if value is not None}
 
 

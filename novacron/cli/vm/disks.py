@@ -43,10 +43,7 @@ def register(actions: Subparsers) -> None:
     )
     _add_disk_arguments(add, new=True)
     add.add_argument(
-        "size",
-        type=sizes.parse_disk_size,
-        metavar="SIZE",
-        help=f"disk size, for example 100G; {sizes.HELP}",
+        "size", type=sizes.parse_disk_size, metavar="SIZE", help=f"disk size: 100G; {sizes.HELP}"
     )
     add.add_argument("--pool", metavar="POOL", help="storage pool (default: the VM's pool)")
 

@@ -57,9 +57,7 @@ def register(actions: Subparsers) -> None:
         "was deleted",
         "web",
     )
-    delete.add_argument(
-        "-f", "--force", action="store_true", help="delete a VM even if it is running"
-    )
+    delete.add_argument("-f", "--force", action="store_true", help="delete even a running VM")
 
     for name, help, description in (
         ("pause", "Pause VMs", "Pause VMs. They keep their memory and use no CPU time."),
