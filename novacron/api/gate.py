@@ -71,8 +71,7 @@ log = logging.getLogger("novacron.api")
 DENIAL_COST_TOKENS = 10.0
 """Charged to the address of a denied call, so guessing is ten times slower than valid use."""
 
-AUDIT_TIMEOUT_SECONDS = 2.0
-"""For recording the outcome of a change, even after its deadline or during shutdown."""
+AUDIT_TIMEOUT_SECONDS = 2.0  # For recording a change's outcome, even past its deadline or shutdown.
 
 FOREIGN_SITE_REMEDY = "use a page served by this node; a reverse proxy must pass the Host header with its port, or send X-Forwarded-Host from an address in api.trusted_proxies"
 
