@@ -30,8 +30,7 @@ class NodePage(Record):
 
     rows: Sequence[Row]
     end: int  # The position after the last row.
-    continues_at: float | None = None
-    """The time of the first row that the node has not scanned; None if there are no more."""
+    continues_at: float | None = None  # Time of the node's first unscanned row; None at the end.
 
 
 class MergedPage(Record):

@@ -17,8 +17,8 @@ WRAPPER_FIELD = "values"  # Sole field of a list or map wrapper, which tells "em
 
 Kind = Literal["unary", "watch", "upload", "download", "duplex"]
 
+# Long-polling operations and their server-streaming methods.
 WATCHES = {"event.list": "EventWatch", "task.read": "TaskWatch"}
-"""Long-polling operations and their server-streaming methods."""
 DOWNLOADS = frozenset({"vm.export"})  # Streams to which the client sends nothing.
 
 
