@@ -26,7 +26,7 @@ class Health(Request):
     """A health check of the node."""
 
     depth: str = Field(
-        "shallow", pattern="^(shallow|deep|full)$", description="Depth of the check."
+        "shallow", pattern="^(shallow|deep|full)$", description="Depth of the health check."
     )
 
 
@@ -63,14 +63,14 @@ class OfNode(Request):
 
 
 class _AuditFilter(Request):
-    limit: int = Field(100, ge=1, le=500, description="Maximum number of records.")
-    search: str = Field("", max_length=200, description="Words that each record must contain.")
-    action: str = Field("", max_length=200, description="Only actions with this prefix.")
-    actor: str = Field("", max_length=200, description="Only actors with this prefix.")
+    limit: int = Field(100, ge=1, le=500, description="Maximum number of audit records.")
+    search: str = Field("", max_length=200, description="Words required in each audit record.")
+    action: str = Field("", max_length=200, description="Prefix of the audited action.")
+    actor: str = Field("", max_length=200, description="Prefix of the audit record's actor.")
     outcome: str = Field(
         "",
         pattern="^(started|success|denied|failure)?$",
-        description="Only records with this outcome.",
+        description="Only audit records with this outcome.",
     )
     since: float | None = Field(
         None,
@@ -89,7 +89,7 @@ class _AuditFilter(Request):
 class ReadAudit(_AuditFilter):
     """A page of the audit log."""
 
-    before: int | None = Field(None, ge=1, description="Only records with a lower sequence number.")
+    before: int | None = Field(None, ge=1, description="Only audit records with a lower number.")
 
 
 class ReadCluster(Request):
@@ -125,7 +125,7 @@ class TokenRequest(Request):
     )
     role: str = Field(pattern="^(viewer|operator|admin)$", description="The token's role.")
     ttl: float | None = Field(
-        None, ge=1, le=MAX_TTL_SECONDS, description="Lifetime in seconds; null for no expiry."
+        None, ge=1, le=MAX_TTL_SECONDS, description="Token lifetime in seconds; null for no expiry."
     )
     resources: list[str] = Field(
         ["*"],
@@ -159,7 +159,7 @@ class RotationRequest(OfToken):
 
 
 class ListLinks(Request):
-    history: int = Field(120, ge=0, le=300, description="Number of recent samples per link.")
+    history: int = Field(120, ge=0, le=300, description="Number of recent rate samples per link.")
 
 
 class ListTransfers(Request):
@@ -187,7 +187,7 @@ class TransferRequest(Request):
     model_config = ConfigDict(strict=True)
 
     direction: Literal["send", "receive"] = Field(
-        description="send: from this node. receive: to it."
+        description="send: transfer files from this node to the peer. receive: the reverse."
     )
     node: str = Field(
         min_length=1, max_length=255, description="The peer: its id, an id prefix, or host[:port]."
@@ -268,19 +268,19 @@ class BackUpCluster(Request):
         pattern="^[0-9a-f]{0,16}$",
         description="The id from the first response; empty to start.",
     )
-    offset: int = Field(0, ge=0, le=2**31, description="Byte offset of this part in the file.")
+    offset: int = Field(0, ge=0, le=2**31, description="Byte offset of this part in the backup.")
 
 
 class UploadClusterBackup(BackUpCluster):
     """A part of a backup file to restore."""
 
-    data: str = Field("", description="The part's content, base64-encoded.")
+    data: str = Field("", description="This part of the backup file, base64-encoded.")
 
 
 class RestoreCluster(Request):
     """A backup of the cluster's records to restore."""
 
-    id: str = Field(pattern="^[0-9a-f]{1,16}$", description="Id of the completed upload.")
+    id: str = Field(pattern="^[0-9a-f]{1,16}$", description="Id of the uploaded backup file.")
     dry_run: bool = Field(False, description="Only report what would be restored.")
     with_tokens: bool = Field(
         False,
@@ -309,7 +309,7 @@ class JoinTokenRequest(Request):
         description="The new node's name, which is included in its certificate. A reinstalled host replaces the dead node with this name and its address.",
     )
     ttl: float | None = Field(
-        None, ge=1, le=30 * 86400, description="Lifetime in seconds; null for 600."
+        None, ge=1, le=30 * 86400, description="Join token lifetime in seconds; null for 600."
     )
     with_addresses: bool = Field(
         False,
@@ -337,13 +337,13 @@ class RevocationRequest(Request):
 class OfModel(Request):
     """One ML model."""
 
-    model: str = Field(pattern="^(bandwidth|lifetimes)$", description="The model's name.")
+    model: str = Field(pattern="^(bandwidth|lifetimes)$", description="The ML model's name.")
 
 
 class OfModelVersion(OfModel):
     """A version of a model."""
 
-    version: str | None = Field(None, max_length=64, description="A number, or `shipped`.")
+    version: str | None = Field(None, max_length=64, description="Model version, or `shipped`.")
 
 
 class TrainModel(OfModel):
@@ -354,7 +354,7 @@ class TrainModel(OfModel):
         max_length=4096,
         description="File or directory of bandwidth traces on the node; null for the node's own measurements.",
     )
-    seed: int = Field(0, ge=0, lt=2**32, description="The random seed.")
+    seed: int = Field(0, ge=0, lt=2**32, description="The random seed for training.")
     promote: bool = Field(
         False, description="Activate the new version if it beats the active one and the heuristics."
     )

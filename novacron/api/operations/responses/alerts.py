@@ -50,7 +50,7 @@ class AlertRule(Response):
 
     name: str
     severity: str
-    expression: str = Field(description="The condition, in PromQL.")
+    expression: str = Field(description="The alert's condition, in PromQL.")
     for_seconds: float
 
 

@@ -50,7 +50,7 @@ class ClusterVms(Response):
     elsewhere: list[VmSummary] = Field(
         description="The VMs of all other nodes. If a node is unreachable, its VMs have the state unknown and their last known values."
     )
-    nodes: list[NodeAnswer] = Field(description="The other nodes.")
+    nodes: list[NodeAnswer] = Field(description="The other nodes, and whether each responded.")
 
 
 class DistantTask(Task):
@@ -83,7 +83,7 @@ class ClusterNode(MemberView):
         description="Time of the node's last response, in seconds since the epoch; null for this node."
     )
     seen_by: list[str] = Field(description="Names of the nodes that have a session with this node.")
-    not_seen_by: list[str] = Field(description="Names of the nodes without such a session.")
+    not_seen_by: list[str] = Field(description="Names of the nodes with no session with it.")
     vms: CountedVms | None
     cordoned: bool | None = Field(description="Whether the node refuses new VMs.")
     reason: str | None
@@ -92,8 +92,8 @@ class ClusterNode(MemberView):
     memory_committed_bytes: int | None = Field(description="Memory committed to running VMs.")
     cpus_limit: int | None
     cpus_committed: int | None
-    mode: str | None = Field(description="The node's network mode.")
-    version: str | None = Field(description="The node's release.")
+    mode: str | None = Field(description="Network mode: datacenter, internet or hybrid.")
+    version: str | None = Field(description="The node's NovaCron release.")
     labels: dict[str, str] | None
     cpus: int | None = Field(
         None, description="The host's CPUs; `cpus_limit` allows for overcommit."
@@ -155,7 +155,7 @@ class NodeLoss(Response):
     node_id: str
     name: str
     keeps_quorum: bool = Field(description="Whether the other voters would have a quorum.")
-    vms_without_failover: int = Field(description="VMs that would wait for the node's return.")
+    vms_without_failover: int = Field(description="VMs that would stay down until it returns.")
     vms: list[VmForecast] = Field(description="The node's VMs that have fail-over enabled.")
 
 
@@ -182,14 +182,14 @@ class ClusterBackupPart(Response):
     id: str
     size_bytes: int = Field(description="Size of the whole backup file.")
     records: int
-    data: str = Field(description="The part's content, base64-encoded.")
+    data: str = Field(description="This part of the backup file, base64-encoded.")
 
 
 class ClusterBackupUpload(Response):
     """A backup file upload in progress."""
 
     id: str
-    part_bytes: int = Field(description="Maximum bytes per request, before base64 encoding.")
+    part_bytes: int = Field(description="Maximum backup bytes per upload request, before base64.")
 
 
 class ClusterRestore(Response):
@@ -198,5 +198,5 @@ class ClusterRestore(Response):
     created: str = Field(description="When the backup was created.")
     records: int = Field(description="Number of records in the backup.")
     restored: dict[str, int] = Field(description="Number of restored records, by collection.")
-    tokens_left_out: int = Field(description="API tokens that with_tokens would restore.")
+    tokens_left_out: int = Field(description="Skipped API tokens; with_tokens restores them.")
     dry_run: bool

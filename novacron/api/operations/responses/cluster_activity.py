@@ -15,7 +15,7 @@ class _OnNode(Response):
 
 class _Paged(Response):
     cursor: str = Field(description="Pass this with the same filters to get the next page.")
-    more: bool = Field(description="Whether the responding nodes have more results now.")
+    more: bool = Field(description="Whether the responding nodes have another page of results.")
 
 
 class ClusterEvent(_OnNode, EventView):
@@ -61,5 +61,5 @@ class ClusterAudit(_Paged):
     records: list[Object] = Field(
         description="As in `docs/guide/audit.md`, plus `node` and `node_id`, which the hash does not cover."
     )
-    damaged: list[str] = Field(description="Names of the nodes that skipped corrupt records.")
+    damaged: list[str] = Field(description="Nodes that skipped corrupt audit records.")
     missing_nodes: MissingNodes

@@ -10,7 +10,7 @@ from novacron.api.operations.responses.response import Response
 class DoctorFinding(Response):
     """The result of one host check."""
 
-    check: str = Field(description="Such as `kvm`, `pool local` or `bridge br0`.")
+    check: str = Field(description="Name of the host check: `kvm`, `pool local`, `bridge br0`, …")
     status: Literal["ok", "skipped", "warning", "failed"] = Field(
         description="warning: VMs run, but slower or less safely. skipped: the check does not apply, or depends on one that failed."
     )
@@ -26,5 +26,5 @@ class DoctorReport(Response):
     """The results of all checks on one host."""
 
     node: str = Field(description="Name of the node that ran the checks.")
-    status: Literal["ok", "warning", "failed"] = Field(description="The worst finding's status.")
+    status: Literal["ok", "warning", "failed"] = Field(description="The worst host check's status.")
     findings: list[DoctorFinding]

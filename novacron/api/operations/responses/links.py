@@ -10,18 +10,18 @@ from novacron.api.operations.responses.response import Response
 class RateBand(Response):
     """Predicted mean rate under load for the next 30 s, as an 80 % prediction interval."""
 
-    low_bps: float = Field(description="10 % quantile, used for guarantees.")
-    median_bps: float = Field(description="Median, used for planning.")
-    high_bps: float = Field(description="90 % quantile.")
+    low_bps: float = Field(description="10 % quantile of the predicted link rate, for guarantees.")
+    median_bps: float = Field(description="Median of the predicted link rate, used for planning.")
+    high_bps: float = Field(description="90 % quantile of the predicted link rate.")
 
 
 class LinkSample(Response):
     """A one-second sample taken while the link was saturated."""
 
-    at: int = Field(description="Seconds since the epoch.")
-    rate_bps: float = Field(description="Acknowledged bytes per second.")
-    low_bps: float | None = Field(description="10 % quantile, as predicted a second before.")
-    high_bps: float | None = Field(description="90 % quantile, as predicted a second before.")
+    at: int = Field(description="Time of the sample, in seconds since the epoch.")
+    rate_bps: float = Field(description="Bytes per second that the peer acknowledged on the link.")
+    low_bps: float | None = Field(description="10 % quantile of the rate predicted 1 s before.")
+    high_bps: float | None = Field(description="90 % quantile of the rate predicted 1 s before.")
 
 
 class LinkFlow(Response):
@@ -29,10 +29,10 @@ class LinkFlow(Response):
 
     kind: Literal["transfer", "move"] = Field(description="transfer: files. move: a VM migration.")
     name: str = Field(description="The transfer's id, or the VM's name.")
-    rate_bps: float = Field(description="Rate over the last five seconds.")
+    rate_bps: float = Field(description="The flow's bytes per second over the last five seconds.")
     held_bps: int = Field(description="Limit imposed for deadlines and minimum rates; 0: none.")
     floor_bps: int = Field(description="Minimum rate reserved for this flow; 0 if none.")
-    deadline_at: float | None = Field(description="Seconds since the epoch.")
+    deadline_at: float | None = Field(description="The flow's deadline, in epoch seconds.")
 
 
 class PredictedLink(Response):
@@ -44,15 +44,15 @@ class PredictedLink(Response):
         description="The bottleneck in the last second. full: the link. sending: the sender."
     )
     rate_bps: float = Field(description="Bytes sent and acknowledged in the last second.")
-    measured_at: int | None = Field(description="When last saturated, in epoch seconds.")
-    band: RateBand | None = Field(description="Predicted rate; null until first saturated.")
-    expert: str | None = Field(description="The predictor in use for this link.")
+    measured_at: int | None = Field(description="When the link was last saturated; epoch seconds.")
+    band: RateBand | None = Field(description="Predicted link rate; null until it saturates.")
+    expert: str | None = Field(description="The bandwidth predictor in use for this link.")
     why: str = Field(description="Why this predictor was chosen, or why there is none.")
-    flows: list[LinkFlow] = Field(description="Active flows; empty for a restricted token.")
-    history: list[LinkSample] = Field(description="Rate samples, oldest first.")
+    flows: list[LinkFlow] = Field(description="Link's active flows; empty for a restricted token.")
+    history: list[LinkSample] = Field(description="The link's rate samples, oldest first.")
 
 
 class LinkList(Response):
     """Links that are open or were saturated in the past."""
 
-    links: list[PredictedLink] = Field(description="Sorted by name.")
+    links: list[PredictedLink] = Field(description="Network links to peers, sorted by name.")

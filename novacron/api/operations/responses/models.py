@@ -12,8 +12,8 @@ class MlQuality(Response):
 
     samples: int
     loss: float | None
-    simple_loss: float | None = Field(description="The best heuristic's loss on these samples.")
-    coverage: float | None = Field(description="Fraction of samples in the 10-90 % interval.")
+    simple_loss: float | None = Field(description="Prediction error of the best heuristic.")
+    coverage: float | None = Field(description="Fraction of actual values in the 10-90 % forecast.")
     latency_seconds: float | None
 
 
@@ -22,7 +22,7 @@ class MlVersion(Response):
 
     version: str = Field(description="A version number, or `shipped` for the bundled version.")
     card: Object = Field(description="Model card: data, licence, date, metrics and sha256.")
-    problem: str = Field(description="Why the version is unusable; otherwise empty.")
+    problem: str = Field(description="Why the model version is unusable; otherwise empty.")
 
 
 class MlModel(Response):

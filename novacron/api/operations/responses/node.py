@@ -16,7 +16,7 @@ class NodeStatus(Response):
     boot_id: str = Field(description="The id of this boot.")
     version: str
     pid: int
-    state: str = Field(description="starting, ready, degraded, stopping or failed.")
+    state: str = Field(description="The node's state: starting, ready, degraded, stopping, failed.")
     started: Timestamp
     uptime_seconds: float
     ready_seconds: float | None = Field(description="Time from process start to READY.")
@@ -42,8 +42,8 @@ class Version(Response):
 class CallerView(Response):
     """The authenticated caller."""
 
-    kind: str = Field(description="token or certificate.")
-    name: str = Field(description="The token id or node id.")
+    kind: str = Field(description="How the caller authenticated: token or certificate.")
+    name: str = Field(description="The caller's token id or node id.")
     role: str
     resources: list[str] = Field(description="The resources that the caller is restricted to.")
 
@@ -73,11 +73,11 @@ class ComponentView(Response):
     state: str
     health: HealthView
     requires: list[str]
-    wants: list[str] = Field(description="Optional dependencies.")
-    attempts: int = Field(description="Number of start attempts.")
-    restorations: int = Field(description="Number of recoveries since the node started.")
+    wants: list[str] = Field(description="Components that this one optionally depends on.")
+    attempts: int = Field(description="Number of attempts to start the component.")
+    restorations: int = Field(description="Automatic component restarts since the node started.")
     start_seconds: float | None
-    failure: Object | None = Field(description="The last failure: what, why, remedy, key.")
+    failure: Object | None = Field(description="Last component failure: what, why, remedy, key.")
     figures: Object | None = Field(
         None, description="The component's statistics; only when it is requested by name."
     )
@@ -97,10 +97,10 @@ class BootReport(Response):
 
     model_config = ConfigDict(extra="allow")
 
-    version: int = Field(description="The version of this format.")
+    version: int = Field(description="The version of the boot report format.")
     boot_id: str
     state: str
-    seconds: float | None = Field(description="Time to READY or failure; null while booting.")
+    seconds: float | None = Field(description="Boot time to READY or failure; null while booting.")
     phases: list[Object]
     components: list[Object]
 
@@ -120,7 +120,7 @@ class BootList(Response):
     """Stored boot reports, newest first."""
 
     reports: list[BootSummary]
-    unreadable: list[str] = Field(description="One error message for each unreadable report.")
+    unreadable: list[str] = Field(description="One error message per unreadable boot report.")
 
 
 class ConfigurationView(Response):
@@ -128,7 +128,7 @@ class ConfigurationView(Response):
 
     digest: str
     files: list[str]
-    values: Object = Field(description="By section and key, without secrets.")
+    values: Object = Field(description="Configuration values by section and key, without secrets.")
 
 
 class KeyView(Response):
@@ -142,7 +142,7 @@ class KeyView(Response):
     )
     meaning: str
     accepted: str
-    reloadable: bool = Field(description="Whether a change takes effect on SIGHUP.")
+    reloadable: bool = Field(description="Whether SIGHUP applies a change of this key.")
     environment: str = Field(description="The environment variable that sets the key.")
 
 
@@ -160,9 +160,9 @@ class PeerView(Response):
     node_id: str
     address: str
     advertised: str | None = Field(description="The address that the peer advertises.")
-    role: str = Field(description="Who opened the session: initiator or acceptor.")
+    role: str = Field(description="This node's role in the peer session: initiator or acceptor.")
     state: str
-    seconds: float = Field(description="Age of the session.")
+    seconds: float = Field(description="Age of the session with the peer.")
     round_trip_seconds: float | None
     round_trip_minimum_seconds: float | None
     jitter_seconds: float | None
@@ -241,7 +241,7 @@ class ClusterView(Response):
     leader: str | None = Field(description="Name of the leader; null if there is none.")
     voters: list[VoterView]
     others: list[OtherNode]
-    loss: str = Field(description="The effect of losing a node now.")
+    loss: str = Field(description="The effect on the cluster of losing a node now.")
     next: str = Field(description="What the cluster needs before it can add voters.")
     authority: AuthorityView | None = None
 
@@ -260,13 +260,13 @@ class PathMode(Response):
 class ModeReport(Response):
     """The network mode that a node has detected or is configured for."""
 
-    mode: str = Field(description="datacenter, internet or hybrid.")
+    mode: str = Field(description="The network mode: datacenter, internet or hybrid.")
     measured: bool
-    forced: bool = Field(description="Whether the mode is forced by dwcp.mode.")
+    forced: bool = Field(description="Whether the network mode is forced by dwcp.mode.")
     why: str
-    seconds: float | None = Field(None, description="Time since the mode last changed.")
+    seconds: float | None = Field(None, description="Time since the network mode last changed.")
     paths: list[PathMode]
-    switches: list[Object] = Field([], description="Recent mode changes, oldest first.")
+    switches: list[Object] = Field([], description="Recent network mode changes, oldest first.")
 
 
 class Interface(Response):

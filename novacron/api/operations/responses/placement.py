@@ -38,7 +38,7 @@ class Placement(Response):
             description="The criterion that ranked the best node above the second. order: they tie, and the second comes later. room: there is no second candidate."
         )
     )
-    candidates: list[PlaceCandidate] = Field(description="Candidate nodes, best first.")
+    candidates: list[PlaceCandidate] = Field(description="Nodes that can host the VM, best first.")
     excluded: list[Unfit]
 
 
@@ -51,10 +51,10 @@ class RebalanceMove(Response):
     gain: float = Field(
         description="Reduction in the fuller node's CPU or memory utilisation, as a fraction; plus 1 if the migration separates anti-affine VMs."
     )
-    before: list[float] = Field(description="Utilisation of both nodes before the migration.")
+    before: list[float] = Field(description="Source and destination load before the migration.")
     after: list[float]
     live: bool = Field(description="Whether the migration is live.")
-    bytes: int = Field(description="Upper bound of the bytes to send.")
+    bytes: int = Field(description="Upper bound of the bytes that the migration sends.")
 
 
 class RebalancePlan(Response):

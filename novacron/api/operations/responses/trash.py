@@ -11,7 +11,7 @@ from novacron.api.operations.responses.response import Response
 class TrashEntry(Response):
     """Replaced or removed data that can be restored until it expires."""
 
-    id: str = Field(description="The entry's permanent id.")
+    id: str = Field(description="The trash entry's permanent id.")
     kind: Literal["state", "disk", "vm", "files"] = Field(
         description="state: all disks of a VM. disk: one disk. vm: disks of a VM that is no longer on "
         "this node. files: orphaned files."
@@ -21,8 +21,8 @@ class TrashEntry(Response):
     )
     vm: str | None = Field(description="Name of the entry's VM; null for orphaned files.")
     vm_id: str | None = Field(description="Id of the entry's VM; null for orphaned files.")
-    node: str = Field(description="Name of the node that holds the entry.")
-    disks: list[str] = Field(description="Names of the disks in the entry.")
+    node: str = Field(description="Name of the node that holds the trash entry.")
+    disks: list[str] = Field(description="Names of the disks in the trash entry.")
     files: list[str] = Field(description="Original paths of orphaned files in their pool.")
     created_at: float = Field(description="When the entry was created, in seconds since the epoch.")
     expires_at: float = Field(
@@ -36,7 +36,7 @@ class TrashEntry(Response):
 class TrashList(Response):
     """Entries of the trash."""
 
-    entries: list[TrashEntry] = Field(description="Oldest first.")
+    entries: list[TrashEntry] = Field(description="Trash entries, oldest first.")
 
 
 class ClusterTrash(TrashList):

@@ -16,13 +16,13 @@ class TokenView(Response):
     name: str = Field(description="The token's purpose.")
     role: str
     resources: list[str] = Field(description="The resources that the token is restricted to.")
-    created: str = Field(description="ISO 8601, like all token times.")
+    created: str = Field(description="When the token was created; ISO 8601, like all token times.")
     expires: str | None
-    state: str = Field(description="active, expired or revoked.")
+    state: str = Field(description="The token's state: active, expired or revoked.")
     former_until: str | None = Field(
         description="Until when the secret from before the last rotation is still accepted."
     )
-    scope: Scope = Field(description="Where the token is valid.")
+    scope: Scope = Field(description="Where the token is valid: on this node or cluster-wide.")
     created_by: str | None = Field(None, description="Who created the token; cluster tokens only.")
 
 
@@ -30,7 +30,7 @@ class TokenList(Response):
     """Tokens, oldest first."""
 
     tokens: list[TokenView]
-    cluster_unavailable: str | None = Field(None, description="Why cluster tokens are missing.")
+    cluster_unavailable: str | None = Field(None, description="Why cluster tokens are not listed.")
 
 
 class CreatedToken(Response):
@@ -71,7 +71,7 @@ class Joined(Response):
         description="All trusted CA certificates, followed by the trust list if there is one."
     )
     not_after: str
-    left_out: list[str] = Field(description="Requested names that belong to another node.")
+    left_out: list[str] = Field(description="Names not certified: they belong to another node.")
     node_name: str = Field(description="The name that the token was bound to; empty for none.")
     notes: list[str] = Field(
         description="For the operator: what to do about an earlier node with this host's name or address."
@@ -132,7 +132,7 @@ class AnchorList(Response):
 class AuditPage(Response):
     """Records of the audit log, newest first."""
 
-    records: list[Object] = Field(description="`docs/guide/audit.md` describes the fields.")
+    records: list[Object] = Field(description="Audit records; see `docs/guide/audit.md`.")
     next: int | None = Field(
         description="Pass this as `before` to get the next page; null if there are no older records."
     )

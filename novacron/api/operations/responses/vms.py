@@ -33,9 +33,9 @@ class HeldReplica(Response):
 
     id: str = Field(description="Id of the replicated VM.")
     name: str = Field(description="Name of the replicated VM.")
-    source: str = Field(description="Name of the source node.")
+    source: str = Field(description="Name of the node that hosts the replicated VM.")
     copied_at: float = Field(description="Time of the replica's data, in epoch seconds.")
-    used_bytes: int = Field(description="Space used in the storage pools.")
+    used_bytes: int = Field(description="Space that the replica uses in the storage pools.")
 
 
 class ReplicaList(Response):
@@ -91,12 +91,12 @@ class VmSummary(_ListedSettings):
     image: str | None = Field(description="Name of the image that the VM was created from.")
     addresses: list[str] = Field(description="Known IP addresses of the guest.")
     publish: list[PublishedPortView] = Field(description="Forwarded guest ports.")
-    uptime_seconds: float | None = Field(description="Null unless the VM is running.")
-    started_at: float | None = Field(description="Epoch seconds; null unless running.")
+    uptime_seconds: float | None = Field(description="The VM's uptime; null unless it is running.")
+    started_at: float | None = Field(description="VM start, in epoch seconds; null unless running.")
     pid: int | None = Field(description="QEMU's process id; null unless the VM is running.")
-    accelerator: str | None = Field(description="kvm or tcg (emulation); null unless running.")
+    accelerator: str | None = Field(description="VM accelerator: kvm or tcg; null unless running.")
     wanted: Literal["running", "stopped"] = Field(description="The VM's desired state.")
-    restart_needed: bool = Field(False, description="Whether a change awaits the next start.")
+    restart_needed: bool = Field(False, description="Whether changed settings need a VM restart.")
     exposed: str = Field(
         "",
         description="Why the VM could not fail over now although on_node_loss is restart; otherwise empty.",
@@ -105,14 +105,14 @@ class VmSummary(_ListedSettings):
         None,
         description="Interval at which the VM's disks are replicated to another node; null if disabled.",
     )
-    replica: ReplicaView | None = Field(None, description="Null if replication is disabled.")
+    replica: ReplicaView | None = Field(None, description="Disk replica; null if it is disabled.")
     taken_from: str | None = Field(None, description="The node that the VM failed over from.")
     taken_at: float | None = Field(None, description="Fail-over time, in epoch seconds.")
     taken_replica_at: float | None = Field(
         None,
         description="Point in time of the replica's data, if the VM failed over from a replica.",
     )
-    created_at: float = Field(description="Seconds since the epoch.")
+    created_at: float = Field(description="When the VM was created, in seconds since the epoch.")
     restarts: int = Field(description="Automatic restarts since an operator last started the VM.")
     last_exit: str | None = Field(description="Description of how the VM last exited.")
     cpu_percent: float | None = Field(None, description="Recent CPU usage; 100 is one CPU.")
@@ -129,11 +129,11 @@ class VmSummary(_ListedSettings):
 class DiskView(Response):
     """A disk of a VM."""
 
-    name: str = Field(description="Also the serial number that the guest sees.")
-    kind: Literal["disk", "cdrom", "seed"] = Field(description="seed: the cloud-init data disk.")
+    name: str = Field(description="The disk's name, also the serial number that the guest sees.")
+    kind: Literal["disk", "cdrom", "seed"] = Field(description="Disk type; seed: cloud-init data.")
     pool: str
-    size_bytes: int = Field(description="Virtual size, as seen by the guest.")
-    used_bytes: int = Field(description="Space used in the storage pool.")
+    size_bytes: int = Field(description="Virtual size of the disk, as seen by the guest.")
+    used_bytes: int = Field(description="Space that the disk uses in the storage pool.")
     format: Literal["qcow2", "raw"]
     image: str | None = Field(description="Id of the disk's backing image, or of the attached ISO.")
 
@@ -141,7 +141,7 @@ class DiskView(Response):
 class NicView(Response):
     """A NIC of a VM."""
 
-    kind: Literal["user", "bridge"] = Field(description="user: NAT through this host.")
+    kind: Literal["user", "bridge"] = Field(description="NIC type; user: NAT through this host.")
     bridge: str | None
     mac: str
 
@@ -150,7 +150,7 @@ class SnapshotView(Response):
     """A snapshot of a VM."""
 
     name: str
-    created_at: float = Field(description="Seconds since the epoch.")
+    created_at: float = Field(description="When the snapshot was taken, in epoch seconds.")
     memory: bool = Field(description="Whether it includes RAM, so the VM is restored running.")
     size_bytes: int
     current: bool = Field(description="Whether the VM's disks are based on this snapshot.")
@@ -193,11 +193,11 @@ class TaskProgress(Response):
     """The progress of a task."""
 
     done: int
-    total: int = Field(description="0 if unknown.")
-    unit: str = Field(description="bytes, steps, VMs or empty.")
+    total: int = Field(description="The task's total units of work; 0 if unknown.")
+    unit: str = Field(description="Unit of the task's progress: bytes, steps, VMs or empty.")
     text: str = Field(description="The task's current step.")
-    per_second: float = Field(description="Units per second; 0 if unknown.")
-    seconds_left: float | None = Field(description="Estimated time remaining; null if unknown.")
+    per_second: float = Field(description="The task's progress in units per second; 0 if unknown.")
+    seconds_left: float | None = Field(description="Estimated task time left; null if unknown.")
 
 
 class TaskError(Response):
@@ -213,12 +213,12 @@ class Task(Response):
     """An asynchronous operation that continues after the request has returned."""
 
     id: str
-    kind: str = Field(description="vm.create, image.import, …")
-    subject: str = Field(description="Name of the VM or image.")
+    kind: str = Field(description="The kind of task: vm.create, image.import, …")
+    subject: str = Field(description="Name of the VM or image that the task acts on.")
     state: Literal["waiting", "running", "done", "failed", "cancelled"]
     version: int = Field(description="Increases with each change; used to wait for the next.")
     progress: TaskProgress
-    created_at: float = Field(description="Seconds since the epoch, like all task times.")
+    created_at: float = Field(description="Task creation time; epoch seconds, like all task times.")
     started_at: float | None
     finished_at: float | None
     attempts: int
@@ -244,14 +244,14 @@ class Image(Response):
 
     id: str
     name: str
-    kind: Literal["disk", "iso", "boot"] = Field(description="boot: a kernel or initrd.")
+    kind: Literal["disk", "iso", "boot"] = Field(description="Image type; boot: kernel or initrd.")
     pool: str
     format: Literal["qcow2", "raw"]
     size_bytes: int = Field(description="Virtual size of the disk in the image.")
-    file_bytes: int = Field(description="The size of the file.")
+    file_bytes: int = Field(description="The size of the image file.")
     sha256: str = Field(description="The hash of the file as it was imported.")
-    created_at: float = Field(description="Seconds since the epoch.")
-    source: str = Field(description="Source file name or URL, without credentials.")
+    created_at: float = Field(description="When the image was imported, in epoch seconds.")
+    source: str = Field(description="The image's source file name or URL, without credentials.")
     used_by: list[str] = Field(description="Names of the VMs that use the image.")
 
 
@@ -267,14 +267,14 @@ class ImageCopy(Response):
     id: str
     pool: str
     shared: bool = Field(description="Whether the copy's storage pool is shared.")
-    nodes: list[str] = Field(description="Names of the nodes that use this file.")
+    nodes: list[str] = Field(description="Names of the nodes that use this copy of the image.")
 
 
 class ClusterImage(Image):
     """An image with all its copies. `id` and `pool` refer to one copy: this node's, if it has one."""
 
     reference: str = Field(description="The image's name; NAME@NODE or its id if ambiguous.")
-    nodes: list[str] = Field(description="Names of the nodes that have a copy.")
+    nodes: list[str] = Field(description="Names of the nodes that have a copy of the image.")
     copies: list[ImageCopy]
     uses: list[str] = Field(description="VMs, replicas and trash entries, each with its node.")
 
@@ -299,8 +299,8 @@ class Pool(Response):
     shared: bool = Field(description="Whether all nodes mount the pool.")
     state: str = Field(description="available; absent: not mounted; new: empty and never used.")
     id: str | None = Field(description="The pool id that the node expects in the directory.")
-    size_bytes: int | None = Field(description="Null while the pool is absent.")
-    free_bytes: int | None = Field(description="Null while the pool is absent.")
+    size_bytes: int | None = Field(description="The pool's capacity; null while it is absent.")
+    free_bytes: int | None = Field(description="The pool's free space; null while it is absent.")
     why: str = Field(description="Why the pool is unusable; otherwise empty.")
     nodes: list[str] = Field(
         [], description="In lists only: the nodes that have a pool with this id."
@@ -317,18 +317,18 @@ class EventView(Response):
     """An event: a change to a VM, image, task or node."""
 
     number: int
-    time: float = Field(description="Seconds since the epoch.")
+    time: float = Field(description="Time of the event, in seconds since the epoch.")
     kind: Literal["vm", "image", "task", "node"]
-    subject: str = Field(description="Id of the object that changed.")
+    subject: str = Field(description="Id of the VM, image, task or node that changed.")
     name: str
-    data: dict[str, Any] = Field(description="The object's new state.")
+    data: dict[str, Any] = Field(description="New state of the VM, image, task or node.")
 
 
 class EventList(Response):
     """Events, oldest first."""
 
     events: list[EventView]
-    next: int = Field(description="Pass this as `after` in the next request.")
+    next: int = Field(description="Event number to pass as `after` in the next request.")
     lost: bool = Field(description="Whether events after the requested number were discarded.")
 
 
@@ -338,7 +338,7 @@ class Executed(Response):
     exit_code: int | None
     stdout: str
     stderr: str
-    truncated: bool = Field(description="Whether the output was truncated.")
+    truncated: bool = Field(description="Whether the guest command's output was truncated.")
 
 
 class ConsoleLog(Response):
@@ -373,10 +373,10 @@ class UsageHistory(Response):
 class MoveCheck(Response):
     """One compatibility check of a migration's destination node."""
 
-    part: str = Field(description="node, processor, memory, disks or network.")
+    part: str = Field(description="What was checked: node, processor, memory, disks or network.")
     text: str = Field(description="What the destination provides; empty if the check failed.")
     fits: bool
-    what: str = Field(description="The incompatibility; empty if the check passed.")
+    what: str = Field(description="Why the destination is incompatible; empty if the check passed.")
     why: str
     remedy: str
 
@@ -404,12 +404,12 @@ class MovePlan(Response):
     seconds: float | None = Field(
         description="Expected duration. Also null if the guest dirties memory faster than the link can send it."
     )
-    downtime_seconds: float | None = Field(description="Expected downtime.")
-    seconds_low: float | None = Field(None, description="Best-case duration.")
+    downtime_seconds: float | None = Field(description="Expected VM downtime in the migration.")
+    seconds_low: float | None = Field(None, description="Best-case duration of the migration.")
     seconds_high: float | None = Field(
         None, description="Worst-case duration; also null if the migration may not converge."
     )
-    wire_bytes: int = Field(0, description="Expected total bytes on the wire, after compression.")
+    wire_bytes: int = Field(0, description="Expected bytes that the migration sends, compressed.")
     link_predicted: bool = Field(
         False,
         description="Whether the link rate was predicted from samples rather than briefly probed.",
@@ -428,7 +428,7 @@ class PlannedMove(Response):
     why: str = Field(description="Why no node can host the VM; otherwise empty.")
     seconds_low: float | None = Field(None, description="Best-case duration of the migration.")
     seconds_high: float | None = Field(
-        None, description="Worst-case duration, if the guest dirties little memory."
+        None, description="Worst-case migration time, if the guest dirties little memory."
     )
 
 
@@ -441,9 +441,9 @@ class DrainPlan(Response):
 class Qemu(Response):
     """The QEMU of a host."""
 
-    version: str | None = Field(description="Null if no usable QEMU is installed.")
+    version: str | None = Field(description="QEMU's version; null if no usable QEMU is installed.")
     path: str | None
-    accelerator: str | None = Field(description="kvm, or tcg for emulation.")
+    accelerator: str | None = Field(description="QEMU's accelerator: kvm, or tcg for emulation.")
     why: str = Field(description="Why this accelerator was chosen, or why no QEMU is usable.")
 
 
@@ -457,7 +457,7 @@ class Capacity(Response):
         description="When the cordon expires, in seconds since the epoch; null if it does not expire.",
     )
     memory_bytes: int = Field(description="The host's memory.")
-    memory_committed_bytes: int = Field(description="Held by running VMs and by migrations.")
+    memory_committed_bytes: int = Field(description="Memory held by running VMs and by migrations.")
     memory_limit_bytes: int = Field(description="Total memory that running VMs may use.")
     cpus: int
     cpus_committed: int
