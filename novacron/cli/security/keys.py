@@ -122,10 +122,7 @@ def create_master_key(args: argparse.Namespace) -> int:
     # Audit this if the node has run; before the first boot there is no audit log.
     if directory.secrets.is_dir():
         StoredNode(args, change=True).audit("key.make_master", "keyring", to=args.to)
-    text = (
-        f"Created the master key {args.to}. Set security.master_key to it before the first boot; "
-        "on a node that has booted, run `novacron keys rotate --master --to` with it first."
-    )
+    text = f"Created the master key {args.to}. Set security.master_key to it before the first boot; on a node that has booted, run `novacron keys rotate --master --to` with it first."
     return report(args, reference.create(), text)
 
 
