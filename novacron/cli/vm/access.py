@@ -246,8 +246,7 @@ def forward_screen_to_vnc_port(args: argparse.Namespace) -> int:
             print(as_json({"host": "127.0.0.1", "port": port}), flush=True)
         else:
             print(
-                f"the screen of {name} is at 127.0.0.1:{port}, for example: vncviewer 127.0.0.1:{port}\n"
-                "press Ctrl-C to stop",
+                f"the screen of {name} is at 127.0.0.1:{port}, for example: vncviewer 127.0.0.1:{port}\npress Ctrl-C to stop",
                 flush=True,
             )
         await serve_screen(

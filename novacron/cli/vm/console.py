@@ -44,7 +44,7 @@ class ConsoleTranscript:
 async def show_console(
     client: NodeClient, path: str, name: str, seen: ConsoleTranscript
 ) -> int | None:
-    """Relay the terminal to a VM's console, then restore it; exit status, or None if closed."""
+    """Relay the terminal to a VM's console; return the exit status, or None if the node closed it."""
     modes = TerminalModes()
     detached = False
     exit_status = 0

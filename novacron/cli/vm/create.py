@@ -230,6 +230,7 @@ def _shared_fields(args: argparse.Namespace) -> dict[str, Any]:
 
 
 def _drop_unset(body: Mapping[str, Any]) -> dict[str, Any]:
+    """Drop the request fields that are None, so that the node uses its defaults."""
     return {name: value for name, value in body.items() if value is not None}
 
 

@@ -30,10 +30,7 @@ def register(actions: Subparsers) -> None:
         [
             ("novacron vm migrate web --to node-b", ""),
             ("novacron vm migrate web --to node-b --dry-run", "check and estimate the duration"),
-            (
-                "novacron vm migrate web --to node-b --by 18:00",
-                "throttle other traffic to finish by then",
-            ),
+            ("novacron vm migrate web --to node-b --by 18:00", "throttle others to finish by then"),
             ("novacron vm migrate web --cancel", ""),
         ],
     )
