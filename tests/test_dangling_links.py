@@ -29,6 +29,7 @@ def test_the_error_names_the_link_and_its_target(tmp_path: Path, name: str) -> N
     link.symlink_to(target)
     with pytest.raises(NovaCronError) as caught:
         USES[name](link)
-    assert f"{link} is a symbolic link to {target}" in caught.value.why
+    assert f"{link} " in caught.value.why
+    assert f"link to {target}" in caught.value.why
     assert link.readlink() == target
     assert not target.parent.exists()

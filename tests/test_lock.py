@@ -73,7 +73,7 @@ def test_a_second_node_changes_nothing_and_names_the_first(data_directory: DataD
         assert everything(data_directory.root) == before
     assert str(data_directory.root) in caught.value.what
     assert f"(pid {process.pid}, boot first)" in caught.value.why
-    assert "stop that node first" in caught.value.remedy
+    assert "stop that node" in caught.value.remedy
     assert caught.value.key == "system.data_dir"
 
 
@@ -136,7 +136,8 @@ def test_a_file_in_the_place_of_the_directory_is_named(tmp_path: Path) -> None:
         DataDirectoryLock(DataDirectory(tmp_path / "data"), "b")
 
     assert str(tmp_path / "data") in caught.value.what
-    assert caught.value.why == f"{tmp_path / 'data'} exists and is not a directory"
+    assert str(tmp_path / "data") in caught.value.why
+    assert "not a directory" in caught.value.why
     assert "system.data_dir" in caught.value.remedy
 
 
@@ -210,6 +211,7 @@ def test_a_link_to_a_disk_that_is_not_mounted_is_named(tmp_path: Path, below: st
     for attempt in (lambda: check_usable(data), lambda: DataDirectoryLock(data, "boot")):
         with pytest.raises(DataDirectoryUnusableError) as caught:
             attempt()
-        assert f"{link} is a symbolic link to {target}" in caught.value.why
+        assert f"{link} " in caught.value.why
+        assert f"link to {target}" in caught.value.why
         assert caught.value.remedy == DANGLING_LINK_REMEDY
     assert list(tmp_path.iterdir()) == [link]

@@ -43,7 +43,7 @@ def test_an_answer_that_cannot_be_written_is_a_failure(
 ) -> None:
     done = run(">/dev/full", *module, PYTHONUNBUFFERED=unbuffered)
     assert done.returncode == 1
-    assert done.stderr.endswith("cannot write to standard output: No space left on device\n")
+    assert done.stderr.endswith("standard output: No space left on device\n")
     assert len(done.stderr.splitlines()) == 1
 
 

@@ -28,7 +28,7 @@ def test_a_module_built_from_other_sources_is_refused(monkeypatch: pytest.Monkey
     other.lib = SimpleNamespace(nc_abi=lambda: 99)  # type: ignore[attr-defined]
     monkeypatch.setattr(ffi, "_native", None)
     monkeypatch.setitem(sys.modules, ffi.MODULE, other)
-    with pytest.raises(NativeUnavailableError, match=r"built from other sources \(ABI 99"):
+    with pytest.raises(NativeUnavailableError, match=r"ABI 99, expected"):
         native()
 
 

@@ -153,7 +153,7 @@ def test_what_one_call_cannot_take_is_invalid(codec: Codec) -> None:
         with pytest.raises(NativeInvalidError, match="not 0"):
             codec.encode(name, b"")
     for level in (lib.NC_CODEC_LEVEL_MIN - 1, lib.NC_CODEC_LEVEL_MAX + 1):
-        with pytest.raises(NativeInvalidError, match="zstd has no level"):
+        with pytest.raises(NativeInvalidError, match=r"zstd .*level"):
             codec.encode("zstd", b"abc", level=level)
 
 

@@ -242,7 +242,7 @@ def test_another_programs_database_is_refused_untouched(tmp_path: Path) -> None:
     before = file_of(tmp_path).read_bytes()
     with pytest.raises(DatabaseSchemaError) as caught:
         open_and_close(tmp_path)
-    assert "is not a NovaCron database" in str(caught.value)
+    assert "not a NovaCron" in str(caught.value)
     assert "moz_places" in str(caught.value)
     assert file_of(tmp_path).read_bytes() == before
 

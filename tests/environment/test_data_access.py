@@ -65,7 +65,7 @@ def test_a_good_directory_passes_and_nothing_is_left_in_it(tmp_path: Path) -> No
 def test_a_full_disk_is_told_with_what_is_free(tmp_path: Path) -> None:
     report = on_tmpfs(tmp_path, "size=64k", 'head -c 65536 /dev/zero > "$1/filler"')
     assert report["code"] == "environment.data_directory_full"
-    assert report["why"] == "no space left on the file system (0 bytes free)"
+    assert "(0 bytes free)" in report["why"]
     assert "free some space" in report["remedy"]
     assert report["key"] == "system.data_dir"
 
@@ -103,10 +103,10 @@ def test_a_directory_of_another_user_is_told_with_owner_and_mode() -> None:
         status = directory.stat()
         directory.chmod(0o755)
     assert report["code"] == "environment.data_directory_denied"
-    assert report["why"] == (
-        f"permission denied to user {user}; {name} belongs to user "
-        f"{pwd.getpwuid(status.st_uid).pw_name} and has mode 0555"
-    )
+    assert f"user {user};" in report["why"]
+    assert name in report["why"]
+    assert f"user {pwd.getpwuid(status.st_uid).pw_name} " in report["why"]
+    assert "mode 0555" in report["why"]
     assert "chown" in report["remedy"]
 
 

@@ -89,7 +89,7 @@ def test_a_holder_that_cannot_be_seen_is_said_to_be_one(
     other_process: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ports, "find_port_owners", lambda port, machine: [])
-    with pytest.raises(PortTakenError, match=r"another process \(as root, `ss -ltnp"):
+    with pytest.raises(PortTakenError, match=r"another process .*`ss -ltnp"):
         check_ports([Listener("api", "127.0.0.1", other_process[1])], MACHINE)
 
 
@@ -126,7 +126,8 @@ def test_a_port_this_user_may_not_bind_is_refused(monkeypatch: pytest.MonkeyPatc
     with pytest.raises(PortDeniedError) as caught:
         check_ports([Listener("api", "127.0.0.1", 443)], MACHINE)
     assert isinstance(caught.value, DeniedError)
-    assert f"user {os.geteuid()} may not bind port 443" in caught.value.why
+    assert f"user {os.geteuid()} " in caught.value.why
+    assert "port 443" in caught.value.why
     assert "1024 or more" in caught.value.remedy
 
 

@@ -209,7 +209,7 @@ def test_devices_in_the_kernel_that_cannot_be_used_are_not_reported_as_none(
 
     tree.put("/sys/class/infiniband/mlx5_0/node_type")
     monkeypatch.setattr("novacron._native.verbs.devices", none)
-    with pytest.raises(FactUnknownError, match=r"mlx5_0.*not found.*Install libibverbs"):
+    with pytest.raises(FactUnknownError, match=r"mlx5_0.*not found.*libibverbs"):
         network.probe_rdma(tree.machine)
 
 

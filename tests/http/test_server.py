@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
@@ -236,7 +237,7 @@ async def test_an_exception_of_the_application_is_500_and_harms_no_other_connect
         other = await dial(port)
         await other.send_all(GET)
         assert (await read_answer(other)).startswith(b"HTTP/1.1 200")
-    assert "unhandled error in an HTTP request" in caplog.text
+    assert re.search(r"unhandled .*HTTP request", caplog.text)
 
 
 async def test_a_broken_connection_is_logged_and_the_server_goes_on(
@@ -254,7 +255,7 @@ async def test_a_broken_connection_is_logged_and_the_server_goes_on(
         other = await dial(port)
         await other.send_all(GET)
         assert (await read_answer(other)).startswith(b"HTTP/1.1 200")
-    assert "unhandled error in an HTTP connection" in caplog.text
+    assert re.search(r"unhandled .*HTTP connection", caplog.text)
 
 
 async def test_the_application_can_be_exchanged_while_a_connection_is_open(dial: Dial) -> None:

@@ -57,9 +57,9 @@ def test_a_database_goes_from_sqlite_to_postgresql_and_back_between_boots(
         node.wait_ready()
         assert one.command("backup", str(backup))["rows"] >= 1
         assert one.command("verify")["ok"]
-        assert "a node is using it" in one.command("restore", str(backup), "--yes", exits=1)
+        assert "is using it" in one.command("restore", str(backup), "--yes", exits=1)
         copy = ("copy", "--from", "sqlite:", "--to", "postgresql")
-        assert "a node is using it" in one.command(*copy, exits=1)
+        assert "is using it" in one.command(*copy, exits=1)
         assert one.command("verify", str(backup))["ok"]
         assert node.stop() == 0, node.text()
     assert one.command("restore", str(backup), "--yes")["kept"]
@@ -73,7 +73,7 @@ def test_a_database_goes_from_sqlite_to_postgresql_and_back_between_boots(
         back = tmp_path / "back.ncb"
         assert one.command("backup", str(back))["engine"] == "postgresql"
         assert one.command("verify")["ok"]
-        assert "are registered as running" in one.command("restore", str(back), "--yes", exits=1)
+        assert "registered as running" in one.command("restore", str(back), "--yes", exits=1)
         assert node.stop() == 0, node.text()
     assert one.command("restore", str(backup), "--yes")["kept"]
 

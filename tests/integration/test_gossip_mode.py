@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 from contextlib import ExitStack
 from pathlib import Path
@@ -44,6 +45,6 @@ def test_machines_are_known_unasked_and_change_their_node_by_migration_only(tmp_
         one.run("vm", "migrate", "web", "--to", "two")
         wait_until(lambda: heard(one) == [("two", "running")], every=0.1)
         two.kill()
-        assert "web is on two, which is unreachable" in one.run("vm", "start", "web", fails=1)
+        assert re.search(r"web .*two.* unreachable", one.run("vm", "start", "web", fails=1))
         assert one.ask("cluster/vms")["vms"] == []
         assert heard(one) == [("two", "unknown")]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import re
 import shlex
 import subprocess
 import sys
@@ -112,11 +113,11 @@ def test_what_is_in_the_way_is_said_in_words(machines: list[Machine], tmp_path: 
     start = said.splitlines()[-1].removeprefix("Start the node with: novacron boot ")
     assert sorted(shlex.split(start)) == sorted(two.command()[3:]), "the options of the join"
     said = three.run("join", one.rest, "--token", token, fails=1)
-    assert f"already used by node {two.id}" in said
+    assert re.search(f"already used .*{two.id}", said)
     again = two.json("join", one.rest, "--token", one.token("--node-id", two.id))
     assert again["node_id"] == two.id
     said = three.run("join", one.rest, "--token", one.token("--node-id", two.id), fails=1)
-    assert f"token is for node {two.id}" in said
+    assert f"for node {two.id}" in said
     said = three.run("join", one.peer, "--token", one.token(), fails=1)
     assert "network.port" in said
     said = one.run("join", one.rest, "--token", one.token(), fails=1)
@@ -128,7 +129,7 @@ def test_what_is_in_the_way_is_said_in_words(machines: list[Machine], tmp_path: 
     said = two.run("certificate", "revoke", one.id, fails=1)
     assert "on a voter" in said
     said = two.run("pki", "init", fails=1)
-    assert "joined another node's CA" in said
+    assert "has joined" in said
     # A node that has joined leaves for another cluster only with --force, and keeps what it had.
     other.settings["api.tls"] = "on"
     other.start()

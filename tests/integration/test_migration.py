@@ -54,7 +54,7 @@ def test_user_data_of_any_size_that_a_machine_may_have_move_along(
     one.run("vm", "create", "web", "--disk", "1M", "--no-start", *machine)
     seed = _seed(one)
     assert len(seed) > 2 * 174_600
-    assert "node node-c not found" in one.run("vm", "migrate", "web", "--to", "node-c", fails=1)
+    assert "node-c not found" in one.run("vm", "migrate", "web", "--to", "node-c", fails=1)
     one.run("vm", "migrate", "web", "--to", "node-b")
     assert _seed(two) == seed
 

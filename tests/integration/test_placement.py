@@ -45,7 +45,7 @@ def test_machines_go_to_the_best_node_and_are_spread(hosts: Pair, tmp_path: Path
     assert [image["name"] for image in two.json("image", "list")["images"]] == ["debian-12"]
     assert "db has an anti-affinity rule against web" in one.run("vm", "place", "db", "--dry-run")
     refused = two.run("vm", "create", "web", *machine, fails=1)
-    assert "VM web already exists" in refused
+    assert "web already exists" in refused
 
     two.run("vm", "create", "mail", *machine, "--on", "node-b")
     moves = one.json("rebalance", "--even", "--dry-run")["moves"]

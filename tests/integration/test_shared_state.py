@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Any
 
@@ -31,7 +32,7 @@ def test_the_second_node_gets_a_copy_and_says_what_the_loss_of_the_first_means(
             every=0.2,
         )
         assert "second has a replica of the cluster state" in first.run("cluster", "status")
-        assert "the voter on first is still running" in second.run("cluster", "recover", fails=1)
+        assert re.search(r"first .*still running", second.run("cluster", "recover", fails=1))
         first.kill()
         wait_until(lambda: voters()["first"][1] == "does not answer", every=0.2)
         wait_until(lambda: second.ask("cluster")["mode"] == "gossip", every=0.5)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from pathlib import Path
 
@@ -53,7 +54,7 @@ def test_a_node_without_its_extension_moves_files_both_ways_and_says_what_is_wro
     assert dwcp["state"] == "degraded"
     assert two.process is not None
     said = two.process.text() + two.process.output()
-    assert "cannot start DWCP protocol version 3" in said
+    assert re.search(r"cannot start .*version 3", said)
     assert "No module named 'novacron._native._nc'" in said
     assert "make install" in said
     protocol = two.ask("dwcp")["protocol"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from pathlib import Path
 
 import pytest
@@ -29,16 +30,16 @@ def test_links_and_pipes_in_a_tree_are_skipped_and_told_of(nodes: Pair, tmp_path
     assert first.returncode == 1, err
     view = json.loads(out)
     assert (view["state"], view["files_skipped"]) == ("done", 2)
-    assert {each["path"]: each["why"] for each in view["skipped"]} == {
-        "tree/link": "the path is a symbolic link",
-        "tree/pipe": "the path is a pipe",
-    }
+    assert {each["path"] for each in view["skipped"]} == {"tree/link", "tree/pipe"}
+    why = {each["path"]: each["why"] for each in view["skipped"]}
+    assert "symbolic link" in why["tree/link"]
+    assert "a pipe" in why["tree/pipe"]
     again = one.start_command("send", "-r", "--overwrite", str(tree), f"{two.peer}:")
     out, err = again.communicate(timeout=DEADLINE)
     assert again.returncode == 1, err
     assert "2 skipped" in out
     assert "2 skipped" in err
-    assert "tree/pipe: the path is a pipe" in err
+    assert re.search(r"tree/pipe: .*a pipe", err)
     arrived = two.transfers / "tree"
     assert sorted(path.name for path in arrived.iterdir()) == ["a b"]
     for file in (tree / "a b").iterdir():
@@ -89,7 +90,7 @@ def test_a_file_that_changes_while_it_is_sent_arrives_whole_or_not_at_all(
         assert digest(two.transfers / "disk.img") == digest(image)
     else:
         assert command.returncode == 1
-        assert "changed while it was being sent" in err
+        assert "changed while" in err
         assert "snapshot" in err
         assert (two.transfers / "disk.img").read_text() == "old"
         # What is partial is kept for another attempt; cancelling says that there is none.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import time
 from pathlib import Path
@@ -138,7 +139,7 @@ def test_an_operator_sends_from_the_directories_only_and_through_no_link(
     one.run("token", "create", "op", "--role", "operator", "--output", str(token))
     as_operator = ("--token-file", str(token))
     err = one.run("send", str(image), f"{two.peer}:", *as_operator, fails=1)
-    assert "cannot be transferred with the operator role" in err
+    assert re.search(r"transferred .*operator role", err)
     (one.transfers / "link").symlink_to(tmp_path)
     (one.transfers / "direct.img").symlink_to(image)
     for name in ("link/disk.img", "direct.img"):

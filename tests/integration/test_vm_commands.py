@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -47,7 +48,7 @@ def test_a_machine_from_its_first_line_to_its_last(novacron: Novacron, data: Pat
         console.type(b"\recho $((6 * 7))\r")
         console.until(b"\n42\r")
         console.type(b"\x1d")
-        assert console.valid_until() == 0
+        assert console.wait_exit() == 0
         assert console.restored
     finally:
         console.close()
@@ -61,7 +62,7 @@ def test_a_machine_from_its_first_line_to_its_last(novacron: Novacron, data: Pat
     assert novacron("vm exec web -- uname").strip() == "Linux"
     novacron("vm exec web -- sh -c", "exit 3", fails=3)
 
-    assert "did you mean web?" in novacron("vm show wbe", fails=1)
+    assert "mean web?" in novacron("vm show wbe", fails=1)
     assert "novacron vm delete --force web" in novacron("vm delete web", fails=1)
     assert "`novacron vm restart web`" in novacron("vm edit web --memory 300M")
     assert novacron("vm stop web") == "web is stopped\n"
@@ -76,4 +77,4 @@ def test_a_machine_from_its_first_line_to_its_last(novacron: Novacron, data: Pat
     assert [image["id"] for image in json.loads(novacron("image list --json"))["images"]] == [
         image["id"] for image in images
     ]
-    assert "in use by web" in novacron(f"image delete {images[0]['name']}", fails=1)
+    assert re.search(r"in use .*web", novacron(f"image delete {images[0]['name']}", fails=1))

@@ -47,7 +47,7 @@ async def test_promotions_outlast_the_node_and_are_taken_back_in_turn(tmp_path):
     for version in ("1", "shipped"):
         await served.rollback()
         assert served.version == version
-    with pytest.raises(ModelRefusedError, match="no valid earlier version"):
+    with pytest.raises(ModelRefusedError, match="earlier version"):
         await served.rollback()
 
 

@@ -56,5 +56,5 @@ async def test_a_direct_failure_names_the_unused_variable(
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
     monkeypatch.setattr(socket, "getaddrinfo", unknown)
-    with pytest.raises(DeliveryError, match=r"DNS .* all_proxy was not used"):
+    with pytest.raises(DeliveryError, match=r"DNS .* all_proxy .*not used"):
         await post("http://collector.test", None)

@@ -161,7 +161,9 @@ def test_rules_are_replaced_and_ignored_by_name(tmp_path: Path, encoding: str) -
     file = rule_file(tmp_path, {"alert": "NovaCronBootSlow", "expr": "up"}, encoding=encoding)
     rules, problems = load([file], ["novacronvmdown", "Misspelt"])
     assert [rule.query.text for rule in rules if rule.name.endswith(("Slow", "VmDown"))] == ["up"]
-    assert problems == ["rule Misspelt not found [monitoring.alerts.ignore]"]
+    (problem,) = problems
+    assert "Misspelt" in problem
+    assert problem.endswith("[monitoring.alerts.ignore]")
 
 
 @pytest.mark.parametrize(

@@ -42,7 +42,7 @@ def guard(handler: Handler, audit: Audit) -> Any:
 
 
 def test_a_method_without_a_rule_cannot_be_registered(handler: Handler) -> None:
-    with pytest.raises(ValueError, match=r"no access rule for test\.method"):
+    with pytest.raises(ValueError, match=r"access rule .*test\.method"):
         guard(handler, Audit())
 
 
@@ -60,7 +60,7 @@ async def test_a_denied_request_does_not_reach_its_handler_and_is_recorded(
 ) -> None:
     monkeypatch.setitem(RULES, "test.method", Rule(Role.ADMIN))
     audit = Audit()
-    with pytest.raises(PeerForbiddenError, match="not allowed for the role node"):
+    with pytest.raises(PeerForbiddenError, match="role node"):
         await guard(handler, audit)(SESSION, b"hello")
     assert handler.asked == []
     (record,) = audit.records

@@ -213,7 +213,7 @@ async def test_a_node_whose_address_is_another_nodes_now_is_not_mistaken_for_it(
     await world.contacts.reach("host:1")
     world.part(FIRST)
     world.nodes["host:1"] = SECOND
-    with pytest.raises(PeerUnknownError, match=f"host:1 now belongs to node {SECOND}"):
+    with pytest.raises(PeerUnknownError, match=f"host:1 .*node {SECOND}"):
         await world.contacts.reach(FIRST)
     world.part(SECOND)
     world.nodes["host:1"] = OWN

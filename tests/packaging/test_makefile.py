@@ -159,14 +159,15 @@ def test_an_old_python_is_refused_by_name(checkout: Path) -> None:
     old = interpreter(checkout, 'case "$1" in -V) echo Python 3.9.2 ;; *) exit 1 ;; esac')
     done = make(checkout, "run", f"PYTHON={old}")
     assert done.returncode == 2
-    assert "is Python 3.9.2, but Python 3.11 or newer is needed" in done.stderr
+    assert "Python 3.9.2" in done.stderr
+    assert "3.11 or newer" in done.stderr
     assert "make run PYTHON=python3.12" in done.stderr
 
 
 def test_a_missing_python_is_said(checkout: Path) -> None:
     done = make(checkout, "run", "PYTHON=python3.99")
     assert done.returncode == 2
-    assert "there is no python3.99 here" in done.stderr
+    assert "no python3.99" in done.stderr
 
 
 def test_a_python_without_venv_names_the_package_to_install(checkout: Path) -> None:
@@ -180,7 +181,7 @@ def test_a_missing_compiler_is_said_before_anything_is_built(installed: Path) ->
     (installed / ".venv/.stamp-package").unlink()
     done = make(installed, "run", CC="no-such-compiler")
     assert done.returncode == 2
-    assert "there is no C compiler (no-such-compiler)" in done.stderr
+    assert "C compiler (no-such-compiler)" in done.stderr
     assert "apt install gcc" in done.stderr
 
 

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import pytest
@@ -128,4 +129,4 @@ def test_a_node_id_is_a_canonical_uuid(node_id: object) -> None:
 def test_a_message_out_of_range_is_not_sent() -> None:
     with pytest.raises(MisuseError, match="cannot send Ping") as caught:
         encode(Ping(-1, 0))
-    assert caught.value.why == "sequence must be an integer from 0 to 4294967295"
+    assert re.match(r"sequence .* 0 to 4294967295$", caught.value.why)

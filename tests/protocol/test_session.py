@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import re
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -56,27 +58,26 @@ def test_version_ranges_that_do_not_meet_are_named_on_both_sides() -> None:
     events = acceptor.receive(initiator.start(), 0.0)
     error = failure(events)
     assert error.reason == "version"
-    assert error.error.why == "the peer speaks 3 to 4, this node 1 to 2"
+    assert re.search(r"peer .*3 to 4.* node 1 to 2", error.error.why)
     refused = failure(initiator.receive(sent(events), 0.0))
     assert isinstance(refused.error, RefusedError)
-    assert "no protocol version in common: the peer speaks 3 to 4" in refused.error.why
+    assert re.search(r"version .*3 to 4", refused.error.why)
 
 
 def test_an_unknown_required_feature_is_refused_by_name() -> None:
     initiator = make(Role.INITIATOR, required=1 << 17)
     events = make(Role.ACCEPTOR).receive(initiator.start(), 0.0)
-    assert failure(events).error.what == "the peer requires the feature bit 17"
-    assert told(events) == m.Error(
-        ErrorCode.FEATURE, "the peer requires the feature bit 17: this node lacks it"
-    )
+    assert re.search(r"peer requires .*bit 17", failure(events).error.what)
+    assert told(events).code == ErrorCode.FEATURE
+    assert "bit 17" in told(events).message
 
 
 def test_a_feature_the_acceptor_requires_must_be_offered() -> None:
     initiator = make(Role.INITIATOR, optional=0)
     acceptor = make(Role.ACCEPTOR, required=1)
-    assert failure(acceptor.receive(initiator.start(), 0.0)).error.what == (
-        "this node requires the feature requests"
-    )
+    events = acceptor.receive(initiator.start(), 0.0)
+    assert told(events).code == ErrorCode.FEATURE
+    assert re.search(r"node requires .*requests", failure(events).error.what)
 
 
 @given(*[st.integers(0, 2**64 - 1)] * 4)
@@ -107,7 +108,7 @@ def test_an_id_that_is_not_the_certificates_is_refused(role: Role) -> None:
     if role is Role.INITIATOR:
         events = initiator.receive(sent(events), 0.0)
     assert failure(events).reason == "identity"
-    assert "its certificate was issued for" in failure(events).error.why
+    assert "issued for" in failure(events).error.why
 
 
 def test_a_session_with_oneself_is_refused() -> None:
@@ -365,7 +366,8 @@ def test_a_handshake_has_a_deadline(role: Role) -> None:
     assert machine.next_deadline() == 110.0
     assert machine.tick(109.9) == []
     events = machine.tick(110.0)
-    assert told(events) == m.Error(ErrorCode.TIMEOUT, "the peer handshake timed out after 10 s")
+    assert told(events).code == ErrorCode.TIMEOUT
+    assert "10 s" in told(events).message
     assert failure(events).reason == "handshake_timeout"
     assert failure(events).error.key == "network.handshake_timeout"
 

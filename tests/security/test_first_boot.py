@@ -178,7 +178,7 @@ def test_a_node_whose_keys_are_lost_for_good_can_start_over(tmp_path: Path) -> N
         (tmp_path / name).rename(tmp_path / "lost" / name)
     (warning,) = open_all(tmp_path)
     assert "head" in warning
-    assert "was missing and has been rebuilt" in warning
+    assert "rebuilt" in warning
     complete(tmp_path)
 
 

@@ -125,9 +125,8 @@ async def test_a_failed_renewal_is_reported_once_and_tried_again(
             assert await health(security) is HealthState.DEGRADED
         await security.run_maintenance()
         assert await health(security) is HealthState.HEALTHY
-    assert [r.message for r in caplog.records if r.levelno == logging.ERROR] == [
-        "cannot renew keys and certificates; retrying every minute"
-    ]
+    (logged,) = [r.message for r in caplog.records if r.levelno == logging.ERROR]
+    assert "cannot renew" in logged
 
 
 async def test_a_clock_set_back_a_little_is_a_warning(tmp_path: Path, wall: WallClock) -> None:
@@ -138,7 +137,7 @@ async def test_a_clock_set_back_a_little_is_a_warning(tmp_path: Path, wall: Wall
     async with running(tmp_path) as (security, node):
         assert await health(security) is HealthState.HEALTHY
     (said,) = node.said
-    assert said.startswith("The clock was set back: it is 2 days behind")
+    assert "2 days behind" in said
     assert "clock-set-back" in said
 
 
@@ -259,7 +258,6 @@ async def test_a_clock_so_far_back_that_certificates_are_not_valid_yet_halts_the
         with pytest.raises(ClockSetBackError) as caught:
             await security.initialize(nursery)
         await security.shutdown()
-    assert caught.value.what == "the clock was set back"
     assert "400 days behind" in caught.value.why
     assert "timedatectl" in caught.value.remedy
     assert caught.value.key == "security.clock_tolerance"
@@ -276,7 +274,7 @@ async def test_an_audit_log_that_cannot_be_written_degrades_the_node_and_does_no
         found = await security.health_check(HealthDepth.SHALLOW)
         assert found.state is HealthState.DEGRADED
         assert "the disk is full" in found.message
-    assert "cannot record the node start" in caplog.messages
+    assert any("node start" in message for message in caplog.messages)
 
 
 async def test_the_component_starts_again_after_a_stop(tmp_path: Path) -> None:

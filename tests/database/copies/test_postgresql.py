@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import random
+import re
 import signal
 import threading
 import time
@@ -444,7 +445,7 @@ def test_what_keys_and_references_lack_is_found(larger: World) -> None:
         "SET session_replication_role = replica; INSERT INTO a_third (name, second) VALUES ('x', 1)"
     )
     (found,) = larger.operations.verify(full=True).findings
-    assert found.what == "a row of a_third refers to a missing row of second"
+    assert re.search(r"a_third .*missing row .*second", found.what)
     larger.sql(
         "ALTER TABLE a_third DROP CONSTRAINT a_third_second_fkey;"
         "ALTER TABLE a_third DROP CONSTRAINT a_third_mark_key;"

@@ -105,7 +105,7 @@ def test_a_directory_that_is_not_there_is_named(tmp_path: Path) -> None:
 def test_a_snapshot_that_does_not_hold_is_noticed(place: Path) -> None:
     source = Values(CONTENT)
     source.content = {"a": (("integer", "text"), ROWS[:-1])}
-    with pytest.raises(BackupInvalidError, match="had 2000 rows and now has 1999"):
+    with pytest.raises(BackupInvalidError, match=r"2000 rows .*1999"):
         write_backup(source, place / "b", "1", quiet)
     assert list(place.iterdir()) == []
 

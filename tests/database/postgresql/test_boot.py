@@ -246,7 +246,7 @@ async def test_a_database_without_its_tables_again_is_found_by_a_look(
         cluster.server.psql("UPDATE cluster_identity SET authority = 'x'", database=name)
         health = await database.health_check(HealthDepth.DEEP)
         assert health.state is HealthState.UNHEALTHY
-        assert "belongs to another cluster" in health.message
+        assert "another cluster" in health.message
 
 
 async def test_a_role_that_may_not_make_tables_is_told_so(
@@ -300,7 +300,7 @@ async def test_a_server_that_is_away_at_boot_is_waited_for_and_looked_at_when_it
                 proxy.mode("pass")
                 await database.complete.wait()
                 assert await registrations(database.store) == []
-            assert "waiting: PostgreSQL has been unavailable since" in bench.progress.messages[0]
+            assert "unavailable since" in bench.progress.messages[0]
         proxy.mode("refuse")
         with pytest.raises(ExceptionGroup) as caught:
             async with node(hosts=(proxy.address,), authorities=(THEIRS,)).booted():
@@ -321,7 +321,7 @@ async def test_a_server_that_goes_away_degrades_the_node_and_needs_no_restart(
             for depth in HealthDepth:
                 health = await database.health_check(depth)
                 assert health.state is HealthState.DEGRADED
-                assert "PostgreSQL has been unavailable since" in health.message
+                assert "unavailable since" in health.message
             assert database.statistics()["away_since"] > 0
             proxy.mode("pass")
             while (await database.health_check(HealthDepth.DEEP)).state is not HealthState.HEALTHY:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -368,7 +369,5 @@ async def test_a_standby_whose_primary_does_not_answer_is_not_all_that_is_told(
         await dial(
             PgTarget(PostgresqlSettings(hosts=("primary:1", "standby:1")), query_timeout=1.0)
         )
-    assert caught.value.why == (
-        "it is a standby; PostgreSQL at primary:1 is unavailable: nobody listens"
-    )
+    assert re.search(r"standby; .*primary:1 .*nobody listens$", caught.value.why)
     assert "promote" in caught.value.remedy

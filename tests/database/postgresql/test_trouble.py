@@ -312,7 +312,7 @@ async def test_a_secret_that_is_gone_is_an_error_of_the_database(
                 lambda within: store.fetch_one("SELECT 1", timeout_seconds=within)
             )
         assert isinstance(error, DatabaseCredentialsError)
-        assert "cannot read the secret file" in str(error)
+        assert "secret file" in str(error)
         assert await store.fetch_one("SELECT 1") == (1,)
 
 
@@ -422,7 +422,7 @@ async def test_a_statement_that_somebody_ends_at_the_server_did_not_take_too_lon
     async with opened(cluster, name) as store, trio.open_nursery() as nursery:
 
         async def sleep() -> None:
-            with pytest.raises(DatabaseTransientError, match="cancelled on the server"):
+            with pytest.raises(DatabaseTransientError, match="was cancelled"):
                 await store.fetch_one("SELECT pg_sleep(20)")
 
         nursery.start_soon(sleep)

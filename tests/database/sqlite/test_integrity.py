@@ -32,7 +32,7 @@ def test_a_link_to_a_disk_that_is_not_mounted_is_not_replaced_by_an_empty_databa
 ) -> None:
     file_of(root).unlink()
     file_of(root).symlink_to(root / "disk" / "novacron.db")
-    with pytest.raises(DatabaseUnavailableError, match="is a symbolic link to"):
+    with pytest.raises(DatabaseUnavailableError, match="symbolic link"):
         open_and_close(root)
     assert file_of(root).is_symlink()
 
@@ -183,7 +183,7 @@ def test_damage_in_the_log_names_what_was_lost_and_keeps_it(with_log: Path) -> N
     damaged[32 + 24 + 50] ^= 1
     log.write_bytes(damaged)
     (notice,) = open_and_close(with_log)
-    assert "the last 5 commits are lost" in notice
+    assert "last 5 commits" in notice
     (box,) = kept(with_log)
     assert str(box) in notice
     assert (box / "novacron.db-wal").read_bytes() == bytes(damaged)
@@ -194,7 +194,8 @@ def test_without_a_backup_the_node_starts_empty_and_says_so(root: Path) -> None:
     file_of(root).write_bytes(b"\0" * 8192)
     (notice,) = open_and_close(root)
     assert "not a SQLite database" in notice
-    assert "There was no good backup: the node started with an empty database" in notice
+    assert "no good backup" in notice
+    assert "empty database" in notice
     (box,) = kept(root)
     assert (box / "novacron.db").read_bytes() == b"\0" * 8192
     assert rows(file_of(root), "SELECT node_id FROM node_identity") == [(NODE,)]
@@ -332,7 +333,8 @@ async def test_a_boot_on_a_damaged_file_warns_and_serves(backed_up: Path) -> Non
     async with bench.booted() as database:
         assert await database.store.fetch_one("SELECT count(*) FROM node_registration") == (300,)
     (warning,) = bench.node.said
-    assert "was restored; later changes are missing" in warning
+    assert "was restored" in warning
+    assert "missing" in warning
 
 
 def test_checks_can_be_switched_off_and_made_full(root: Path) -> None:

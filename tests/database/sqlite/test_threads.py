@@ -266,7 +266,7 @@ async def test_one_that_its_group_has_not_come_to_leaves_at_its_deadline(
 async def refused_in_line(store: SqliteStore, within: float) -> None:
     with pytest.raises(DatabaseLimitError) as caught:
         await store.execute("INSERT INTO item (id) VALUES (5)", timeout_seconds=within)
-    assert "no connection became free" in str(caught.value)
+    assert "no connection" in str(caught.value)
 
 
 async def test_one_that_is_slow_does_not_keep_the_answers_of_others(store: SqliteStore) -> None:

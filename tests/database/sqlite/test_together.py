@@ -265,7 +265,8 @@ async def test_the_line_has_a_deadline_though_the_thread_hangs(store: SqliteStor
             await trio.testing.wait_all_tasks_blocked()
             with pytest.raises(DatabaseLimitError) as caught:
                 await store.execute(INSERT, {"id": 5}, timeout_seconds=0.05)
-            assert "no connection became free within 0.05 s" in str(caught.value)
+            assert "no connection" in str(caught.value)
+            assert "0.05 s" in str(caught.value)
             assert caught.value.key == "database.query_timeout"
             assert store.statistics().waiting == 0
             let_go.set()

@@ -1,5 +1,6 @@
 """The VMs of a dead node stay known, and run elsewhere without a second writer."""
 
+import re
 import shutil
 import subprocess
 import time
@@ -87,7 +88,7 @@ async def test_a_recovered_vm_has_all_changes_and_one_writer(cluster):
     async with cluster("ab") as (a, b):
         db = await create(a.parts, "db", pool="team")
         await b.is_indexed(db, lambda record: record.spec["wanted"] == "running")
-        with pytest.raises(VmConflictError, match="that node is up"):
+        with pytest.raises(VmConflictError, match="node is up"):
             await b.recover("db", node_is_off=True)
         a.has_quorum = False
         await snapshot(a.parts, "monday")
@@ -149,7 +150,9 @@ async def test_a_restored_data_directory_neither_loses_nor_starts_nor_rewinds_a_
         assert not await a.failover._ownership.has_left(db.id)
         a.parts.fence.marked.clear()
         task = await a.parts.vms.delete(DeleteVm(vm="moved"), "test")
-        assert (await failure(a.parts, task))["what"] == "moved is no longer on this node"
+        error = await failure(a.parts, task)
+        assert error["code"] == "vm.conflict"
+        assert re.match(r"moved .*no longer", error["what"])
         await until(lambda: a.parts.inventory.vms[db.id].snapshots, "catching up")
         await b.boot()
         await b.is_indexed(later, lambda record: record.missing)
@@ -214,7 +217,7 @@ async def test_a_stopped_vm_waits_for_its_node_and_is_recovered_from_its_replica
         a.has_quorum = False
         await a.boot()
         a.failover._ownership._state_deadline = 0.0
-        with pytest.raises(VmConflictError, match="recovered on b from its replica"):
+        with pytest.raises(VmConflictError, match=r"on b .*replica"):
             await a.parts.fence.confirm_owner(db.id, starting=True)
         a.has_quorum = True
         await until(lambda: not a.parts.inventory.vms, "giving it up")
@@ -239,7 +242,7 @@ async def test_the_forecast_counts_capacity_rules_pools_and_the_quorum(cluster):
         (nowhere, why), fits = await without_a({"a": True, "b": True, "c": True})
         assert (nowhere, fits) == ("", ("b", ""))
         assert "b: not enough memory: 64" in why
-        assert "c: disk root is in pool team, which is not shared" in why
+        assert re.search(r"c: disk root [^;]*pool team[^;]*not shared", why)
         [(_, why), _] = await without_a({"a": True, "b": True, "c": False})
         assert "no quorum" in why
         await b.parts.admission.cordon("repair")

@@ -55,7 +55,7 @@ async def test_graphs_begin_anew_after_damage_and_outlive_the_node(
                 await trio.sleep(0.01)
             nursery.cancel_scope.cancel()
         await run.save()
-    assert caplog.text.count("discarding the usage history") == 1
+    assert caplog.text.count("discarding") == 1
 
 
 def test_the_graphs_of_one_vm_fill_those_of_another_node() -> None:

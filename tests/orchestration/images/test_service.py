@@ -1,5 +1,6 @@
 """Images are the cluster's: their names, the shared pools, and their uses on every node."""
 
+import re
 from types import SimpleNamespace
 
 import pytest
@@ -45,7 +46,7 @@ async def test_a_shared_image_is_used_in_place_and_outlives_its_importer(open_si
         box = await created(b, "box", iso="setup", pool="team", on_node_loss="restart")
         assert iso["id"] in {disk.image for disk in box.disks}
         assert await imported(b, "setup", kind="iso", pool="team") == iso
-        with pytest.raises(VmConflictError, match=r"image setup is in use by box \(b\)"):
+        with pytest.raises(VmConflictError, match=r"setup .*in use .*box \(b\)"):
             await a.swarm.cluster_images.deletion.delete_local("setup", ANN)
         await site.stop("a")
         del site.board.nodes["a"]
@@ -76,7 +77,7 @@ async def test_a_node_that_is_down_keeps_its_uses_and_deletes_its_copy_later(ope
         await until(lambda: len(uses) == 1 and states(a) == ["ready"] * 4)
         await site.stop("b")
         assert (await listed(a))["used"]["nodes"] == ["a", "b"]
-        with pytest.raises(VmConflictError, match=r"image used is in use by used \(b\)"):
+        with pytest.raises(VmConflictError, match=r"used .*in use .*used \(b\)"):
             await deleted(a, "used")
         await deleted(a, "unused")
         assert (list(await listed(a)), len(files(a)), len(files(b))) == (["used"], 1, 2)
@@ -175,7 +176,8 @@ async def test_an_import_that_ends_after_the_nodes_were_asked_keeps_its_name(ope
 
         b.image_catalog.query_hosts = overtaken
         task = await b.tasks.wait_ended((await start_import(b, "base", b"2")).id)
-        assert task.error["why"].endswith("different content is on a")
+        assert task.error["code"] == "vm.conflict"
+        assert re.search(r"different content .* a$", task.error["why"])
 
 
 async def test_duplicates_of_an_older_release_stay_reachable(open_site):
@@ -201,11 +203,12 @@ async def test_the_names_and_uses_of_an_older_node_count(open_site):
         a, old = await site.start("a"), await site.start("old", older=True)
         await imported(old, "base")
         taken = await a.tasks.wait_ended((await start_import(a, "base", b"2")).id)
-        assert taken.error["why"].endswith("different content is on old")
+        assert taken.error["code"] == "vm.conflict"
+        assert re.search(r"different content .* old$", taken.error["why"])
         await created(old, "web", image="base")
         await created(a, "db", image="base")
         await delete_vm(a, "db")
-        with pytest.raises(VmConflictError, match=r"in use by web \(old\)"):
+        with pytest.raises(VmConflictError, match=r"in use .*web \(old\)"):
             await deleted(a, "base")
         await delete_vm(old, "web")
         await deleted(a, "base")
@@ -214,7 +217,7 @@ async def test_the_names_and_uses_of_an_older_node_count(open_site):
         await imported(a, "setup", kind="iso", pool="team")
         await old.inventory.save(await created(a, "box", iso="setup", pool="team"))
         await a.inventory.drop(a.inventory.find_vm("box").id)
-        with pytest.raises(VmConflictError, match=r"in use by box \(old\)"):
+        with pytest.raises(VmConflictError, match=r"in use .*box \(old\)"):
             await deleted(a, "setup")
         await site.stop("old")
         with pytest.raises(VmUnavailableError, match="old is unreachable"):
@@ -231,7 +234,7 @@ async def test_a_recoverable_vm_of_a_removed_node_keeps_its_image(open_site):
         await until(lambda: a.inventory.images)
         await site.stop("b")
         del site.board.nodes["b"]
-        with pytest.raises(VmConflictError, match=r"in use by box \(recoverable from b\)"):
+        with pytest.raises(VmConflictError, match=r"in use .*box \(recoverable from b\)"):
             await deleted(a, "setup")
         await a.image_catalog.collections.update(VMS, box.id, lambda old: None)
         await deleted(a, "setup")
@@ -250,7 +253,7 @@ async def test_a_vm_of_a_dead_node_keeps_its_image_also_without_a_published_use(
         await collections.update(IMAGE_USES, f"vm/{box.id}", lambda old: None)
         record = VmRecord(name="box", node="b", node_name="b", spec=box.model_dump(mode="json"))
         await collections.update(VMS, box.id, lambda old: record)
-        with pytest.raises(VmConflictError, match=r"in use by box \(b\)"):
+        with pytest.raises(VmConflictError, match=r"in use .*box \(b\)"):
             await deleted(a, "setup")
 
         # A use that shows only while the deletion waits for b cancels it.

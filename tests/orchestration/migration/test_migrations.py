@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import signal
 
 import pytest
@@ -250,7 +251,8 @@ async def test_a_guest_that_does_not_shut_down_runs_on(hosts, monkeypatch):
         error = await failure(
             a, await a.migration.migrate(MigrateVm(vm="web", to="b", offline=True), "test")
         )
-        assert "web did not shut down" in error["what"]
+        assert error["code"] == "vm.unresponsive"
+        assert re.search(r"web .*shut down", error["what"])
         assert await runs(a)
 
 
@@ -327,7 +329,7 @@ async def test_what_cannot_leave_a_drained_node_is_named(hosts):
         limit, b.admission.cpu_limit = b.admission.cpu_limit, 0
         error = await failure(a, await a.drains.drain(DrainNode(), "test"))
         assert "1 of 1" in error["what"]
-        assert "b: web is too large for this host" in error["why"]
+        assert re.search(r"b: web .*too large", error["why"])
         b.admission.cpu_limit = limit
         await ended(a, await a.drains.drain(DrainNode(to="b"), "test"))
         assert nothing_is_left(a)

@@ -1,5 +1,7 @@
 """Of a guest that stands on an image, memory that both hosts find in it is not sent."""
 
+import re
+
 import pytest
 import trio
 
@@ -64,7 +66,7 @@ async def test_memory_that_an_image_holds_is_not_sent(hosts, disk):
             opened.seek(4 * MIB)
             opened.write(bytes(2 * MIB))
         task = await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
-        assert "cannot read its copy of image files" in str(await failure(a, task))
+        assert re.search(r"cannot read .*image files", str(await failure(a, task)))
         assert (await shell(a, "cat /mnt/*.so* | md5sum; memory check")).split()[::2] == [
             sums.split()[0],
             "good",

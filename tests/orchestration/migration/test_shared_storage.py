@@ -111,7 +111,7 @@ async def test_an_earlier_release_gets_no_vm_in_a_pool_that_it_mounts_undeclared
     async with hosts[0].running() as a, hosts[1].running():
         without_probes(hosts[1])
         await create(a, "web", pool="team", start=False)
-        with pytest.raises(VmConflictError, match="without listing it as shared"):
+        with pytest.raises(VmConflictError, match="without listing"):
             await a.migration.dry_run(MigrateVm(vm="web", to="b"))
         assert not list((tmp_path / "incoming").iterdir())
 

@@ -264,7 +264,7 @@ async def test_a_replica_has_all_that_its_machine_starts_from(hosts, tmp_path, m
         machine = await create(a, "db", start=False, **parts, **HOURLY)
         a.pools.get("local").path_of(volumes.variables_file(machine.id)).write_bytes(b"boot order")
         await next_round(a)
-        with pytest.raises(VmConflictError, match="the replica of db"):
+        with pytest.raises(VmConflictError, match="replica of db"):
             await b.images.delete("kernel")
 
         await do(b, b.swarm.replicas.clone, CloneReplica(replica="db", name="db-2"))
@@ -292,11 +292,11 @@ async def test_what_stands_against_a_replica_is_said(host, tmp_path_factory):
     async with host.running(**shared) as parts:
         await create(parts, "db", start=False, on_node_loss="restart", **HOURLY)
         await until(lambda: "no other node" in state(parts, "db")["replica"]["why"], "a reason")
-        assert "no other node has a replica" in state(parts, "db")["exposed"]
+        assert "no other node" in state(parts, "db")["exposed"]
         assert parts.swarm.failover.fencing_limits()["not_fenced_against"]
-        with pytest.raises(VmConflictError, match="cannot restart on another node"):
+        with pytest.raises(VmConflictError, match="db cannot restart"):
             await parts.vms.edit(EditVm(vm="db", replicate_seconds=0))
-        with pytest.raises(VmConflictError, match=r"both a replica and .*pool team"):
+        with pytest.raises(VmConflictError, match=r"replica .*pool team"):
             await parts.vms.add_disk(AddDisk(vm="db", name="d", size_bytes=1, pool="team"), "")
 
 

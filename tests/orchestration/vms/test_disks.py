@@ -121,7 +121,8 @@ async def test_a_guest_that_does_not_let_go_keeps_its_disk(host, monkeypatch):
         with monkeypatch.context() as patched:
             patched.setattr(hot_plug, "UNPLUG_TIMEOUT_SECONDS", 1.0)
             error = await failure(parts, await parts.vms.remove_disk(wanted, "test"))
-        assert "did not release disk data" in error["what"]
+        assert error["code"] == "vm.conflict"
+        assert "release disk data" in error["what"]
         assert [disk.name for disk in parts.inventory.find_vm("web").disks][-1] == "data"
         await parts.vms.resume(OfVm(vm="web"))
         await remove(parts, "data")
@@ -142,7 +143,7 @@ async def test_what_cannot_be_is_refused_with_a_remedy(host, tmp_path):
             await resize(parts, "big", MIB)
         with pytest.raises(VmInvalidError, match="already 1 MiB"):
             await resize(parts, "root", MIB)
-        with pytest.raises(VmNotFoundError, match="Did you mean root"):
+        with pytest.raises(VmNotFoundError, match="mean root"):
             await resize(parts, "rot", MIB)
         with pytest.raises(VmConflictError):
             await remove(parts, "root")

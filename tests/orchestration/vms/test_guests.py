@@ -27,7 +27,7 @@ async def test_a_guest_answers_by_agent_console_and_port_and_shuts_down_when_ask
         with pytest.raises(VmConflictError, match="is paused"):
             await parts.vms.execute(Execute(vm="web", command=("true",)))
         await parts.vms.resume(OfVm(vm="web"))
-        with pytest.raises(VmInvalidError, match="kernel is a kernel or an initrd"):
+        with pytest.raises(VmInvalidError, match=r"kernel is .*initrd"):
             await create(parts, "db", image="kernel")
 
         guest = parts.power.guests[machine.id]

@@ -3,6 +3,7 @@
 import errno
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -161,7 +162,7 @@ async def test_what_cannot_be_kept_or_found_is_refused_at_once(host):
         await take(parts, "first")
         with pytest.raises(VmConflictError, match=r"already has .* first"):
             await take(parts, "First")
-        with pytest.raises(VmNotFoundError, match="Did you mean first"):
+        with pytest.raises(VmNotFoundError, match="mean first"):
             await restore(parts, "frist")
         with pytest.raises(VmNotFoundError):
             await delete(parts, "other")
@@ -206,7 +207,8 @@ async def test_a_failure_leaves_the_machine_running_on_whole_disks(host, monkeyp
         os.truncate(memory, 10 * MIB)
         wanted = RestoreSnapshot(vm="web", snapshot="first")
         error = await failure(parts, await parts.vms.restore(wanted, "test"))
-        assert "saved memory of web" in error["what"]
+        assert error["code"] == "vm.unavailable"
+        assert re.search(r"saved memory .*web", error["what"])
         await idle(parts)
         await answering(parts)
         assert await shell(parts, "mkdir /mnt; mount /dev/vda /mnt; cat /mnt/disk") == "two"

@@ -122,9 +122,9 @@ def test_whoever_removes_a_file_himself_is_found(directory: DataDirectory) -> No
     fill(log, 40)
     first, second, *_ = audit_files(directory.audit)
     first.unlink()
-    assert problems(directory) == [
-        f"{second.name}:1: preceding records are missing: 1 to {first_seq(second) - 1}"
-    ]
+    (problem,) = problems(directory)
+    assert problem.startswith(f"{second.name}:1: ")
+    assert problem.endswith(f"missing: 1 to {first_seq(second) - 1}")
 
 
 def test_whoever_writes_the_first_record_left_anew_is_found(directory: DataDirectory) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from collections.abc import Callable
 from pathlib import Path
@@ -140,9 +141,8 @@ def test_a_last_record_made_anew_is_found_by_the_head(
     entry = AuditEntry(last["time"], "forged", "a", "b", "c", "d", {})
     lines[-1] = seal(entry, last["seq"], last["prev"])[0]
     path.write_bytes(b"".join(lines))
-    assert [problem.text for problem in check(copy).problems] == [
-        "the record's hash does not match the head"
-    ]
+    (problem,) = check(copy).problems
+    assert re.search(r"hash .*the head", problem.text)
     assert verify(copy.audit, None).ok
 
 

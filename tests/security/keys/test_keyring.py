@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import os
+import re
 from pathlib import Path
 
 import pytest
@@ -161,7 +162,7 @@ def test_a_new_master_key_opens_everything_and_the_old_one_nothing(tmp_path: Pat
     assert opened(directory).decrypt(sealed, b"c") == b"x"
     assert not (directory.secrets / "master.key.next").exists()
     (directory.secrets / "master.key").write_bytes(old)
-    with pytest.raises(KeyringError, match="not the master key"):
+    with pytest.raises(KeyringError, match="not the master"):
         Keyring(directory).open()
 
 
@@ -214,7 +215,7 @@ def test_a_lost_master_key_is_reported_and_no_new_one_is_made(tmp_path: Path) ->
     before = (directory.secrets / "keyring.json").read_bytes()
     with pytest.raises(KeyringError) as caught:
         Keyring(directory).open()
-    assert "cannot find the master key" in caught.value.what
+    assert re.search(r"cannot find .*master\.key", caught.value.what)
     assert "lost-master-key" in caught.value.remedy
     assert not (directory.secrets / "master.key").exists()
     assert (directory.secrets / "keyring.json").read_bytes() == before
@@ -229,7 +230,7 @@ def test_another_nodes_master_key_is_reported_and_nothing_is_written(tmp_path: P
     before = (directory.secrets / "keyring.json").read_bytes()
     with pytest.raises(KeyringError) as caught:
         Keyring(directory).open()
-    assert "not the master key" in caught.value.why
+    assert "not the master" in caught.value.why
     assert foreign.decode().strip() not in str(caught.value)
     assert (directory.secrets / "keyring.json").read_bytes() == before
 

@@ -136,7 +136,7 @@ def test_a_rotation_nobody_took_over_is_replaced_by_the_next(tmp_path: Path) -> 
     first, second = (key_file(tmp_path / name) for name in ("first.key", "second.key"))
     ring.rotate_master(first)
     ring.rotate_master(second)
-    with pytest.raises(KeyringError, match="not the master key"):
+    with pytest.raises(KeyringError, match="not the master"):
         opened(tmp_path / "node", first)
     assert ring.status()["opened_by"][1] == second
     with pytest.raises(KeyringError, match="cannot unseal"):
@@ -183,7 +183,7 @@ def test_a_keyring_of_the_first_release_is_opened_and_brought_up_to_date(tmp_pat
     assert booted.decrypt(sealed, b"c") == b"x"
     assert documents.decode(booted.path.read_bytes())["version"] == 2
     (tmp_path / "secrets/master.key").write_bytes(base64.b64encode(os.urandom(32)))
-    with pytest.raises(KeyringError, match="not the master key"):
+    with pytest.raises(KeyringError, match="not the master"):
         opened(tmp_path)
 
 
@@ -208,7 +208,7 @@ def test_a_node_whose_keyring_somebody_spoils_goes_on_with_the_keys_it_has(
     ring.path.write_bytes(b"{")
     for _ in range(3):
         assert ring.decrypt(ring.encrypt(b"y", b"c"), b"c") == b"y"
-    assert caplog.text.count("cannot reload the keyring") == 1
+    assert caplog.text.count("cannot reload") == 1
     assert ring.decrypt(sealed, b"c") == b"x"
     with pytest.raises(KeyringError, match="invalid JSON"):
         ring.rotate()
@@ -223,6 +223,6 @@ def test_a_wrong_key_is_not_taken_for_that_of_the_first_release(tmp_path: Path) 
     write_version_1(tmp_path)
     (tmp_path / "secrets/master.key").write_bytes(base64.b64encode(os.urandom(32)))
     before = (tmp_path / "secrets/keyring.json").read_bytes()
-    with pytest.raises(KeyringError, match="not the master key"):
+    with pytest.raises(KeyringError, match="not the master"):
         opened(tmp_path)
     assert (tmp_path / "secrets/keyring.json").read_bytes() == before

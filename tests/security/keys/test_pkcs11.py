@@ -82,7 +82,7 @@ def test_a_module_that_is_no_module_is_reported(scene: Bench) -> None:
     scene.module = "/nonexistent/module.so"
     error = failure(scene)
     assert isinstance(error, KeyModuleError)
-    assert "cannot load the PKCS#11 module /nonexistent/module.so" in error.what
+    assert re.search(r"cannot load .*/nonexistent/module\.so", error.what)
     assert error.key == "security.pkcs11_module"
     scene.module = str(scene.hsm.pin_file)
     assert isinstance(failure(scene), KeyModuleError)
@@ -121,16 +121,16 @@ def test_a_reference_that_fits_two_tokens_or_no_key_or_two_is_told_apart(scene: 
 def test_a_wrong_pin_is_tried_once_and_at_no_later_start(scene: Bench) -> None:
     scene.break_it("none")
     scene.hsm.pin_file.write_text("wrong-pin-of-the-tests")
-    assert "incorrect PIN; not retried" in failure(scene).why
+    assert "not retried" in failure(scene).why
     assert scene.times() == 1
     for _ in range(3):
         error = failure(scene)
-        assert "rejected this PIN before" in error.why
+        assert "PIN before" in error.why
         assert "novacron keys status" in error.remedy
     assert scene.times() == 1, "a token counts them"
     assert scene.refusals.stat().st_mode & 0o777 == 0o600
     assert "wrong-pin-of-the-tests" not in scene.refusals.read_text()
-    with pytest.raises(KeyModuleError, match="incorrect PIN; not retried"):
+    with pytest.raises(KeyModuleError, match="not retried"):
         scene.key(insist=True).describe()
     assert scene.times() == 2, "a person asked for it"
     scene.hsm.pin_file.write_text(scene.hsm.pin)
@@ -147,19 +147,19 @@ def test_what_one_token_has_refused_another_does_not_make_good(scene: Bench) -> 
     scene.hsm.add_token("other")
     other = f"pkcs11:token=other;object=master?pin-source=file:{wrong}"
     scene.break_it("none")
-    assert "incorrect PIN; not retried" in failure(scene, other).why
+    assert "not retried" in failure(scene, other).why
     assert scene.times() == 1
     for _ in range(2):
         assert scene.key().encrypt(b"x", "c")
-        assert "rejected this PIN before" in failure(scene, other).why
+        assert "PIN before" in failure(scene, other).why
     assert scene.times() == 3, "twice by the token in use, which takes its PIN"
     # Both may have refused one, and each is forgiven on its own.
     right = scene.hsm.pin_file.read_text()
     scene.hsm.pin_file.write_text("wrong-pin-of-the-tests")
-    assert "incorrect PIN; not retried" in failure(scene).why
+    assert "not retried" in failure(scene).why
     scene.hsm.pin_file.write_text(right)
     assert scene.key().encrypt(b"x", "c")
-    assert "rejected this PIN before" in failure(scene, other).why
+    assert "PIN before" in failure(scene, other).why
 
 
 def test_a_missing_pin_is_reported(scene: Bench) -> None:

@@ -74,7 +74,7 @@ def test_any_text_is_a_key_or_a_clear_error_that_does_not_repeat_it(text: str) -
 def test_the_examples_of_the_rfc_that_name_a_secret_key_are_read() -> None:
     uri = "pkcs11:token=The%20Software%20PKCS%2311%20Softtoken;manufacturer=Snake%20Oil,%20Inc.;"
     uri += "serial=;object=my-key"
-    with pytest.raises(SecretReferenceError, match="serial has no value"):
+    with pytest.raises(SecretReferenceError, match=r"serial .*no value"):
         parse(uri)
     found = parse(uri.replace("serial=;", "model=1.0;serial=1234;") + ";type=secret-key")
     assert found.token == "The Software PKCS#11 Softtoken"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 import ssl
 import subprocess
 import sys
@@ -111,7 +112,7 @@ def test_a_node_of_another_authority_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ssl.SSLError):
         shake_hands(mine.server_context(), stranger.client_context())
     theirs = der(present(DataDirectory(tmp_path / "b")))
-    with pytest.raises(PeerRejectedError, match="not signed by a trusted CA"):
+    with pytest.raises(PeerRejectedError, match="not signed"):
         mine.identify(theirs)
 
 
@@ -213,7 +214,7 @@ def test_an_authority_without_its_key_says_what_to_restore(tmp_path: Path) -> No
     clock.time += 80 * SECONDS_A_DAY
     with pytest.raises(CertificateError) as caught:
         certificates(directory, clock)
-    assert "cannot find the CA key" in caught.value.what
+    assert re.search(r"cannot find .*ca\.key", caught.value.what)
     assert "backup" in caught.value.remedy
 
 
@@ -223,7 +224,7 @@ def test_a_certificate_of_another_node_is_not_overwritten(tmp_path: Path) -> Non
     before = (directory.pki / "node.pem").read_bytes()
     with pytest.raises(CertificateError) as caught:
         certificates(directory)
-    assert f"for node {OTHER_ID}, but this is node {NODE_ID}" in caught.value.why
+    assert re.search(f"{OTHER_ID}.*{NODE_ID}", caught.value.why)
     assert "mv " in caught.value.remedy
     assert (directory.pki / "node.pem").read_bytes() == before
 

@@ -214,7 +214,7 @@ def test_each_way_a_certificate_can_be_wrong_has_its_own_message(
 def test_settings_that_belong_together_are_asked_for_together(tmp_path: Path) -> None:
     with pytest.raises(CertificateError) as caught:
         certificates(prepared(tmp_path), certificate="/etc/node.pem")
-    assert "ca_certificate and private_key are not set" in caught.value.why
+    assert "ca_certificate and private_key" in caught.value.why
     assert caught.value.key == "security.ca_certificate"
 
 

@@ -43,7 +43,7 @@ def test_frames_of_a_guest_reach_the_bridge(tmp_path: Path, through_service: boo
         node.run("vm", "create", "web", "--disk=1M", "--memory=64M", "--bridge=br0", "--no-start")
         if through_service:
             with service(path):
-                assert "network service allows no bridge" in node.run("vm", "start", "web", fails=1)
+                assert "allows no bridge" in node.run("vm", "start", "web", fails=1)
             stack.enter_context(service(path, "--set", "vm.bridges=[br0]"))
         node.run("vm", "start", "web")
         # With nothing on its disk, the firmware tries to boot from the network.

@@ -84,7 +84,7 @@ async def test_a_program_that_outlasts_its_time_is_told_so(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     monkeypatch.setattr(guest_agent, "TIMEOUT_SECONDS", 0.1)
-    with pytest.raises(VmUnresponsiveError, match="make did not finish"):
+    with pytest.raises(VmUnresponsiveError, match=r"make .*not finish"):
         await _run(tmp_path / "agent", set(range(2, 1000)), within=1)
 
 

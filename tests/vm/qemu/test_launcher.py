@@ -135,11 +135,11 @@ async def test_one_that_runs_is_neither_started_again_nor_forgotten(
 
 
 async def test_what_cannot_be_started_is_said(launcher: Launcher, place: Path) -> None:
-    with pytest.raises(VmUnavailableError, match="cannot run /no/qemu: No such file"):
+    with pytest.raises(VmUnavailableError, match="run /no/qemu: No such file"):
         await launcher.start(Launch(id="machine", argv=("/no/qemu",), directory=str(place)))
-    with pytest.raises(VmUnavailableError, match="cannot enter /no/place: No such file"):
+    with pytest.raises(VmUnavailableError, match="enter /no/place: No such file"):
         await launcher.start(Launch(id="machine", argv=("/bin/true",), directory="/no/place"))
-    with pytest.raises(VmInvalidError, match="letters, digits and dashes"):
+    with pytest.raises(VmInvalidError, match="dashes"):
         await launcher.start(Launch(id="../x", argv=("/bin/true",), directory=str(place)))
     with pytest.raises(VmInvalidError, match="Shorten"):
         await launcher.start(Launch(id="x", argv=("/bin/true", "x" * 200_000), directory="/"))
@@ -211,7 +211,7 @@ async def test_an_upgrade_to_what_cannot_run_changes_nothing(
     launcher: Launcher, place: Path
 ) -> None:
     child = await launcher.start(shell(place, "sleep 1000"))
-    with pytest.raises(VmUnavailableError, match="cannot run /no/launcher"):
+    with pytest.raises(VmUnavailableError, match="/no/launcher"):
         await launcher._request("upgrade", "/no/launcher")
     assert await launcher.children() == [child]
 

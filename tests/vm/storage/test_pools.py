@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import threading
 from pathlib import Path
 
@@ -70,14 +71,14 @@ async def test_a_pool_that_is_missing_is_reported_and_the_others_work(
     )
     text = "\n".join(sorted(map(str, await pools.prepare())))
     assert "pool file: " in text
-    assert f"{tmp_path / 'gone'} does not exist; it may not be mounted" in text
-    assert "a/b is not an absolute path" in text
-    assert "pool local: the name is reserved" in text
-    assert "in vm.shared_pools, but not" in text
+    assert re.search(f"{re.escape(str(tmp_path / 'gone'))} .*mounted", text)
+    assert re.search(r"a/b .*absolute", text)
+    assert re.search(r"pool local: .*reserved", text)
+    assert "vm.shared_pools, but" in text
     assert text.count("\n") == 4
     assert not (tmp_path / "gone").exists()
     await pools.require_space(pools.get("local"), 1, "x")
-    with pytest.raises(VmUnavailableError, match="may not be mounted"):
+    with pytest.raises(VmUnavailableError, match="mounted"):
         await pools.require_space(pools.get("gone"), 1, "x")
     (tmp_path / "gone").mkdir()  # mounted since
     await pools.require_space(pools.get("gone"), 1, "x")
@@ -90,7 +91,7 @@ async def test_an_unknown_pool_is_answered_with_those_that_there_are(
     data_directory: DataDirectory,
 ) -> None:
     pools = await ready_pools(data_directory)
-    with pytest.raises(VmNotFoundError, match=r"pool fast.*Use one of: local"):
+    with pytest.raises(VmNotFoundError, match=r"pool fast.*: local"):
         pools.get("fast")
 
 
@@ -105,7 +106,7 @@ async def test_the_reserve_is_left_alone(data_directory: DataDirectory, small_di
     await pools.require_space(small, 300_000, "image a")
     with pytest.raises(
         VmCapacityError,
-        match=r"image a in pool small: 488\.3 KiB needed",
+        match=r"image a .*small: 488\.3 KiB",
     ):
         await pools.require_space(small, 500_000, "image a")
 

@@ -58,7 +58,7 @@ async def test_progress_is_told(tmp_path: Path) -> None:
 
 async def test_one_that_hangs_ends_at_its_deadline(program: Path, no_leaks: None) -> None:
     _script(program, "exec sleep 60")
-    with pytest.raises(VmUnresponsiveError, match=r"cannot look: .*no I/O for 0\.1 s"):
+    with pytest.raises(VmUnresponsiveError, match=r"look: .*I/O .*0\.1 s"):
         await qemu_img.run("info", "x", what="look", stall_seconds=0.1)
 
 

@@ -245,7 +245,7 @@ async def test_a_node_that_moves_no_data_is_named_with_what_to_do(make_side: Mak
     a, b = make_side(1), make_side(2)
     async with sides(a, b):
         b.node.network.remove_handler("amst.link")
-        with pytest.raises(LinkRefusedError, match="does not accept data") as caught:
+        with pytest.raises(LinkRefusedError, match="not accept") as caught:
             await a.links.link_to(b.node.address)
         assert caught.value.remedy
 

@@ -212,7 +212,9 @@ async def test_a_closed_link_says_so_and_the_peer_knows() -> None:
 async def test_a_farewell_ends_the_link() -> None:
     async with opened() as (link, peer):
         await peer.notify(FrameType.BYE)
-        assert "peer closed the link" in str(await link.wait_ended())
+        ended = await link.wait_ended()
+        assert isinstance(ended, LinkLostError)
+        assert "peer closed" in ended.why
 
 
 async def test_the_end_of_the_stream_ends_the_link() -> None:

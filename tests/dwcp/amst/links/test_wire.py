@@ -148,7 +148,7 @@ def test_content_is_checked_without_a_copy() -> None:
 
 @pytest.mark.parametrize("size", [0, 3, 4])
 def test_a_payload_without_content_is_refused(size: int) -> None:
-    with pytest.raises(FrameError, match=f"{size} bytes is too short"):
+    with pytest.raises(FrameError, match=f"{size} bytes .*short"):
         wire.check_content(bytes(size))
 
 

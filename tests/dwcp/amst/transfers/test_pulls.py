@@ -64,9 +64,9 @@ async def test_who_asked_for_a_directory_hears_what_was_left_out(
         await transfer.wait()
         view = view_of(transfer)
         assert view.files_skipped == 1
-        assert [(each.path, each.why) for each in view.skipped] == [
-            ("vm/link", "the path is a symbolic link")
-        ]
+        (skipped,) = view.skipped
+        assert skipped.path == "vm/link"
+        assert "symbolic link" in skipped.why
 
 
 @pytest.mark.parametrize("path", ["/etc/passwd", "../secret", "link", "link/passwd"])

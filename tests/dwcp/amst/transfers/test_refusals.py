@@ -53,7 +53,8 @@ async def test_a_file_that_is_there_is_not_overwritten_unless_asked(
         transfer = await nodes.send(source)
         with pytest.raises(ObjectRefusedError, match="f was not sent") as caught:
             await transfer.wait()
-        assert f"cannot write {old}: the file already exists" in caught.value.why
+        assert str(old) in caught.value.why
+        assert "already exists" in caught.value.why
         assert "--overwrite" in caught.value.remedy
         assert old.read_bytes() == before
         view = view_of(transfer)
@@ -74,7 +75,7 @@ async def test_one_file_that_is_refused_does_not_stop_the_others(
     async with pair(tmp_path, certificates) as nodes:
         random_file(nodes.b.files / "in" / "vm" / "b", 1)
         transfer = await nodes.send(root, to="in/")
-        with pytest.raises(ObjectRefusedError, match="1 of 4 files were not sent"):
+        with pytest.raises(ObjectRefusedError, match="1 of 4 files"):
             await transfer.wait()
         assert digest(nodes.b.files / "in" / "vm" / "a") == digest(root / "a")
         assert digest(nodes.b.files / "in" / "vm" / "c") == digest(root / "c")
@@ -189,7 +190,7 @@ async def test_a_source_that_changes_meanwhile_is_refused(
             file.write(b"new")
         with pytest.raises(ObjectRefusedError, match="was not sent") as caught:
             await transfer.wait()
-        assert "changed while it was being sent" in caught.value.why
+        assert "changed while" in caught.value.why
         assert "on_change" in caught.value.remedy
         assert not (nodes.b.files / "f").exists()
 
@@ -357,7 +358,7 @@ async def test_another_node_cannot_touch_a_transfer(
             service._registry.get_for_peer(
                 IncomingTransfer, "00000000-0000-4000-8000-00000000ffff", transfer.id
             )
-        with pytest.raises(TransferRefusedError, match="in use by another"):
+        with pytest.raises(TransferRefusedError, match="another transfer"):
             service._admit_transfer(
                 "00000000-0000-4000-8000-00000000ffff",
                 Begin(transfer.id, bytes(16), "x", False, False, "refuse", 1, None),

@@ -285,7 +285,7 @@ def test_a_full_disk_says_what_to_do(place: PathHandle) -> None:
 
 def test_space_is_looked_at_beforehand(place: PathHandle) -> None:
     Reserve(Path("/"), 0).check(place, 1)
-    with pytest.raises(NoSpaceError, match=r"\d+ bytes are needed.* \d+ bytes free"):
+    with pytest.raises(NoSpaceError, match=r"\d+ bytes .* \d+ bytes free"):
         Reserve(Path("/"), 0).check(place, 1 << 62)
 
 

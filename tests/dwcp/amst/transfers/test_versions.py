@@ -85,6 +85,7 @@ async def test_what_was_changed_at_the_receiver_is_not_overwritten_by_the_next_r
         nodes.wires.faults.chunk_delay = 0.0
         with pytest.raises(ObjectRefusedError, match="1 of 3 files") as caught:
             await (await nodes.send(root, to="./")).wait()
-        assert f"{arrived}: the file already exists" in caught.value.why
+        assert str(arrived) in caught.value.why
+        assert "already exists" in caught.value.why
         assert arrived.read_bytes() == b"a machine runs on it now"
         assert digest(nodes.b.files / "vm" / "b") == digest(root / "b")

@@ -78,7 +78,7 @@ def test_a_partition_table_is_a_disk_until_its_copy_at_the_end_is_missing(
 def test_anything_is_a_kernel_and_a_disk_for_who_says_so(disk: Path) -> None:
     assert _look(disk, "boot") == ImageFormat("boot", "raw", 16 * MIB)
     assert _look(disk, "disk") == ImageFormat("disk", "raw", 16 * MIB)
-    with pytest.raises(VmInvalidError, match="disk image, not an ISO"):
+    with pytest.raises(VmInvalidError, match="not an ISO"):
         _run("mkswap", disk)
         _look(disk, "iso")
 

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from novacron.data_directory import DataDirectory
 from novacron.units import MIB
-from novacron.vm.errors import VmError, VmInvalidError
+from novacron.vm.errors import VmCapacityError, VmInvalidError
 from novacron.vm.spec import NAME_PATTERN
 from novacron.vm.storage.images.store import name_from_source, read_sha256, remove
 from tests.vm.disk_files import (
@@ -196,9 +196,9 @@ async def test_a_wrong_sum_or_size_keeps_an_image_away(
     with pytest.raises(VmInvalidError, match=f"expected {SUM}"):
         await imported(pools, path, sha256=SUM)
     for size in (path.stat().st_size - 5, path.stat().st_size + 5):
-        with pytest.raises(VmInvalidError, match=r"expected \d+ bytes, but received (more|only)"):
+        with pytest.raises(VmInvalidError, match=r"expected \d+ bytes.* (more|only)"):
             await imported(pools, path, size=size)
-    with pytest.raises(VmError, match=r"not enough space for a\.img"):
+    with pytest.raises(VmCapacityError, match=r"a\.img"):
         await imported(pools, path, size=2**60)
 
 
