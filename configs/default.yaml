@@ -50,19 +50,19 @@ boot:
 
   # How a component's start is retried after a transient failure.
   retry:
-    # Total attempts, including the first.
+    # Total start attempts per component.
     # Accepts a whole number, at least 1 and at most 20.
     attempts: 4
-    # Seconds before the second attempt.
+    # Seconds before a component's start is first retried.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     delay: 1.0
-    # Back-off multiplier for each later delay.
+    # Multiplier of each later retry delay.
     # Accepts a number, at least 1 and at most 10.
     factor: 2.0
-    # Maximum delay, in seconds.
+    # Maximum delay between start retries, in seconds.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     max_delay: 30.0
-    # Random variation of each delay, as a fraction.
+    # Random variation of retry delays, as a fraction.
     # Accepts a number, at least 0 and at most 1.
     jitter: 0.1
     # Seconds of healthy operation after which the back-off is reset.
@@ -71,16 +71,16 @@ boot:
 
   # Deadlines of the boot phases, in seconds. Components still starting are then cancelled.
   deadlines:
-    # Deadline of the pre_init phase, in seconds.
+    # Seconds allowed for the pre_init boot phase.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     pre_init: 10.0
-    # Deadline of the core phase, in seconds.
+    # Seconds allowed for the core boot phase.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     core: 20.0
-    # Deadline of the services phase, in seconds.
+    # Seconds allowed for the services boot phase.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     services: 20.0
-    # Deadline of the post_init phase, in seconds.
+    # Seconds allowed for the post_init boot phase.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     post_init: 10.0
     # Deadline of the whole boot, in seconds.
@@ -89,7 +89,7 @@ boot:
 
   # Timeouts of the three shutdown steps.
   stop:
-    # Seconds for work in flight to finish.
+    # Seconds for work in flight to finish at shutdown.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     drain: 30.0
     # Seconds for components to shut down in order.
@@ -101,10 +101,10 @@ boot:
 
   # Continuous health checks.
   health:
-    # Seconds between shallow checks of every component. Reloadable with SIGHUP.
+    # Seconds between shallow health checks of every component. Reloadable with SIGHUP.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     interval: 10.0
-    # Seconds between deep checks of every component. Reloadable with SIGHUP.
+    # Seconds between deep health checks of every component. Reloadable with SIGHUP.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     deep_interval: 30.0
     # Seconds to cache a health result. Reloadable with SIGHUP.
@@ -124,7 +124,7 @@ resources:
   # continue.
   # Accepts one of auto, strict, warn.
   enforce: auto
-  # CPUs, after cgroup limits and affinity.
+  # Minimum CPUs, after cgroup limits and affinity.
   # Accepts a whole number, at least 1.
   min_cpus: 4
   # Memory, after cgroup limits, in bytes. Up to 7 % less is accepted, to allow for what
@@ -223,10 +223,10 @@ database:
   # SQLite file. Unset: database/novacron.db in the data directory.
   # Accepts text, or null.
   path: null
-  # Maximum concurrent read connections.
+  # Maximum SQLite read connections.
   # Accepts a whole number, at least 1 and at most 64.
   readers: 4
-  # Seconds to wait for another process's lock.
+  # Seconds to wait for a locked SQLite file.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   busy_timeout: 5.0
   # Timeout of a call in seconds, including the wait for a connection; a statement that runs
@@ -236,7 +236,7 @@ database:
   # Integrity check of the SQLite file at boot.
   # Accepts one of quick, full, off.
   integrity_check: quick
-  # Number of pre-migration backups to keep.
+  # Backups to keep from schema migrations.
   # Accepts a whole number, at least 0 and at most 100.
   backups: 3
 
@@ -246,10 +246,10 @@ database:
     # is used; if several are writable, the most recently promoted one.
     # Accepts a list in brackets, each text, at most 16 of them.
     hosts: ["127.0.0.1:5432"]
-    # Name of the database on the server.
+    # Name of the PostgreSQL database.
     # Accepts text.
     name: novacron
-    # Role to log in as.
+    # PostgreSQL login role.
     # Accepts text.
     user: novacron
     # Reference (file:, env:, credential:) to the role's password, read for each new connection.
@@ -274,7 +274,7 @@ database:
     # Reference (file:, env:, credential:) to the client certificate's private key.
     # Accepts a reference: file:PATH, env:NAME or credential:NAME (systemd).
     private_key: null
-    # Idle connections to keep open.
+    # Idle PostgreSQL connections to keep.
     # Accepts a whole number, at least 0 and at most 1000.
     pool_min: 2
     # Maximum connections from this node; the server limits the total.
@@ -296,7 +296,7 @@ cache:
   # Memory for cached values, in bytes.
   # Accepts a whole number of bytes (or 64MiB), at least 1024.
   max_bytes: 67108864
-  # Default lifetime of an entry, in seconds.
+  # Default lifetime of a cache entry, in seconds.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   ttl: 300.0
   # Where values are cached. memory: in this process only. redis: in a shared Redis server,
@@ -312,10 +312,10 @@ cache:
     # ACL user to log in as. Unset: the default user.
     # Accepts text, or null.
     user: null
-    # Reference (file:, env:, credential:) to the user's password.
+    # Reference (file:, env:, credential:) to the Redis user's password.
     # Accepts a reference: file:PATH, env:NAME or credential:NAME (systemd).
     password: null
-    # Number of the logical database.
+    # Redis logical database number.
     # Accepts a whole number, at least 0 and at most 1000000.
     database: 0
     # verify-full: TLS, verifying the server's certificate and name. off: unencrypted, including
@@ -326,7 +326,7 @@ cache:
     # store.
     # Accepts text, or null.
     ca_certificate: null
-    # PEM file of a client certificate. Requires private_key.
+    # PEM file of a Redis client certificate. Requires private_key.
     # Accepts text, or null.
     certificate: null
     # Reference (file:, env:, credential:) to the client certificate's private key.
@@ -344,7 +344,7 @@ cache:
     # Seconds before a call times out as a cache miss.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     timeout: 0.5
-    # Timeout for connecting, in seconds.
+    # Redis connection timeout, in seconds.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     connect_timeout: 1.0
 
@@ -365,19 +365,19 @@ network:
   # Maximum concurrent sessions; further connections wait in the kernel's backlog.
   # Accepts a whole number, at least 1 and at most 1000000.
   max_connections: 10000
-  # Maximum concurrent sessions from one address.
+  # Maximum concurrent peer sessions from one address.
   # Accepts a whole number, at least 1 and at most 100000.
   max_connections_per_peer: 16
-  # Seconds for TLS and the protocol handshake.
+  # Seconds for the TLS and protocol handshake with a peer.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   handshake_timeout: 10.0
   # Seconds without a frame after which a session is closed.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   idle_timeout: 60.0
-  # Seconds between pings.
+  # Seconds between pings to each peer.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   ping_interval: 5.0
-  # Seconds allowed to connect to a seed.
+  # Seconds to connect to a seed peer.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   connect_timeout: 10.0
   # Largest control frame, in bytes.
@@ -417,10 +417,10 @@ dwcp:
     # paths resolve against the first. Empty: transfers in the data directory.
     # Accepts a list in brackets, each text, at most 64 of them.
     directories: []
-    # Minimum streams per link.
+    # Minimum data streams per link.
     # Accepts a whole number, at least 1 and at most 256.
     streams_min: 1
-    # Maximum streams per link.
+    # Maximum data streams per link.
     # Accepts a whole number, at least 1 and at most 256.
     streams_max: 256
     # Initial streams per link. 0: 1 on the same host, 4 in a datacenter, otherwise 8.
@@ -449,7 +449,7 @@ dwcp:
     # Seconds to keep the partial files of ended transfers.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     keep_partial: 604800.0
-    # Maximum concurrent transfers; more are queued.
+    # Maximum concurrent data transfers; more are queued.
     # Accepts a whole number, at least 1 and at most 4096.
     max_transfers: 64
     # Maximum peers with an open data link.
@@ -471,7 +471,7 @@ dwcp:
     # zstd level, if dwcp.hde.codec is zstd.
     # Accepts a whole number, at least -7 and at most 19.
     level: 3
-    # Highest zstd level that auto may use.
+    # Highest zstd level for codec auto.
     # Accepts a whole number, at least -7 and at most 19.
     level_max: 9
     # CPU cores that encoding may use on this node; beyond that, chunks are sent uncompressed.
@@ -519,13 +519,13 @@ dwcp:
 
     # Bandwidth weights of the traffic classes on a link. Control traffic always goes first.
     weights:
-      # Weight of state synchronisation and urgent transfers.
+      # Bandwidth weight of state sync and urgent transfers.
       # Accepts a whole number, at least 1 and at most 1000.
       state: 16
-      # Weight of migrations and normal transfers.
+      # Bandwidth weight of migrations and normal transfers.
       # Accepts a whole number, at least 1 and at most 1000.
       migration: 4
-      # Weight of background transfers.
+      # Bandwidth weight of background transfers.
       # Accepts a whole number, at least 1 and at most 1000.
       bulk: 1
 
@@ -569,7 +569,7 @@ dwcp:
 
   # Measurement of the paths to peers, and detection of the network mode.
   detection:
-    # Seconds between two samples of each path.
+    # Seconds between measurements of each network path.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     interval: 1.0
     # Number of recent round trips used to rate a path.
@@ -579,7 +579,7 @@ dwcp:
     # from 0 to 1.
     # Accepts a number, at least 0 and at most 0.5.
     hysteresis: 0.1
-    # Minimum seconds between mode changes.
+    # Minimum seconds between network mode changes.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     cool_down: 30.0
 
@@ -630,7 +630,7 @@ vm:
 
 # Tasks, VM placement, and reconciliation of VMs with their desired state.
 orchestration:
-  # Maximum concurrent tasks.
+  # Maximum concurrent VM tasks.
   # Accepts a whole number, at least 1 and at most 1000.
   parallel_tasks: 8
   # Maximum VMs started concurrently when the node starts.
@@ -668,7 +668,7 @@ orchestration:
   # removal. Only the node's uptime counts.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   trash_retention: 604800.0
-  # Finished tasks to keep.
+  # Finished task records to keep.
   # Accepts a whole number, at least 10 and at most 100000.
   keep_tasks: 500
 
@@ -692,19 +692,19 @@ api:
   # requests with and without it, so the proxy need not strip it. Reloadable with SIGHUP.
   # Accepts text.
   path_prefix: ""
-  # Largest request body, in bytes.
+  # Largest API request body, in bytes.
   # Accepts a whole number of bytes (or 64MiB), at least 1024.
   max_request_bytes: 1048576
-  # Requests per second for each token or address. Reloadable with SIGHUP.
+  # API requests per second for each token or address. Reloadable with SIGHUP.
   # Accepts a number, greater than 0.
   rate_limit: 50.0
   # Requests allowed in a burst above the rate limit. Reloadable with SIGHUP.
   # Accepts a whole number, at least 1.
   rate_burst: 200
-  # Seconds a request may take.
+  # Seconds an API request may take.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   request_timeout: 30.0
-  # Maximum connections; three quarters may be event streams.
+  # Maximum API connections; three quarters may be event streams.
   # Accepts a whole number, at least 1.
   max_connections: 2000
   # Seconds for which /readyz returns 503 before a stopping node closes its listener, so that
@@ -748,14 +748,14 @@ monitoring:
     # Whether the node evaluates alert rules.
     # Accepts true or false.
     enabled: true
-    # Seconds between two evaluations.
+    # Seconds between alert rule runs.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     interval: 30.0
     # Additional rule files in Prometheus format. A rule overrides the built-in rule of the same
     # name. Reloadable with SIGHUP.
     # Accepts a list in brackets, each text.
     rule_files: []
-    # Names of rules to disable. Reloadable with SIGHUP.
+    # Names of alert rules to disable. Reloadable with SIGHUP.
     # Accepts a list in brackets, each text.
     ignore: []
     # Minimum severity sent to the webhook and by email.
@@ -788,15 +788,15 @@ monitoring:
       # starttls is usual on port 587, implicit on 465.
       # Accepts one of starttls, implicit, off.
       tls: starttls
-      # Addresses of the recipients.
+      # Recipients of alert emails.
       # Accepts a list in brackets, each text, at most 50 of them.
       to: []
       # Sender address. Unset: novacron@ followed by the node's name.
       # Accepts text, or null.
       sender: null
-      # User to log in as. Unset: no login.
+      # SMTP user to log in as. Unset: no login.
       # Accepts text, or null.
       user: null
-      # Reference (file:, env:, credential:) to the user's password.
+      # Reference (file:, env:, credential:) to the SMTP user's password.
       # Accepts a reference: file:PATH, env:NAME or credential:NAME (systemd).
       password: null

@@ -66,11 +66,11 @@ class TwoEnds(RuleBasedStateMachine):
     @initialize()
     def start(self) -> None:
         self.now = 0.0
-        self.valid_until = (
+        self.ends = (
             make(Role.INITIATOR, max_in_flight=3),
             make(Role.ACCEPTOR, max_in_flight=3),
         )
-        self.wires = bytearray(self.valid_until[0].start()), bytearray()
+        self.wires = bytearray(self.ends[0].start()), bytearray()
         self.failed: list[Failed] = []
 
     def take(self, side: int, events: list[Event]) -> None:
@@ -84,33 +84,33 @@ class TwoEnds(RuleBasedStateMachine):
     def deliver(self, side: int, count: int) -> None:
         data = bytes(self.wires[1 - side][:count])
         del self.wires[1 - side][:count]
-        self.take(side, self.valid_until[side].receive(data, self.now))
+        self.take(side, self.ends[side].receive(data, self.now))
 
     @rule(seconds=st.floats(0.0, 4.0))
     def wait(self, seconds: float) -> None:
         self.drain()
         self.now += seconds
         for side in (0, 1):
-            self.take(side, self.valid_until[side].tick(self.now))
+            self.take(side, self.ends[side].tick(self.now))
 
-    @precondition(lambda self: any(end.may_request for end in self.valid_until))
+    @precondition(lambda self: any(end.may_request for end in self.ends))
     @rule()
     def ask(self) -> None:
         for side in (0, 1):
-            end = self.valid_until[side]
+            end = self.ends[side]
             if end.may_request:
                 self.wires[side].extend(end.send(m.Request(end.next_request_id(), "x", b"")))
 
     @rule(side=st.integers(0, 1))
     def answer(self, side: int) -> None:
-        end = self.valid_until[side]
+        end = self.ends[side]
         for id in sorted(end.incoming_ids):
             self.wires[side].extend(end.send(m.Response(id, 0, "", b"")))
         self.take(side, end.close_if_drained())
 
     @rule(side=st.integers(0, 1))
     def leave(self, side: int) -> None:
-        end = self.valid_until[side]
+        end = self.ends[side]
         if m.Goodbye in SEND[end.state]:
             self.wires[side].extend(end.send(m.Goodbye(1, "")))
             self.take(side, end.close_if_drained())
@@ -120,14 +120,14 @@ class TwoEnds(RuleBasedStateMachine):
             for side in (0, 1):
                 data = bytes(self.wires[1 - side])
                 self.wires[1 - side].clear()
-                self.take(side, self.valid_until[side].receive(data, self.now))
+                self.take(side, self.ends[side].receive(data, self.now))
 
     @invariant()
     def nobody_failed(self) -> None:
         assert getattr(self, "failed", []) == []
 
     def teardown(self) -> None:
-        if not hasattr(self, "valid_until"):
+        if not hasattr(self, "ends"):
             return
         self.drain()
         for _ in range(3):
@@ -135,7 +135,7 @@ class TwoEnds(RuleBasedStateMachine):
                 self.leave(side)
                 self.answer(side)
             self.drain()
-        assert [end.state for end in self.valid_until] == [State.CLOSED, State.CLOSED]
+        assert [end.state for end in self.ends] == [State.CLOSED, State.CLOSED]
         assert self.failed == []
 
 
