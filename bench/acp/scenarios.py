@@ -79,7 +79,7 @@ def run_one_transfer(bottleneck: Bottleneck, congestion: str, acp: str) -> dict[
         cleared = time.monotonic()
         path.relay.clear()
         settled_at, received, began = (
-            trips.count_nodes,
+            trips.count,
             b.received_bytes(),
             time.monotonic(),
         )
@@ -109,7 +109,7 @@ class RoundTrips:
         self._congestion = ""
 
     @property
-    def count_nodes(self) -> int:
+    def count(self) -> int:
         return len(self._smoothed_us)
 
     def add(self, streams: Sequence[Mapping[str, Any]]) -> None:

@@ -47,7 +47,7 @@ def stream(rtt: int, least: int) -> dict[str, Any]:
 def test_round_trips_are_compared_with_the_least_of_all_streams_and_times() -> None:
     trips = RoundTrips()
     trips.add([stream(10_000, 10_000), stream(0, 0)])
-    assert trips.count_nodes_against_limit == 1
+    assert trips.count == 1
     # This one began when the queue stood: its own least is no measure of the path.
     trips.add([stream(30_000, 25_000), stream(20_000, 10_000), stream(40_000, 25_000)])
     trips.add([])
@@ -140,7 +140,7 @@ def test_a_node_in_the_laboratory_sends_to_another_one_and_is_asked(
         with start_nodes(tmp_path, *sites) as (a, b):
             a.send(source, b, "copy")
             trips = RoundTrips()
-            while b.received_bytes() < 1 << 20 or not trips.count_nodes_against_limit:
+            while b.received_bytes() < 1 << 20 or not trips.count:
                 for link in a.links():
                     trips.add(link["streams"])
             assert trips.summarize(0)["min_rtt_ms"] >= 2

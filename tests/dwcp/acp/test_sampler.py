@@ -35,7 +35,7 @@ class Judge:
     def __init__(self, *, near: bool = False) -> None:
         self.near = near
         self.observed: list[PathMeasure] = []
-        self.retired_cas: list[str] = []
+        self.retired: list[str] = []
         self.reviews = 0
 
     def rdma_present(self) -> bool | None:
@@ -45,7 +45,7 @@ class Judge:
         self.observed.append(measure)
 
     def forget_path(self, peer: str) -> None:
-        self.retired_cas.append(peer)
+        self.retired.append(peer)
 
     def review_modes(self) -> None:
         self.reviews += 1
@@ -297,7 +297,7 @@ async def test_a_path_outlives_its_session_for_a_minute_and_goes_on_with_the_nex
         peers.found.clear()
         await trio.sleep(70)
         assert sampler.measure("a") is None
-        assert judge.retired_cas == ["a"]
+        assert judge.retired == ["a"]
 
 
 async def test_a_peer_that_is_reached_another_way_begins_anew(autojump_clock: MockClock) -> None:
@@ -324,7 +324,7 @@ async def test_more_paths_than_are_kept_push_out_the_oldest(
         await sampler.sample()
         await trio.sleep(1)
     assert list(sampler._paths) == ["2", "3", "4", "5"]
-    assert judge.retired_cas == ["0", "1"]
+    assert judge.retired == ["0", "1"]
     assert MAX_PATHS == 1024
 
 

@@ -70,7 +70,7 @@ class Sender:
         self.pace = 0.0
         """Bytes a second; 0: none."""
         self.under_way = 0.0
-        self.on_acked = 0.0
+        self.acknowledged = 0.0
         self.rtt = 0.0
         self.least = 0.0
         path.senders.append(self)
@@ -85,7 +85,7 @@ class Sender:
 
     def hear(self, size: float, rtt: float) -> None:
         self.under_way -= size
-        self.on_acked += size
+        self.acknowledged += size
         weight = 1 - (1 - 1 / 8) ** max(size / (2 * SEGMENT), 0.01)
         self.rtt = self.rtt + weight * (rtt - self.rtt) if self.rtt else rtt
         self.least = min(self.least or rtt, rtt)

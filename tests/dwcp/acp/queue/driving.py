@@ -25,8 +25,8 @@ class Driver:
         sender, window = self.sender, self.sender.window
         if self.path.now < sender.starts:
             return
-        delivered = sender.on_acked - self._acknowledged
-        self._acknowledged = sender.on_acked
+        delivered = sender.acknowledged - self._acknowledged
+        self._acknowledged = sender.acknowledged
         verdict = self.controller.observe(
             Sample(INTERVAL, int(delivered), sender.rtt, sender.least)
         )

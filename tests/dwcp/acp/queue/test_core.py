@@ -129,9 +129,9 @@ def test_beside_a_flow_that_fills_the_queue_it_is_one_flow() -> None:
     assert verdict.senders == 1
     assert verdict.loss_based
     assert verdict.binding
-    before = other.on_acked
+    before = other.acknowledged
     run(path, 30, driver)
-    rate = (other.on_acked - before) / 30
+    rate = (other.acknowledged - before) / 30
     assert jain(driver.goodput(15, 45), rate) >= 0.9
 
 
@@ -145,7 +145,7 @@ def test_it_keeps_its_streams_where_each_counts_as_a_flow() -> None:
     assert driver.controller.state in (State.CONTEST, State.PROBE)
     assert verdict.senders == 0
     assert not verdict.loss_based
-    assert other.on_acked > 0
+    assert other.acknowledged > 0
 
 
 def test_it_holds_the_queue_again_when_the_other_flow_is_gone() -> None:
