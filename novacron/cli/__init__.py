@@ -121,6 +121,7 @@ def _inspects_boot(arguments: Sequence[str]) -> bool:
 
 
 def _parse_boot_check_options(options: Sequence[str]) -> argparse.Namespace:
+    """Parse `novacron boot` options that check the node, or plan or analyze its startup."""
     from novacron.node.arguments import parse
     from novacron.node.inspect import analyze_earlier_boot, check, show_boot_plan
 

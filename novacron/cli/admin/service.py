@@ -107,6 +107,7 @@ def _run_on_client_streams(
 
 
 def _relay_ctrl_c_from_client(connection: socket.socket) -> None:
+    """Raise SIGINT for each Ctrl-C that the CLI client forwards, and SIGTERM if it disconnects."""
     main_thread = threading.main_thread().ident or 0
     with suppress(OSError):
         while connection.recv(1):

@@ -136,6 +136,7 @@ class FileStaging:
         return hidden and installation.is_service_directory(self._data_directory)
 
     def _create_temp_directory(self, text: str) -> Path:
+        """Create a temporary staging directory for files that the node cannot access in place."""
         if self._detaching_option:
             raise ArgumentError(
                 f"cannot use {self._detaching_option} with {text}",
@@ -197,6 +198,7 @@ def refuse_existing(target: Path) -> None:
 
 
 def _is_readable_tree(path: Path) -> bool:
+    """Return whether this process can read *path* and all below it, skipping nested symlinks."""
     if not os.access(path, os.R_OK):
         return False
     if not path.is_dir():
@@ -245,6 +247,7 @@ def _copy_data(source: int, target: int, size_bytes: int) -> None:
 
 
 def _copy_mode_and_times(target: Path | int, file_stat: os.stat_result) -> None:
+    """Give *target* the permission bits and the access and modification times in *file_stat*."""
     # No set-user-ID bit: the copy may become root's.
     os.chmod(target, file_stat.st_mode & 0o777)
     os.utime(target, ns=(file_stat.st_atime_ns, file_stat.st_mtime_ns))

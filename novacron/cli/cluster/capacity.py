@@ -150,6 +150,7 @@ def remove_node(args: argparse.Namespace) -> int:
 
 
 def _describe_vm_after_node_removal(vm: Mapping[str, Any]) -> str:
+    """Return a line saying whether a removed node's VM is lost, fails over or is recoverable."""
     name = cell(vm["name"])
     if vm["fate"] == "lost":
         return f"{name} was lost with the node: {cell(vm['why'])}"
