@@ -123,6 +123,7 @@ def _parse_header_string(document: dict[Any, Any], name: str) -> str:
 
 
 def _parse_backup_owner(value: Any) -> Owner | None:
+    """Parse the backup header's field that says whose database was backed up."""
     match value:
         case None:
             return None

@@ -224,6 +224,7 @@ def schema_findings(
 
 
 def foreign_key_finding(table: str, parent: str) -> Finding:
+    """Return the database verification finding for a row whose parent row is missing."""
     return Finding(
         f"a row of {table} refers to a missing row of {parent}",
         "restore a backup, or repair the row by hand",

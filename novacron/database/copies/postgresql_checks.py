@@ -55,6 +55,7 @@ def verify_postgresql(
 def _check_database_owner(
     session: PgSession, place: str, owns: Callable[[Owner], bool]
 ) -> Iterator[Finding]:
+    """Yield a verification finding if the database belongs to another cluster's CA."""
     require_schema_revision(session, place)
     authority = read_authority(session.fetch_row, place)
     if authority is not None and not owns(Owner("cluster", authority)):
