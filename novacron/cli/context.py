@@ -123,6 +123,7 @@ def _parse_existing_file_path(text: str) -> str:
 
 
 def _parse_proxy_option(text: str) -> str:
+    """Validate the setting for the outbound proxy through which the CLI reaches a cluster."""
     if text.strip().lower() == proxies.FROM_ENVIRONMENT:
         return proxies.FROM_ENVIRONMENT
     try:

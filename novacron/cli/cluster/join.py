@@ -152,6 +152,7 @@ def format_config_options(args: argparse.Namespace) -> str:
 
 
 def _parse_join_address(text: str) -> urls.Url:
+    """Parse the API address of the node to join the cluster through, rejecting plain HTTP."""
     # An IPv6 address without a port needs no brackets.
     is_bare = text.count(":") > 1 and not any(mark in text for mark in "[/@")
     url = parse_address(f"[{text.strip()}]" if is_bare else text)
