@@ -70,8 +70,10 @@ class DatabaseEngine(ABC, Generic[S]):
         """Return the database's location, for the component's statistics."""
 
     def _heartbeat_sql_parameters(self) -> Parameters:
+        """Return the node ID, boot ID and time for this node's heartbeat in the database."""
         node_id, boot_id = self._dependencies.identity.node_id, self._dependencies.node.boot_id
         return {"node_id": node_id, "boot_id": boot_id, "beat": time.time()}
 
     def _report_boot_progress(self, message: str, extend_seconds: float = 10.0) -> None:
+        """Report the database's progress during node startup and extend its start timeout."""
         self._dependencies.progress.advance(COMPONENT, message, extend=extend_seconds)

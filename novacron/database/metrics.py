@@ -25,6 +25,7 @@ class StatementCounter:
         self.counts = {"read": 0, "write": 0, "error": 0}
 
     def record_success(self, kind: str, seconds: float) -> None:
+        """Count a successful SQL statement and add its duration to the metrics."""
         self.counts[kind] += 1
         STATEMENTS.inc(kind)
         SECONDS.observe(seconds, kind)

@@ -124,6 +124,7 @@ async def _dial_any(
 
 
 async def _close_stale_primaries(found: dict[PgEndpoint, PgConnection], seconds: float) -> None:
+    """Close connections to PostgreSQL primaries that a fail-over has superseded."""
     for endpoint, connection in list(found.items()):
         if connection.timeline is None:
             try:
