@@ -73,6 +73,7 @@ CONFIRMED_REMOVALS: Final = Collection("removals", ConfirmedRemoval, voters_only
 def to_member_record(
     member: Member, *, removed: bool = False, by_operator: bool = False
 ) -> MemberRecord:
+    """Convert a network member to the record that lists the node in the cluster state."""
     # A node on a wildcard address knows only its port; a voter fills in the host that it sees.
     address = "" if member.address.startswith(":") else member.address
     return MemberRecord(

@@ -242,6 +242,7 @@ class Collections:
         self._ahead = {key: ahead for key, ahead in self._ahead.items() if ahead > position}
 
     def _update_replica_if_newer(self, key: str, value: bytes | None, revision: Revision) -> None:
+        """Apply a change to this node's cluster state replica unless a newer one is known."""
         known = self._ahead.get(key, self._position)
         if known is None or revision > known:
             self._ahead[key] = revision

@@ -237,6 +237,7 @@ def _split_into_batches(puts: Sequence[Put]) -> Iterator[list[Put]]:
 
 
 def _register_backup_transfer(transfers: dict[str, Any], content: object) -> str:
+    """Hold a cluster state backup's *content* under a new transfer id, evicting the oldest."""
     while len(transfers) >= MAX_TRANSFERS:
         del transfers[next(iter(transfers))]
     id = secrets.token_hex(8)
