@@ -169,6 +169,7 @@ def verify_database(args: argparse.Namespace) -> int:
 
 
 def _print_verification_findings(place: str, result: Verification, *, as_document: bool) -> None:
+    """Print the problems found by verifying a database or its backup, as text or JSON."""
     found = result.findings
     if as_document:
         rows = [{"what": one.what, "remedy": one.remedy} for one in found]

@@ -46,7 +46,9 @@ def add_dedup_index_commands(actions: Subparsers) -> None:
         "Clear the index of one or all tenants. No file is changed. Later transfers are sent in full,\nexcept where they overwrite an existing file.",
         [("novacron hde index clear --tenant acme", "one tenant only")],
     )
-    clear.add_argument("--tenant", metavar="NAME", help="only this tenant's index (default: all)")
+    clear.add_argument(
+        "--tenant", metavar="NAME", help="only this tenant's deduplication index (default: all)"
+    )
     clear.set_defaults(run=clear_dedup_index)
 
 

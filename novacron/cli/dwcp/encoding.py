@@ -49,12 +49,14 @@ def format_encoding(coding: Mapping[str, Any]) -> str:
 
 
 def _codec_table_row(name: str, coded: Mapping[str, Any]) -> list[Any]:
+    """Return a table row with one compression codec's chunk count, sizes and ratio."""
     content, wire = coded["bytes"], coded["wire_bytes"]
     shown = format_ratio(content / wire) if wire else None
     return [name, coded["chunks"], format_size(content), format_size(wire), shown]
 
 
 def _encoding_footnotes(coding: Mapping[str, Any]) -> list[str]:
+    """Return the notes printed below a transfer's compression statistics."""
     notes = []
     if coding["delta"]["chunks"]:
         notes.append("delta chunks are also counted under lz4, zstd and raw")

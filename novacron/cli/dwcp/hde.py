@@ -190,6 +190,7 @@ def _format_percent(part: int, whole: int) -> str:
 
 
 def _trained_dictionary_json(trained: Trained, path: Path) -> dict[str, Any]:
+    """Return the JSON summary of a newly trained compression dictionary."""
     dictionary = trained.dictionary
     return {
         "file": str(path),

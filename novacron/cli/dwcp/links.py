@@ -58,6 +58,7 @@ def _format_byte_rate(count: float) -> str | None:
 
 
 def _link_table_row(link: Mapping[str, Any]) -> list[Any]:
+    """Return a table row with the current and predicted bandwidth of the link to a peer."""
     band, at = link["band"], link["measured_at"]
     return [
         link["name"],

@@ -72,6 +72,7 @@ def _format_network_mode(response: Mapping[str, Any]) -> str:
 
 
 def _peer_path_table_row(path: Mapping[str, Any]) -> list[Any]:
+    """Return a table row with the measured latency, loss and rate of the network path to a peer."""
     scores = path.get("scores") or {}
     mode = "same host" if path.get("same_host") else path.get("mode") or "unmeasured"
     return [
