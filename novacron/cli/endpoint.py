@@ -42,7 +42,7 @@ def parse_address(text: str) -> urls.Url:
     try:
         url = urls.parse(text)
         if url.scheme not in ("", *urls.DEFAULT_PORTS):
-            raise ValueError("the scheme must be https or http")
+            raise ValueError("the URL scheme must be https or http")
         if url.userinfo or "@" in url.path or url.query:
             raise ValueError("user and query parts are not allowed; pass a token with --token-file")
     except ValueError as exc:

@@ -58,6 +58,7 @@ def describe_access(args: argparse.Namespace) -> dict[str, Any]:
 
 
 def _credentials_from_admin_service(args: argparse.Namespace) -> Access:
+    """Ask the local admin service for the address and credentials of the node's API."""
     from novacron.cli.admin import channel
 
     options = {
@@ -74,6 +75,7 @@ def _credentials_from_admin_service(args: argparse.Namespace) -> Access:
 
 
 def _read_node_credentials(args: argparse.Namespace) -> Access:
+    """Read the local node's API address, admin token and CA certificate from its files."""
     with rights.as_node():
         settings = load_for_command(args).settings
         data = data_directory_for(settings)
