@@ -170,6 +170,7 @@ class _ResumingWatch:
                 return found
 
     async def _close_engine_watch(self) -> None:
+        """Close the underlying watch on the cluster state backend, if one is open."""
         watch, self._watch = self._watch, None
         if watch is not None:
             await watch.aclose()

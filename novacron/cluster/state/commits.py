@@ -160,6 +160,7 @@ class CommitBatcher:
             async def apply_batch_on_engine(
                 engine: StateEngine, ticket: Ticket = ticket
             ) -> Outcome:
+                """Send the batched cluster state commits to one backend, such as etcd."""
                 return await engine.apply(ticket, commits)
 
             outcome = await self._endpoints.call_with_retry(

@@ -88,6 +88,7 @@ COMMIT;
         """Read the entry for *key* and the current revision from the local state file."""
 
         def select_entry(raw: sqlite3.Connection) -> tuple[Entry | None, Revision]:
+            """Read one cluster state key from SQLite, with the current revision."""
             head = _current_head(raw)
             row = raw.execute(
                 "SELECT key, value, number FROM entry WHERE key = ?", (key,)
@@ -260,6 +261,7 @@ class _EmbeddedWatch:
 
 
 def _read_head_row(raw: sqlite3.Connection) -> Head:
+    """Read the embedded cluster state's current revision and compaction point from SQLite."""
     return Head(*raw.execute("SELECT epoch, number, compacted, moved FROM head").fetchone())
 
 

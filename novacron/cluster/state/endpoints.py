@@ -87,6 +87,7 @@ class Endpoints:
             )
 
     def _engines_preferred_first(self) -> Sequence[StateEngine]:
+        """Return the cluster state backends in the order to try, the preferred one first."""
         engines = self._engines()
         if len(engines) > 1 and self._preferred in engines[1:]:
             start = engines.index(self._preferred)
