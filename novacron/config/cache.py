@@ -14,10 +14,10 @@ class RedisSettings(Section):
         "127.0.0.1:6379",
         pattern=r"^(\[[0-9A-Fa-f:.%a-z]+\]|[^:\[\]\s]+):[0-9]{1,5}$",
         json_schema_extra={"accepted": "host:port, or [address]:port for IPv6"},
-        description="host:port of the server. The host must match the server's certificate.",
+        description="host:port of the Redis server. The host must match the server's certificate.",
     )
     user: str | None = Field(
-        None, min_length=1, description="ACL user to log in as. Unset: the default user."
+        None, min_length=1, description="Redis ACL user to log in as. Unset: the default user."
     )
     password: str | None = Field(
         None,
@@ -57,7 +57,9 @@ class RedisSettings(Section):
         le=3600,
         description="Maximum age in seconds of a served value, counted from when its computation began. It bounds staleness after an update, even if servers, connections or messages fail. Must be the same on all nodes.",
     )
-    timeout: Seconds = Field(0.5, description="Seconds before a call times out as a cache miss.")
+    timeout: Seconds = Field(
+        0.5, description="Seconds before a Redis call times out as a cache miss."
+    )
     connect_timeout: Seconds = Field(1.0, description="Redis connection timeout, in seconds.")
 
 
