@@ -85,7 +85,10 @@ def register(subparsers: Subparsers) -> None:
         )
     for parser, default in ((showing, "the one in use"), (promoting, "the newest")):
         parser.add_argument(
-            "which", nargs="?", metavar="VERSION", help=f"a number, or shipped (default: {default})"
+            "which",
+            nargs="?",
+            metavar="VERSION",
+            help=f"ML model version: a number, or shipped (default: {default})",
         )
     training.add_argument(
         "--traces",
@@ -129,6 +132,7 @@ def list_ml_models(args: argparse.Namespace) -> int:
 
 
 def _model_version_state(model: Mapping[str, Any], one: Mapping[str, Any]) -> str:
+    """Return the state shown for an ML model version: corrupt, inactive or the model's own."""
     if one["problem"]:
         return "corrupt"
     return str(model["state"]) if one["version"] == model["version"] else "inactive"
@@ -187,10 +191,12 @@ def _format_training_result(task: Task) -> str:
 
 
 def promote_model_version(args: argparse.Namespace) -> int:
+    """Make the node use the given version of an ML prediction model."""
     return _switch_model_version(args, "promote", {"version": args.which})
 
 
 def roll_back_model_version(args: argparse.Namespace) -> int:
+    """Make the node return to an earlier version of an ML prediction model."""
     return _switch_model_version(args, "rollback", {})
 
 

@@ -54,7 +54,7 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
         "--depth",
         choices=("shallow", "deep", "full"),
         default="shallow",
-        help="check depth: up to 0.1, 1 or 5 seconds (default: %(default)s)",
+        help="health check depth: up to 0.1, 1 or 5 seconds (default: %(default)s)",
     )
     _add_node_query_command(
         subparsers,
