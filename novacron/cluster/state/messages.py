@@ -186,6 +186,7 @@ def decode_revision(row: Sequence[Any]) -> Revision:
 
 
 def encode_voter_report(report: VoterReport) -> bytes:
+    """Serialize a node's etcd member status and voter list for a peer."""
     voters = report.keepers
     body = report._asdict()
     if voters is not None:
@@ -195,6 +196,7 @@ def encode_voter_report(report: VoterReport) -> bytes:
 
 
 def decode_voter_report(body: bytes) -> VoterReport:
+    """Parse a peer's message with its etcd member status and voter list."""
     found = unpack(body)
     voters = found["keepers"]
     report = VoterReport._read(
@@ -217,12 +219,14 @@ def decode_voter_list(found: Mapping[str, Any]) -> VoterSet:
 
 
 def _expect_str(value: Any) -> str:
+    """Return a field of a peer's cluster state message, raising unless it is a string."""
     if type(value) is not str:
         raise _invalid_message_error("a key is not a string")
     return value
 
 
 def _expect_bytes(value: Any) -> bytes:
+    """Return a field of a peer's cluster state message, raising unless it is bytes."""
     if type(value) is not bytes:
         raise _invalid_message_error("a value is not a byte string")
     return value

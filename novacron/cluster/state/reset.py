@@ -76,6 +76,7 @@ async def _is_state_available(service: ClusterStateService) -> bool:
 def _refuse_reset_if_state_survives(
     service: ClusterStateService, reports: dict[str, VoterReport]
 ) -> None:
+    """Refuse to start a new cluster state while a node still has the old one."""
     voters = service.voter_list.current
     if voters is None:
         return

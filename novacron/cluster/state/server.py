@@ -199,6 +199,7 @@ class StateServer:
 
 
 def _count_fitting(entries: Sequence[Entry | Change]) -> int:
+    """Return how many cluster state *entries* fit in one response; the first always counts."""
     total = 0
     for number, entry in enumerate(entries):
         total += len(entry.value or b"") + len(entry.key)

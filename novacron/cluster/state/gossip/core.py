@@ -94,6 +94,7 @@ class _OwnerRecords:
                 self.tombstones[key] = row.number
 
     def rows_newer_than(self, number: int) -> list[Row]:
+        """Return one owner's gossiped rows with a version above *number*, oldest first."""
         newer = takewhile(lambda row: row.number > number, reversed(self.rows.values()))
         return list(newer)[::-1]
 
@@ -126,6 +127,7 @@ class GossipReplica:
         return {id: one.version for id, one in self._owners.items() if one.version != ZERO_VERSION}
 
     def rows_of_owner(self, owner: str) -> Collection[Row]:
+        """Return the gossiped key-value rows that the node *owner* has written."""
         return self._owners[owner].rows.values() if owner in self._owners else ()
 
     def set_members(self, members: Members) -> None:

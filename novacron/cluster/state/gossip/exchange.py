@@ -116,6 +116,7 @@ class GossipExchange:
                 await trio.sleep(PUSH_INTERVAL_SECONDS)
 
     def _start_exchanges(self, nursery: trio.Nursery, ids: Iterable[str], message: Message) -> None:
+        """Start gossiping with each peer in *ids* that is neither busy nor in back-off."""
         for id in ids:
             peer = self._peers[id]
             if peer.under_way < MAX_EXCHANGES_PER_PEER and peer.not_before <= trio.current_time():

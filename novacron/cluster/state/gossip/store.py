@@ -40,6 +40,7 @@ MAX_RETAINED_COMMITS: Final = 256
 
 
 def prefix_of(node: str) -> str:
+    """Return the key prefix under which *node* writes its gossiped records."""
     return f"{PREFIX}{node}/"
 
 

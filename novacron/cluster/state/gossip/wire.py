@@ -64,6 +64,7 @@ def _parse_unsigned_int(value: Any) -> int:
 
 
 def _expect_type(kind: type[T], value: Any) -> T:
+    """Return a field of a gossip message, raising TypeError unless it is a *kind*."""
     if not isinstance(value, kind):
         raise TypeError(f"expected {kind.__name__}, got {type(value).__name__}")
     return value
