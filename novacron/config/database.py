@@ -45,7 +45,7 @@ class PostgresqlSettings(Section):
     private_key: str | None = Field(
         None,
         pattern=r"^(file:.+|env:.+|credential:.+)",
-        description="Reference (file:, env:, credential:) to the client certificate's private key.",
+        description="Reference (file:, env:, credential:) to the PostgreSQL client certificate's private key.",
         json_schema_extra=REFERENCE,
     )
     pool_min: int = Field(2, ge=0, le=1000, description="Idle PostgreSQL connections to keep.")

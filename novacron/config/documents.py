@@ -159,7 +159,7 @@ def parse_json(text: str) -> Node:
         if word in ("NaN", "Infinity", "-Infinity"):
             raise DocumentError(_JSON_FAULTS["Expecting value"], *place)
         if len(word) > 40 and word.lstrip("-").isdigit():
-            raise DocumentError("number longer than 40 digits", *place)
+            raise DocumentError("JSON number longer than 40 digits", *place)
         members = takewhile(lambda member: member.value not in ("]", "}"), tokens)
         value: Any = {}
         if word == "{":

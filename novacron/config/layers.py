@@ -160,6 +160,7 @@ class Layers:
 
 
 def _value_to_document_tree(value: Any) -> Node:
+    """Wrap a plain value in the tree nodes that parsed configuration files use."""
     if isinstance(value, Mapping):
         value = {str(key): _value_to_document_tree(item) for key, item in value.items()}
     elif isinstance(value, list | tuple):
