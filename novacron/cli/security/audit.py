@@ -101,7 +101,11 @@ def register(subparsers: Subparsers) -> None:
         ],
     )
     show.add_argument(
-        "--last", type=int, default=20, metavar="N", help="records to show (default: %(default)s)"
+        "--last",
+        type=int,
+        default=20,
+        metavar="N",
+        help="audit records to show (default: %(default)s)",
     )
     _add_audit_filter_options(show)
     show.add_argument(

@@ -26,6 +26,7 @@ MAX_TABLE_ROWS = 50
 
 
 def add_audit_anchors_command(actions: Subparsers) -> None:
+    """Add `audit anchors`, which lists the saved hashes that reveal audit log tampering."""
     parser = add_action(
         actions,
         "anchors",

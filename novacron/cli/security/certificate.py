@@ -196,6 +196,7 @@ def renew_certificate(args: argparse.Namespace) -> int:
 
 
 def _certificate_host_names(node: StoredNode) -> tuple[str, ...]:
+    """Return the host names and addresses that the node's TLS certificate should cover."""
     from novacron.security.pki.names import certificate_names
 
     network = node.settings.network
@@ -225,6 +226,7 @@ def renew_with_copy(node: StoredNode) -> CertificateGrant:
 
 
 def _renew_joined_node_certificate(args: argparse.Namespace, node: StoredNode) -> Any:
+    """Renew the TLS certificate of a node that joined another node's CA."""
     from novacron.cli.client import NodeNotRunningError, client_for
     from novacron.cli.context_file import LOCAL
     from novacron.security.pki import key_files
