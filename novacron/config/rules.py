@@ -147,6 +147,7 @@ def check_rules(settings: Settings, merged: Layer) -> list[ConfigProblem]:
 
 
 def _check_proxy_settings(api: ApiSettings, report: ReportViolation) -> None:
+    """Validate the API's reverse proxy settings: trusted addresses and URL path prefix."""
     for entry in api.trusted_proxies:
         if fault := _why_proxy_cidr_invalid(entry):
             report(
@@ -172,6 +173,7 @@ def _check_proxy_settings(api: ApiSettings, report: ReportViolation) -> None:
 
 
 def _why_proxy_cidr_invalid(entry: str) -> str:
+    """Return why an api.trusted_proxies entry is not a valid address range, or ""."""
     import ipaddress  # Imported lazily: most nodes have no proxy.
 
     try:

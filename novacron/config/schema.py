@@ -124,7 +124,9 @@ class HealthSettings(Section):
         json_schema_extra=RELOADABLE,
     )
     cache: Seconds = Field(
-        5.0, description="Seconds to cache a health result.", json_schema_extra=RELOADABLE
+        5.0,
+        description="Seconds to cache the result of a component's health check.",
+        json_schema_extra=RELOADABLE,
     )
     failures: int = Field(
         3,
@@ -201,7 +203,7 @@ class NetworkSettings(Section):
         10000,
         ge=1,
         le=1000000,
-        description="Maximum concurrent sessions; further connections wait in the kernel's backlog.",
+        description="Maximum concurrent peer sessions; further connections wait in the kernel's backlog.",
     )
     max_connections_per_peer: int = Field(
         16, ge=1, le=100000, description="Maximum concurrent peer sessions from one address."
@@ -210,12 +212,15 @@ class NetworkSettings(Section):
         10.0, description="Seconds for the TLS and protocol handshake with a peer."
     )
     idle_timeout: Seconds = Field(
-        60.0, description="Seconds without a frame after which a session is closed."
+        60.0, description="Seconds without a frame after which a peer session is closed."
     )
     ping_interval: Seconds = Field(5.0, description="Seconds between pings to each peer.")
     connect_timeout: Seconds = Field(10.0, description="Seconds to connect to a seed peer.")
     max_frame_bytes: Bytes = Field(
-        1024 * 1024, ge=1024, le=64 * 1024**2, description="Largest control frame, in bytes."
+        1024 * 1024,
+        ge=1024,
+        le=64 * 1024**2,
+        description="Largest frame on a control connection between nodes, in bytes.",
     )
 
 
@@ -251,7 +256,7 @@ class ApiSettings(Section):
     rate_burst: int = Field(
         200,
         ge=1,
-        description="Requests allowed in a burst above the rate limit.",
+        description="API requests allowed in a burst above the rate limit.",
         json_schema_extra=RELOADABLE,
     )
     request_timeout: Seconds = Field(30.0, description="Seconds an API request may take.")
@@ -286,7 +291,8 @@ class TracingSettings(Section):
         None, pattern=f"^{_REFERENCE}", description=_AUTHORIZATION_HELP, json_schema_extra=REFERENCE
     )
     sample_ratio: Fraction = Field(
-        1.0, description="Fraction of the traces started at this node that are recorded."
+        1.0,
+        description="Fraction of the OpenTelemetry traces started at this node that are recorded.",
     )
 
 
@@ -295,7 +301,8 @@ class MailSettings(Section):
 
     server: str | None = Field(None, description="host:port of the SMTP server.")
     tls: Literal["starttls", "implicit", "off"] = Field(
-        "starttls", description="starttls is usual on port 587, implicit on 465."
+        "starttls",
+        description="TLS mode of the SMTP connection: starttls is usual on port 587, implicit on 465.",
     )
     to: tuple[str, ...] = Field((), max_length=50, description="Recipients of alert emails.")
     sender: str | None = Field(
