@@ -94,9 +94,11 @@ def _why_state_not_bootstrapped(service: ClusterStateService) -> str:
 async def _collect_voter_reports(
     service: ClusterStateService, nodes: list[str]
 ) -> dict[str, VoterReport]:
+    """Return the etcd member status of this node and of the *nodes* that respond."""
     reports = {service.node_id: service.status_report()}
 
     async def fetch_voter_report(node: str) -> None:
+        """Connect to *node* and collect its etcd member status, if it responds."""
         if service.network.session(node) is None:
             try:
                 with trio.move_on_after(CONNECT_TIMEOUT_SECONDS):

@@ -48,6 +48,7 @@ def _list_replaces_earlier_state(later: VoterSet, earlier: VoterSet) -> bool:
 
 
 def initial_list(file_epoch: int, node: str) -> VoterSet:
+    """Return a new cluster's first voter list: *node* alone, with the embedded state."""
     origin = next_epoch(file_epoch)
     return VoterSet(file_epoch, 0, "embedded", (node,), (), origin, origin, origin)
 

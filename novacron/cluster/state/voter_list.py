@@ -119,6 +119,7 @@ class VoterList:
                     waiting.cancel_scope.cancel()
 
     async def _wait_for_session_change(self, known: set[PeerSession]) -> None:
+        """Wake the voter list loop once a peer has connected or disconnected."""
         if set(self._network.sessions()) == known:
             await self._network.wait_sessions_changed()
         self._changed.set()
@@ -129,6 +130,7 @@ class VoterList:
         return None if session is None else await self._exchange_voter_reports(session)
 
     async def _exchange_voter_reports(self, session: PeerSession) -> VoterReport | None:
+        """Swap etcd member status and voter lists with a peer; return None on failure."""
         try:
             report = decode_voter_report(
                 await session.request(
@@ -148,6 +150,7 @@ class VoterList:
         reports: dict[str, VoterReport] = {}
 
         async def fetch_voter_report(node_id: str) -> None:
+            """Connect to a node and collect its etcd member status, if it responds."""
             try:
                 with trio.fail_after(REQUEST_TIMEOUT_SECONDS):
                     session = self._network.session(node_id) or await self._network.reach(node_id)
