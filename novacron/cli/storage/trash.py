@@ -116,6 +116,7 @@ def _fetch_trash_entries(client: NodeClient, args: argparse.Namespace) -> Mappin
 
 def restore_trash_entry(args: argparse.Namespace) -> int:
     def describe_restored_disks(task: Task) -> str:
+        """Return the result line for a VM, disks or files restored from the trash."""
         result = task["result"]
         if "files" in result:
             return f"restored to pool {cell(result['pool'])}: {cell(', '.join(result['files']))}"
