@@ -228,6 +228,7 @@ class Api(ReloadableComponent, ObservableComponent):
 
 
 def reverse_proxy_from_settings(settings: ApiSettings) -> ReverseProxy | None:
+    """Return the API's trusted HTTP reverse proxies and path prefix, or None if neither is set."""
     if not (settings.trusted_proxies or settings.path_prefix):
         return None
     from novacron.http.reverse_proxy import ReverseProxy

@@ -45,6 +45,7 @@ async def relay_stdio(client: NodeClient, path: str, what: str) -> None:
 
 
 async def _copy_stream_until_end(stream: Stream, write: Callable[[bytes], Awaitable[None]]) -> None:
+    """Pass a WebSocket's binary messages to *write* until it closes or sends the end marker."""
     while (message := await stream.receive()) is not None:
         if isinstance(message, bytes):
             await write(message)

@@ -72,6 +72,7 @@ def _parse_cpu_model(text: str) -> str:
 
 
 def _parse_bits_per_second(text: str) -> int:
+    """Parse a rate option such as 10M or 800Mbit, and return it in bits per second."""
     return parse_rate(text) * 8
 
 
