@@ -130,6 +130,7 @@ class EtcdProcess:
 
     @property
     def uses_proxy(self) -> bool:
+        """Whether the running etcd reaches the other members through an HTTPS proxy."""
         return self.running and self._files is not None and self._files.proxy is not None
 
     def mark_started(self) -> None:

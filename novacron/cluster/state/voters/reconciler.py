@@ -178,6 +178,7 @@ class MembershipReconciler:
         spare = [node for node in others if node not in member_nodes][:MAX_CANDIDATES]
 
         async def fetch_voter_report(node: str) -> None:
+            """Connect to *node* and collect its etcd member status, if it responds."""
             if self._network.session(node) is None:
                 try:
                     with trio.move_on_after(1.0):
@@ -267,6 +268,7 @@ class MembershipReconciler:
         )
 
     def _seconds_with_even_voters(self, members: list[MemberState]) -> float:
+        """Return how long etcd has had an even number of voting members."""
         voters = sum(not member.learner for member in members)
         now = trio.current_time()
         if voters % 2 or not voters:

@@ -60,6 +60,7 @@ class EtcdRelay:
         await trio.serve_listeners(self._accept_within_limit, listeners)
 
     async def _accept_within_limit(self, stream: trio.SocketStream) -> None:
+        """Relay a connection to an etcd member unless too many are already open."""
         self._connections += 1
         try:
             if self._connections <= MAX_CONNECTIONS:
