@@ -117,6 +117,7 @@ class Prober:
 
 
 def _run_probe(probe: Probe, host: HostFiles) -> Fact:
+    """Detect one fact about the host; a failure yields an unknown fact with the reason."""
     try:
         return Fact("known", probe.detect(host))
     except NovaCronError as exc:

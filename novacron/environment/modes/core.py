@@ -108,6 +108,7 @@ def explain_mode(scores: ModeScores, mode: str) -> str:
 
 
 def _score_datacenter_indicators(measure: PathMeasure, rdma: bool | None) -> list[Indicator]:
+    """Score the signs that the network path to a peer lies within a datacenter."""
     share = _jitter_ratio(measure)
     steady: float | None = None
     if share is not None:
@@ -159,6 +160,7 @@ def _score_datacenter_indicators(measure: PathMeasure, rdma: bool | None) -> lis
 
 
 def _score_internet_indicators(measure: PathMeasure) -> list[Indicator]:
+    """Score the signs that the network path to a peer crosses the internet."""
     share = _jitter_ratio(measure)
     unsteady: float | None = None
     if share is not None:
@@ -224,6 +226,7 @@ def _score_below_threshold(value: float, bound: float) -> float:
 
 
 def _jitter_ratio(measure: PathMeasure) -> float | None:
+    """Return a network path's jitter divided by its round-trip time, or None if unknown."""
     if measure.samples < 2 or measure.rtt_us <= 0:
         return None
     return measure.jitter_us / measure.rtt_us
@@ -246,6 +249,7 @@ def _high_loss_score(measure: PathMeasure) -> float | None:
 
 
 def _lost_segments(measure: PathMeasure) -> float:
+    """Return the number of TCP segments lost on a measured network path."""
     return round(measure.loss * measure.segments, 6)
 
 

@@ -41,6 +41,7 @@ _PATH_GAUGES: Final = (ROUND_TRIP, JITTER, LOSS)
 
 
 def set_path_metrics(measure: PathMeasure) -> None:
+    """Publish the measurements of the network path to a peer as metrics."""
     labels = (measure.peer,)
     if labels not in ROUND_TRIP.values and len(ROUND_TRIP.values) >= MAX_PEERS:
         return

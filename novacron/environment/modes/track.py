@@ -114,6 +114,7 @@ class PathModeTracker:
         return self._debouncer.name
 
     def describe_path_mode(self, measure: PathMeasure) -> PathMode:
+        """Return the network mode of the path to one peer, with the reason for it."""
         name = self._debouncer.name
         if measure.same_host:
             why = "the peer is on this host, so the path says nothing about the network"
@@ -196,6 +197,7 @@ def mode_from_devices(
 
 
 def _describe_paths(peers: list[str]) -> str:
+    """Format network paths for a message: their count and the first peer IDs."""
     named = ", ".join(peer[:8] for peer in peers[:MAX_LISTED_NAMES])
     more = f" and {len(peers) - MAX_LISTED_NAMES} more" if len(peers) > MAX_LISTED_NAMES else ""
     return f"{len(peers)} {'path' if len(peers) == 1 else 'paths'} ({named}{more})"

@@ -63,6 +63,7 @@ class NetworkModeMonitor:
         metrics.set_path_metrics(measure)
 
     def forget_path(self, peer: str) -> None:
+        """Drop the network path to *peer* and re-evaluate the node's network mode."""
         if self._paths.pop(peer, None) is not None:
             metrics.remove_path_metrics(peer)
             self.review()
