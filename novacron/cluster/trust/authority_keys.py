@@ -254,6 +254,7 @@ class CaKeyExchange:
         return True
 
     def _certificate_marks_ca_holder(self) -> bool:
+        """Return whether this node's certificate identifies it as a holder of the CA key."""
         own = inspection.load_certificates(self._certificates.material.trusted[1], "node.pem")[0]
         return inspection.is_ca_holder(own)
 
