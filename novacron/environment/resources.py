@@ -249,6 +249,7 @@ class Resources(ObservableComponent):
         )
 
     def _warn_once(self, message: str) -> None:
+        """Add a warning about host resources to the node's status, unless already there."""
         # Do not repeat a warning after a component restart.
         if message not in self._view.warnings():
             self._view.warn(message)

@@ -72,6 +72,7 @@ def component_classes() -> list[type[Component]]:
 
 
 def boot_engine_options(settings: Settings) -> EngineOptions:
+    """Build the options for starting and stopping the node's components from *settings*."""
     boot = settings.boot
     return EngineOptions(
         schedule=boot.schedule,
