@@ -111,6 +111,7 @@ class ApiGate:
 
     @cached_property
     def _browser_sessions(self) -> BrowserSessions:
+        """The store of the web page's cookie-based login sessions."""
         from novacron.api.web.sessions import BrowserSessions
 
         return BrowserSessions(self._services.identity.node_id, self._security.audit)

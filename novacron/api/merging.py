@@ -93,5 +93,6 @@ class PageCursor:
 
 
 def _short_node_id_hash(node_id: str) -> str:
+    """Return the 12-digit hex hash that stands for a node in a pagination cursor."""
     # Short, so that hundreds of nodes fit in a URL. Not a prefix: configured ids may share one.
     return hashlib.blake2b(node_id.encode(), digest_size=6).hexdigest()
