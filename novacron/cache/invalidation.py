@@ -65,6 +65,7 @@ class CacheInvalidations:
             pending[key if len(pending) < MAX_KEYS else None] = None
 
     async def _send_pending_keys(self, node_id: str, pending: dict[str | None, None]) -> None:
+        """Tell a peer which cache keys to invalidate, until none are pending."""
         try:
             while pending:
                 body = encode_payload({} if None in pending else {"keys": [*pending]})

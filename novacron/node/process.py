@@ -90,6 +90,7 @@ class NodeProcess:
             self._notifier.close()
 
     def _run_boot_engine(self, ready_file: ReadyFile) -> int:
+        """Start the node's components, run until shutdown and return the exit code."""
         loaded, data, node = self._loaded, self._data, self._node
         undo = JournalledUndoLog(self._state)
         node.configuration_digest = loaded.digest
@@ -132,6 +133,7 @@ class NodeProcess:
         return exits.DEGRADED if code == 0 and self._degraded else code
 
     async def _run_engine_with_signals(self) -> int:
+        """Run the node until it stops, handling Unix signals; return the exit code."""
         async with trio.open_nursery() as nursery:
             await nursery.start(self._handle_signals)
             nursery.start_soon(self._notifier.run, self._node.alive)
@@ -168,6 +170,7 @@ class NodeProcess:
         await self._process_state.record_reload(outcome._asdict())
 
     def _dispatch_boot_event(self, event: Event) -> None:
+        """Pass a node startup or shutdown event to the console, the log and systemd."""
         if isinstance(event, events.NodeStopped):
             event = events.NodeStopped(event.at, self._exit_code(event.code))
         self._view.listen(event)
@@ -200,6 +203,7 @@ class NodeProcess:
             self._engine.request_stop("--exit-when-ready")
 
     def _save_boot_report(self, report: JsonObject) -> str | None:
+        """Save the report of this node's startup and return the stored file's path."""
         if self._args.report:
             write_report(Path(self._args.report), report)
         # Imported here, after READY.

@@ -36,6 +36,7 @@ class ProcessState:
             self._path.unlink()
 
     async def _write_state_file(self, **changes: Any) -> None:
+        """Merge *changes* into the node process's state file in the run directory."""
         import trio  # Commands that only read the file avoid this import.
 
         self._state |= changes

@@ -141,6 +141,7 @@ class _ReloadAttempt:
     def _record_failure(
         self, component: ReloadableComponent, keys: Sequence[str], error: Exception
     ) -> None:
+        """Note that *component* failed to apply the reloaded configuration *keys*."""
         if not isinstance(error, NovaCronError):
             _log.error(
                 "a component failed to reload its configuration",

@@ -68,6 +68,7 @@ class Discovery(Announcer):
             await self._register_node_addresses()
 
     async def _register_node_addresses(self) -> None:
+        """Write this node's PID, IDs and listening addresses to a file for local clients."""
         addresses = self._node.addresses
         document = {
             "pid": os.getpid(),

@@ -54,6 +54,7 @@ class SystemHealth(Component):
             nursery.start_soon(self._withdraw_warning_when_healthy, status.name, warning)
 
     async def _withdraw_warning_when_healthy(self, name: str, warning: str) -> None:
+        """Clear the node's warning about component *name* once it is no longer degraded."""
         while True:
             await trio.sleep(RECHECK_SECONDS)
             if all(entry["name"] != name for entry in self._node.degraded()):
