@@ -99,6 +99,7 @@ R = TypeVar("R", bound=Record)
 
 
 def _shared_to_local_record(kind: type[R], record: SharedRecord) -> R:
+    """Convert a CA record, such as a join token, from its cluster state form to its file form."""
     fields = record.model_dump()
     if kind is JoinToken:
         fields["hash"] = bytes.fromhex(fields["hash"])
@@ -171,6 +172,7 @@ class CaRecordSync:
         )
 
     def _shares_records_with_voters(self) -> bool:
+        """Return whether this node syncs its CA records through the cluster state."""
         voter_set = self._service.voter_list.current
         return (
             not self._service.external
@@ -216,6 +218,7 @@ class CaRecordSync:
     def _merge_records_into_files(
         self, views: list[dict[str, Any]], is_voter: bool
     ) -> AuthorityRecords:
+        """Merge the CA's records (join tokens, certificates) from the cluster state to disk."""
         kinds: tuple[Any, ...] = (JoinToken, IssuedCertificate, Revocation, NodeReport)
         shared = AuthorityRecords(
             *(
@@ -319,6 +322,7 @@ class CaRecordSync:
         merge: Callable[[R | None, R], R],
     ) -> None:
         def merge_into_shared_record(own: R, old: S | None) -> S:
+            """Merge a local CA record into its version in the cluster state."""
             return _to_shared_record(
                 kind,
                 merge(None if old is None else _shared_to_local_record(type(own), old), own),
@@ -396,6 +400,7 @@ class CaRecordSync:
             await voters[0].request(ISSUED, body, within=QUORUM_SECONDS)
 
     def _sign_ledger_entry(self, entry: IssuedCertificate) -> bytes:
+        """Encode the record of an issued certificate as a message signed with the CA key."""
         authority = self._security.issuer().authority
         message = IssuedRecord(json.dumps(entry._asdict()).encode(), b"")
         proof = inspection.sign(authority.load_key(authority.hashes()[0]), message.signed_text())
@@ -410,6 +415,7 @@ class CaRecordSync:
         return b""
 
     def _import_ledger_entry(self, message: IssuedRecord) -> None:
+        """Add a peer's record of an issued certificate to the ledger if the CA key signed it."""
         issuer = self._security.issuer()
         root = issuer.authority.certificate()
         if not inspection.is_valid_signature(root, message.signed_text(), message.proof):

@@ -167,6 +167,7 @@ class AuthorityRequests:
         )
 
     def _sessions_ca_holders_first(self) -> Sequence[PeerSession]:
+        """Return the peer connections to try, those to holders of the CA key first."""
         sessions = self._network.sessions()
         sessions.sort(key=lambda session: session.node_id not in self._issuers)
         return sessions[:MAX_PEERS_PER_ATTEMPT]

@@ -174,6 +174,7 @@ class ClusterTrust(ObservableComponent):
     async def _handle_ca_sharing_request(
         self, method: str, session: PeerSession, body: bytes
     ) -> bytes:
+        """Dispatch a peer's request about the CA key, its holders or an issued certificate."""
         if self._keys is None or self._records is None:
             raise NotAuthorityError("this node has not started its cluster state service")
         if method == messages.ISSUED:
@@ -311,15 +312,18 @@ class ClusterTrust(ObservableComponent):
             await self._network.wait_sessions_changed()
 
     def _send_trust_state_to(self, session: PeerSession) -> None:
+        """Start swapping CRL and CA bundle versions with a peer in the background."""
         if self._nursery is not None:
             self._nursery.start_soon(self._exchange_trust_state, session)
 
     def _broadcast_trust_state(self, exclude: PeerSession | None = None) -> None:
+        """Announce this node's CRL and CA bundle versions to all peers but *exclude*."""
         for session in self._network.sessions():
             if session is not exclude:
                 self._send_trust_state_to(session)
 
     async def _exchange_trust_state(self, session: PeerSession) -> None:
+        """Swap CRL and CA bundle versions with a peer, to find out which has the newer."""
         try:
             body = await session.request(
                 messages.STATE,
@@ -334,6 +338,7 @@ class ClusterTrust(ObservableComponent):
         self._queue_peer_state(session, state)
 
     async def _handle_trust_state(self, session: PeerSession, body: bytes) -> bytes:
+        """Queue a peer's CRL and CA bundle versions for processing; respond with this node's."""
         self._queue_peer_state(session, unpack(State, body))
         return encode_trust_message(self._own_trust_state())
 
