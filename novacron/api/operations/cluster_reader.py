@@ -47,6 +47,7 @@ class _NodeResults(Generic[_Part]):
         self.missing: list[MissingNode] = []
 
     def missing_nodes_to_json(self) -> list[JsonObject]:
+        """Return the nodes that did not respond to a cluster-wide query as JSON, sorted by name."""
         return [one.to_json() for one in sorted(self.missing, key=lambda one: one.node.name)]
 
 

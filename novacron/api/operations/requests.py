@@ -42,7 +42,7 @@ class OfBoot(Request):
     # The report store also accepts paths and positions; the pattern excludes both.
     boot_id: str = Field(
         pattern="^[0-9a-f][0-9a-f-]{3,35}$",
-        description="A boot id, or a prefix of at least four characters.",
+        description="The id of a node startup, or a prefix of at least four characters.",
     )
 
 
@@ -343,7 +343,7 @@ class OfModel(Request):
 class OfModelVersion(OfModel):
     """A version of a model."""
 
-    version: str | None = Field(None, max_length=64, description="Model version, or `shipped`.")
+    version: str | None = Field(None, max_length=64, description="ML model version, or `shipped`.")
 
 
 class TrainModel(OfModel):

@@ -83,7 +83,7 @@ class ClusterNode(MemberView):
         description="Time of the node's last response, in seconds since the epoch; null for this node."
     )
     seen_by: list[str] = Field(description="Names of the nodes that have a session with this node.")
-    not_seen_by: list[str] = Field(description="Names of the nodes with no session with it.")
+    not_seen_by: list[str] = Field(description="Names of the nodes not connected to this node.")
     vms: CountedVms | None
     cordoned: bool | None = Field(description="Whether the node refuses new VMs.")
     reason: str | None
@@ -155,7 +155,7 @@ class NodeLoss(Response):
     node_id: str
     name: str
     keeps_quorum: bool = Field(description="Whether the other voters would have a quorum.")
-    vms_without_failover: int = Field(description="VMs that would stay down until it returns.")
+    vms_without_failover: int = Field(description="VMs that stay down until the node returns.")
     vms: list[VmForecast] = Field(description="The node's VMs that have fail-over enabled.")
 
 
@@ -196,7 +196,7 @@ class ClusterRestore(Response):
     """The result of a cluster restore, or of its dry run."""
 
     created: str = Field(description="When the backup was created.")
-    records: int = Field(description="Number of records in the backup.")
+    records: int = Field(description="Number of cluster state records in the backup.")
     restored: dict[str, int] = Field(description="Number of restored records, by collection.")
     tokens_left_out: int = Field(description="Skipped API tokens; with_tokens restores them.")
     dry_run: bool

@@ -29,7 +29,7 @@ class MlModel(Response):
     """An ML model on a node."""
 
     name: str
-    version: str | None = Field(description="The version in use; null if no version is usable.")
+    version: str | None = Field(description="The ML model version in use; null if none is usable.")
     state: Literal["active", "drifted", "missing"] = Field(
         description="Unless the model is active, heuristics are used instead."
     )

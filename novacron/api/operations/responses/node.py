@@ -13,7 +13,7 @@ class NodeStatus(Response):
     """The status of a node."""
 
     node_id: str
-    boot_id: str = Field(description="The id of this boot.")
+    boot_id: str = Field(description="The id of this run of the node daemon.")
     version: str
     pid: int
     state: str = Field(description="The node's state: starting, ready, degraded, stopping, failed.")
@@ -97,10 +97,10 @@ class BootReport(Response):
 
     model_config = ConfigDict(extra="allow")
 
-    version: int = Field(description="The version of the boot report format.")
+    version: int = Field(description="The version of the node startup report's format.")
     boot_id: str
     state: str
-    seconds: float | None = Field(description="Boot time to READY or failure; null while booting.")
+    seconds: float | None = Field(description="Node startup time to READY or failure; else null.")
     phases: list[Object]
     components: list[Object]
 
@@ -113,14 +113,14 @@ class BootSummary(Response):
     state: str
     seconds: float | None
     degraded: list[str]
-    failure: str | None = Field(description="The component that caused the boot to fail.")
+    failure: str | None = Field(description="The component that made the node's startup fail.")
 
 
 class BootList(Response):
     """Stored boot reports, newest first."""
 
     reports: list[BootSummary]
-    unreadable: list[str] = Field(description="One error message per unreadable boot report.")
+    unreadable: list[str] = Field(description="One error per unreadable node startup report.")
 
 
 class ConfigurationView(Response):
@@ -142,8 +142,8 @@ class KeyView(Response):
     )
     meaning: str
     accepted: str
-    reloadable: bool = Field(description="Whether SIGHUP applies a change of this key.")
-    environment: str = Field(description="The environment variable that sets the key.")
+    reloadable: bool = Field(description="Whether SIGHUP applies a change of this config key.")
+    environment: str = Field(description="The environment variable that sets the config key.")
 
 
 class Facts(Response):
@@ -227,8 +227,8 @@ class OtherNode(Response):
 class AuthorityView(Response):
     """The nodes that hold the cluster CA's private key."""
 
-    holders: list[str] = Field(description="Names of the reachable nodes that hold the key.")
-    warning: str = Field(description="Set if fewer than two nodes hold the key; else empty.")
+    holders: list[str] = Field(description="Names of the reachable nodes that hold the CA key.")
+    warning: str = Field(description="Set if fewer than two nodes hold the CA key; else empty.")
 
 
 class ClusterView(Response):

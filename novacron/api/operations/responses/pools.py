@@ -12,7 +12,7 @@ class PoolFinding(Response):
 
     pool: str
     kind: Literal["absent", "missing", "broken", "orphan", "unmerged"]
-    file: str = Field(description="Relative to the pool; empty if the whole pool is absent.")
+    file: str = Field(description="File path within the pool; empty if the whole pool is absent.")
     vm: str | None = Field(description="Name of the VM that the file belongs to.")
     summary: str
     remedy: str
