@@ -282,6 +282,7 @@ class Fleet:
             self._avoided_by[name].discard((index, need.name))
 
     def _adjust_host_usage(self, need: Need, index: int, sign: int) -> None:
+        """Add (*sign* 1) or remove (-1) a VM's resources in a host's placement totals."""
         for name, amount in need.amounts.items():
             if name in self.free:
                 self.free[name][index] -= sign * amount
@@ -289,6 +290,7 @@ class Fleet:
                 self.used[name][index] += sign * amount
 
     def _record_affinity_rules(self, vm: str, away: Iterable[str], index: int) -> None:
+        """Note which host runs *vm* and which VMs it must not share that host with."""
         self._hosts_by_vm[vm].add(index)
         for name in away:
             self._avoided_by[name].add((index, vm))
