@@ -231,6 +231,7 @@ def _check_same_cluster(
 def _refuse_if_ca_has_dependents(
     directory: DataDirectory, authority: str, force: bool, now: float
 ) -> None:
+    """Refuse to give up this node's CA while other nodes rely on it, unless *force* is set."""
     if not (directory.pki / "ca.key").exists():
         return
     entries = Ledger(directory).read()

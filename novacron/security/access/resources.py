@@ -22,6 +22,7 @@ KINDS = ("tenant", "directory")  # the resource kinds that a token can be restri
 
 
 def tenant(name: str) -> str:
+    """Return the resource name of a tenant, as used in authorization checks."""
     return f"tenant:{name}"
 
 
