@@ -263,6 +263,7 @@ def worst_health_state(states: list[HealthState]) -> HealthState:
 
 
 def summarize_boot_report(report: JsonObject) -> JsonObject:
+    """Return the id, outcome, duration and failed components from a node's startup report."""
     return {key: report.get(key) for key in ("boot_id", "started", "state", "seconds")} | {
         "degraded": [entry["name"] for entry in report.get("degraded", ())],
         "failure": (report.get("failure") or {}).get("component"),

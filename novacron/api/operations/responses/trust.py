@@ -122,9 +122,9 @@ class Anchor(Response):
 class AnchorList(Response):
     """Audit log anchors, newest first."""
 
-    shared: bool = Field(description="Whether the nodes share a database that stores anchors.")
+    shared: bool = Field(description="Whether the nodes share a database for audit log anchors.")
     append_only: bool | None = Field(
-        description="Whether the database prevents nodes from modifying anchors."
+        description="Whether the database prevents nodes from modifying audit log anchors."
     )
     anchors: list[Anchor]
 

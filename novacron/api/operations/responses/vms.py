@@ -151,7 +151,7 @@ class SnapshotView(Response):
 
     name: str
     created_at: float = Field(description="When the snapshot was taken, in epoch seconds.")
-    memory: bool = Field(description="Whether it includes RAM, so the VM is restored running.")
+    memory: bool = Field(description="Whether the snapshot has RAM, so the VM is restored running.")
     size_bytes: int
     current: bool = Field(description="Whether the VM's disks are based on this snapshot.")
 
@@ -350,7 +350,7 @@ class ConsoleLog(Response):
 class UsageSample(Response):
     """Resource usage averaged over one step. Values that were not measured are null."""
 
-    at: int = Field(description="Start of the step, in seconds since the epoch.")
+    at: int = Field(description="Start of the sampling interval, in seconds since the epoch.")
     cpu_percent: float | None = Field(description="CPU usage; 100 is one CPU.")
     memory_bytes: float | None = Field(description="Host memory in use.")
     read_bps: float | None = Field(description="Bytes per second read from disks.")
@@ -362,8 +362,8 @@ class UsageSample(Response):
 class UsageHistory(Response):
     """The resource usage history of a host or VM."""
 
-    start: int = Field(description="The time of the first step; seconds since the epoch.")
-    end: int = Field(description="Start of the last step, which is still in progress.")
+    start: int = Field(description="Start of the first sampling interval, in epoch seconds.")
+    end: int = Field(description="Start of the last sampling interval, which is still in progress.")
     step_seconds: int
     samples: list[UsageSample] = Field(
         description="Oldest first; periods when the host or VM was not running have no samples."
