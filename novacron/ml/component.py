@@ -57,6 +57,7 @@ class Ml(Announcer):
             return self._engine
 
     def _create_engine(self) -> MlEngine:
+        """Create the service that loads and monitors the node's machine learning models."""
         from novacron.ml.engine import MlEngine
 
         return MlEngine(self._data.models, self._add_node_warning, self._dwcp)
@@ -66,6 +67,7 @@ class Ml(Announcer):
         self._node.warn(warning)
 
     async def _run_engine_when_ready(self) -> None:
+        """Wait until the node is ready, then load and monitor its ML models."""
         await self._ready.wait()
         await (await self.engine()).run()
 

@@ -47,9 +47,11 @@ class MlEngine:
             await served.open()
 
     def model_named(self, name: str) -> ServedModel:
+        """Return the machine learning model called *name*."""
         return {served.name: served for served in self.models}[name]
 
     def describe_problems(self) -> str:
+        """Return one line that lists the ML models that have drifted or are corrupt."""
         return "; ".join(
             served.drift_or_corruption for served in self.models if served.drift_or_corruption
         )
@@ -75,6 +77,7 @@ class MlEngine:
                 await served.check_drift(quality, MIN_PREDICTIONS)
 
     async def _apply_bandwidth_model(self) -> None:
+        """Hand the active ML model to the bandwidth predictor of data transfers."""
         self._activated_at = trio.current_time()
         if self._dwcp is not None:
             await self._dwcp.pba.set_model(self._bandwidth.model)

@@ -62,7 +62,7 @@ class ModelRegistry:
                 card = json.loads(self._version_file_path(version, "json").read_bytes())
                 if isinstance(card, dict) and ("sha256" in card or version == SHIPPED):
                     return {name: card[name] for name in CARD_FIELDS if name in card}
-            raise ValueError("the model card is corrupt")
+            raise ValueError("the ML model card is corrupt")
 
     def weights(self, version: str) -> bytes:
         """Read and verify a version's weights. Raises ModelRefusedError."""

@@ -158,6 +158,7 @@ class ServedModel:
             return unpack(self.name, self._registry.weights(version))
 
     def _report_corrupt(self, exc: ModelRefusedError) -> None:
+        """Log that an ML model's files are unusable, and raise a node warning."""
         self._damage = str(exc)
         self._warn(self._damage)
         log.warning("%s", exc)
@@ -218,6 +219,7 @@ class ServedModel:
         }
 
     def _describe_version(self, version: str) -> JsonObject:
+        """Return an ML model version's metadata and checksum, or why they are unreadable."""
         found: JsonObject = {"version": version, "card": {}, "problem": ""}
         try:
             found["card"] = self._registry.card(version)

@@ -52,7 +52,7 @@ async def run_training(
         raise ModelRefusedError(
             f"cannot train model {job['model']}",
             why=output["refused"],
-            remedy="choose other traces on the node"
+            remedy="choose other bandwidth traces on the node"
             if job["traces"]
             else "train again once the node has collected more data",
         )
@@ -66,6 +66,7 @@ async def run_training(
 
 
 def _encode_training_job(job: JsonObject, active: Any) -> bytes:
+    """Serialise an ML training job and the active weights for the trainer process."""
     from novacron.ml.weights import pack
 
     return json.dumps(job | {"active": active and base64.b64encode(pack(active)).decode()}).encode()
