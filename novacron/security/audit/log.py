@@ -286,6 +286,7 @@ class AuditLog:
         )
 
     def _raise_if_policy_is_stop(self, error: Exception) -> None:
+        """Raise AuditUnavailableError for a failed write if ``audit_on_failure`` is ``stop``."""
         if self._on_failure == "stop":
             raise AuditUnavailableError(
                 "cannot write the audit log",
