@@ -68,6 +68,7 @@ class ApiCall:
         await self._send(message)
 
     def annotate_trace_span(self) -> None:
+        """Add this API call's route, caller and HTTP details to its distributed tracing span."""
         if (span := self.span) is None:
             return
         # Unauthenticated calls must not flood the trace collector.

@@ -115,6 +115,7 @@ def _describe_file_call(row: StreamOperation) -> Object:
 
 
 def _document_probe_and_session_routes(paths: Object, schemas: Object) -> None:
+    """Add the health probe and browser login routes to the OpenAPI document."""
     for name, (description, member, kind) in _SCHEMAS.items():
         schemas[name] = {
             "type": "object",

@@ -62,7 +62,7 @@ class BrowserSessions:
         method = scope["method"]
         if method not in ("POST", "DELETE"):
             raise MethodError(
-                f"method {method[:16]} is not allowed for a session",
+                f"method {method[:16]} is not allowed for a browser session",
                 allowed="DELETE, GET, HEAD, POST",
             )
         token = find_header(scope["headers"], b"authorization") if method == "POST" else b""
@@ -102,6 +102,7 @@ class BrowserSessions:
         return value
 
     def _session_key_from_cookie(self, scope: Scope) -> tuple[str, str]:
+        """Return the browser login cookie's value and the client address key, to look up a login."""
         # http.cookies drops all cookies if another program on this host set a malformed one.
         text = b";".join(value for name, value in scope["headers"] if name == b"cookie")
         pairs = (pair.strip().partition("=") for pair in text.decode("latin-1").split(";"))

@@ -92,6 +92,7 @@ class SerialConsoleStream(trio.abc.Stream):
             await self._line.guest.send_all(data)
 
     async def wait_send_all_might_not_block(self) -> None:
+        """Wait until the guest's serial console may accept more input."""
         await self._line.guest.wait_send_all_might_not_block()
 
     async def aclose(self) -> None:
