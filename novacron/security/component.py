@@ -425,6 +425,7 @@ class Security(ObservableComponent, ReloadableComponent):
         await self.audit.append(action, f"node:{self._identity.node_id}", target, details=details)
 
     def _report_new_warnings(self, warnings: list[str]) -> None:
+        """Raise each security warning on the node, unless it has been raised already."""
         for warning in warnings:
             if warning not in self._warned:
                 self._warned.add(warning)
