@@ -351,7 +351,7 @@ def _decode_vm_spec_json(data: bytes, name: str) -> Vm:
             )
         vm = Vm.model_validate_json(json.dumps(document["machine"]))
         if not re.fullmatch(NAME_PATTERN, vm.name):
-            raise ValueError(f"{vm.name[:60]!r} is not a valid name")
+            raise ValueError(f"{vm.name[:60]!r} is not a valid VM name")
     except ValidationError as exc:
         where = ".".join(map(str, exc.errors()[0]["loc"]))
         raise _vm_import_error(
@@ -376,6 +376,7 @@ async def _extract(
     done = 0
 
     def extract_member(member: str) -> None:
+        """Extract one file of the VM's tar archive into the temporary directory."""
         nonlocal done
         at, left = contents.members[member]
         digest = hashlib.sha256()

@@ -49,6 +49,7 @@ def _both_endian_u32(value: int) -> bytes:
 
 
 def _encode_both_endian_u16(value: int) -> bytes:
+    """Encode a 16-bit integer for ISO 9660: little-endian, then big-endian."""
     return struct.pack("<H", value) + struct.pack(">H", value)
 
 

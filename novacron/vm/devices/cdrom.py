@@ -39,6 +39,7 @@ class Cdrom(Drive):
         pci.check_slot(f"the CD-ROM drive {self.disk.name}", self.disk.slot, IDE_CHANNELS)
 
     def spec_for_vm_copy(self, vm_id: str, pool: str) -> Disk | None:
+        """Return this CD-ROM's spec for a copy of the VM, or None if the drive is empty."""
         # A copy boots, so it needs no empty drive. The ISO is shared with the original.
         return None if self.disk.ejected else self.disk
 

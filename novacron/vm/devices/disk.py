@@ -25,6 +25,7 @@ class VirtioDisk(VirtioDrive):
         return "the VM boots from this disk" if self.disk.slot == pci.BOOT_DISK_SLOT else ""
 
     def spec_for_vm_copy(self, vm_id: str, pool: str) -> Disk:
+        """Return this disk's spec for a copy of the VM, with a new file in *pool*."""
         return self.disk.model_copy(update={"pool": pool, "file": new_name(vm_id, self.disk.name)})
 
     def qemu_device_arguments(self) -> dict[str, Any]:
@@ -41,6 +42,7 @@ class VirtioDisk(VirtioDrive):
         return with_failover_options(vm, node | {"discard": "unmap", "detect-zeroes": "unmap"})
 
     def sandbox_directories(self, vm: Vm, context: LaunchContext) -> Sandbox:
+        """Return the directories that sandboxed QEMU may read or write for this disk."""
         pool = context.pools.get(self.disk.pool)
         files = driver_for(context.pools, pool.name).volume_file_paths(self.disk.file)
         # Whole directories: a snapshot adds files while QEMU runs.

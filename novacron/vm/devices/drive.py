@@ -55,6 +55,7 @@ class Drive(Device):
         return [frontend] if node is None else [("blockdev", encode_compact_json(node)), frontend]
 
     def sandbox_directories(self, vm: Vm, context: LaunchContext) -> Sandbox:
+        """Return the pool's image directory, which sandboxed QEMU may read for this drive."""
         return Sandbox(read_only=(context.pools.get(self.disk.pool).images,))
 
 

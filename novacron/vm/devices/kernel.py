@@ -29,6 +29,7 @@ class DirectKernel(Device):
         return [*options, ("append", append)] if append else options
 
     def sandbox_directories(self, vm: Vm, context: LaunchContext) -> Sandbox:
+        """Return the directories of the boot images, which sandboxed QEMU may read."""
         pools = (context.pools.get(context.images[id].pool) for id in self._images.values())
         return Sandbox(read_only=tuple(pool.images for pool in pools))
 

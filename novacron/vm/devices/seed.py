@@ -35,6 +35,7 @@ class CloudInitSeed(VirtioDrive):
         return "cloud-init reads the guest's host name and SSH keys from this disk"
 
     def spec_for_vm_copy(self, vm_id: str, pool: str) -> Disk:
+        """Return the spec of a new cloud-init seed disk for a copy of the VM."""
         return cloud_init_seed_disk(vm_id, pool)
 
     async def create_files(self, vm: Vm, pools: Pools, skip_pools: Collection[str]) -> None:
