@@ -61,6 +61,7 @@ def choose_for_path(measure: PathMeasure | None, local: bool, policy: Policy) ->
 
 
 def _path_class_and_summary(measure: PathMeasure | None, local: bool) -> tuple[str, str]:
+    """Return a network path's class (same host, unmeasured or its mode) and a summary."""
     if local or (measure is not None and measure.same_host):
         return SAME_HOST, "on the same host"
     if measure is None or not measure.measured:

@@ -497,6 +497,7 @@ class QueueController:
         self._enter_state(State.HOLD, f"{why}: no competing flows")
 
     def _enter_state(self, state: State, why: str) -> None:
+        """Switch the pacing controller to *state* and add the change to its history."""
         self.state = state
         self.history.append(StateChange(self._now, state, self.pacing_decision().pace_bps, why))
 

@@ -162,6 +162,7 @@ class PathSampler:
 
     @staticmethod
     def _new_ping_samples(path: _PeerPath) -> list[PingSample]:
+        """Return a network path's ping RTTs and TCP counters gathered since the last call."""
         session = path.session
         found = [
             PingSample(each.seconds * 1e6, _session_tcp_counters(session, each.info))

@@ -134,6 +134,7 @@ class CongestionControl:
         )
 
     def _algorithm_policy(self, peer: str) -> Policy:
+        """Return the policy for choosing the TCP congestion control used with *peer*."""
         if self._setting == "auto" and trio.current_time() >= self._permitted_until:
             self._permitted_until = trio.current_time() + PERMITTED_TTL_SECONDS
             self._permitted = _permitted_congestion_controls()

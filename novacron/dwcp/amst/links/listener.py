@@ -130,6 +130,7 @@ async def _route_accepted_connection(
     prepare_stream: PrepareStream,
     pending: _HandshakeLimiter,
 ) -> None:
+    """Read a new data connection's greeting and hand it to its link or to the TLS server."""
     refused = "greeting_timeout"
     try:
         with trio.move_on_after(HELLO_TIMEOUT_SECONDS):
