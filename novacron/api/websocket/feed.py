@@ -139,6 +139,7 @@ class EventFeed:
                 client.behind.set()
 
     def _adjust_client_count(self, clients: int) -> None:
+        """Add *clients* to the count of event feed subscribers, and update its metric."""
         self._count += clients
         _followers.set(self._count)
 

@@ -224,7 +224,7 @@ class Streams(Group):
         uploaded = scope["method"] == "PUT"
         downloaded = row.downloads and not wants_websocket(scope["headers"])
         if not uploaded and not downloaded and (fault := handshake_problem(scope)):
-            raise StreamInvalidError("cannot open the stream", why=fault)
+            raise StreamInvalidError("cannot open the WebSocket stream", why=fault)
         query = parse_qsl(scope["query_string"].decode("latin-1"), keep_blank_values=True)
         in_path, node = split_vm_node(in_path, scope["state"].get("node", ""))
         request = parse_query(row.request_record(), in_path, query)
@@ -242,6 +242,7 @@ class Streams(Group):
             return
 
         async def run_handler_while_token_valid(stream: WebSocket) -> None:
+            """Run the WebSocket's handler, ending it if the caller's API token becomes invalid."""
             stream.wait_for_slow = not row.resumable
             try:
                 async with trio.open_nursery() as nursery:
@@ -254,6 +255,7 @@ class Streams(Group):
                 raise
 
         async def clear_deadline_and_send(message: Any) -> None:
+            """Lift the HTTP request timeout, then send an ASGI message on the WebSocket."""
             scope["state"]["deadline"].deadline = math.inf  # An open stream has no deadline.
             await send(message)
 
@@ -375,6 +377,7 @@ async def _relay(stream: WebSocket, guest: trio.abc.Stream) -> bool:
 
 
 def _console_log_replay_request(request: requests.OpenConsole) -> requests.ReadLog:
+    """Return the request for the recent console output that a newly attached client is shown."""
     from novacron.orchestration.requests import ReadLog
 
     return ReadLog(vm=request.vm, bytes=request.replay)
