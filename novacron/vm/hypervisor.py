@@ -325,6 +325,7 @@ class Hypervisor:
         return error_log.last_error(self.directory(id))
 
     def _make_guest_handle(self, vm: Vm, process: Process) -> Guest:
+        """Create the Guest object through which the node controls a VM's QEMU process."""
         return Guest(
             vm.id,
             vm.name,

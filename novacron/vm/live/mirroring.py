@@ -218,6 +218,7 @@ async def _query_disk_mirror_jobs(guest: Guest) -> list[dict[str, object]]:
 
 
 async def _delete_mirror_target_nodes(guest: Guest) -> None:
+    """Remove from QEMU the block nodes that disk mirror jobs wrote to."""
     for node in await block_nodes.query_block_node_names(guest):
         if node.startswith(JOB_PREFIX):
             await guest.execute("blockdev-del", {"node-name": node}, within=IO_TIMEOUT_SECONDS)
