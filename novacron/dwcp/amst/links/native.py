@@ -172,6 +172,7 @@ class NativeEngine:
             await self._events.dispatch_until(trio.Event())
 
     def _poll_events(self) -> Pointer:
+        """Fetch the next batch of pending events from the C transport engine."""
         if not self._pointer:  # the task was woken just before it was cancelled
             return ()
         count = self._c.lib.nc_amst_poll(self._pointer, self._polled, MAX_EVENTS_PER_POLL)
@@ -451,6 +452,7 @@ class NativeLink:
         return transmission
 
     def _handle_engine_event(self, event: Pointer) -> None:
+        """Handle the C transport engine's event that the link ended or a TCP stream changed."""
         if event.kind == self._c.lib.NC_AMST_LINK_ENDED:
             self._stopped.set()
             return

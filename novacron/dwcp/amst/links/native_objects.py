@@ -49,6 +49,7 @@ class EngineFailure(Record):
 
     @classmethod
     def from_event(cls, event: Pointer) -> EngineFailure:
+        """Build a failure description from an event of the C transport engine."""
         c = native()
         return struct_to_record(
             cls, event, code=c.text(c.lib.nc_err_name(event.code)), why=c.text(event.why)
@@ -173,6 +174,7 @@ class NativeTransmission:
             self._c.lib.nc_amst_object_priority(self._pointer, priority)
 
     def bitmap(self) -> bytes:
+        """Return the bitmap of this transmission's completed chunks."""
         if not self._pointer:
             return self._bitmap
         c, size = self._c, -(-self._chunks // 8)
@@ -212,6 +214,7 @@ class NativeTransmission:
             self._finished.set()
 
     def _handle_engine_event(self, event: Pointer) -> None:
+        """Mark the transmission finished, failed or ended on an event from the C engine."""
         if event.kind == self._c.lib.NC_AMST_OBJECT_ENDED:
             self._ended.set()
             return
