@@ -44,7 +44,7 @@ def respond(request: Request, node_arguments: Sequence[str]) -> tuple[dict[str, 
             if bridge not in allowed:
                 raise _bridge_not_allowed_error(bridge[:64], allowed)
             descriptor = tap.open_tap(bridge)
-            log.info("created a tap on %s", bridge)
+            log.info("created a tap device on bridge %s", bridge)
             return {}, [descriptor]
 
 
@@ -114,9 +114,17 @@ def main() -> int:
         prog="python -m novacron.vm.networks.service",
         description="Create tap devices for a NovaCron node that has no privileges.",
     )
-    parser.add_argument("--allow", required=True, metavar="USER", help="user allowed to connect")
     parser.add_argument(
-        "socket", type=Path, metavar="SOCKET", help="path of the Unix socket to listen on"
+        "--allow",
+        required=True,
+        metavar="USER",
+        help="user allowed to connect to this network service and request tap devices",
+    )
+    parser.add_argument(
+        "socket",
+        type=Path,
+        metavar="path of the Unix socket on which this network service listens",
+        help="path of the Unix socket to listen on",
     )
     parser.add_argument(
         "node_arguments",

@@ -67,6 +67,7 @@ class QemuGroup(Record):
             directory.chmod(mode | 0o001)
 
     def _grant_write_permission(self, path: str, rights: int) -> None:
+        """Give QEMU's Unix group *rights* on a file or directory that the node's user owns."""
         status = os.lstat(path)
         # Leave devices and links alone; QEMU already owns the files that it created.
         if status.st_uid != os.geteuid() or not (
