@@ -273,5 +273,6 @@ class ClusterServices:
         await follow_renames(self._inventory, self.neighbours)
 
     async def _build_host_report(self, query: HostQuery) -> HostReport:
+        """Answer a peer's query about this host and its VMs, once VM management is ready."""
         await self._wait_open()
         return await self.host.report(query)

@@ -111,4 +111,5 @@ TAKEOVERS: Final = Collection("vm-takeovers", Takeover)
 
 
 def takeover_key(node: str, vm_id: str) -> str:
+    """Return the cluster state key that records the takeover of a VM from a node."""
     return f"{node}/{vm_id}"

@@ -224,6 +224,7 @@ class VmCatalog:
     def _publish_record_change(
         self, id: str, change: Callable[[VmRecord | None], VmRecord | None]
     ) -> None:
+        """Publish a change to a VM's record in the cluster state, unless it changes nothing."""
         assert self.collections is not None
         known = self.view().get(id)
         if change(known) is not known:
