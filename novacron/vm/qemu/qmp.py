@@ -176,6 +176,7 @@ class QmpMonitor:
         self._stream.socket.close()
 
     async def _send_with_descriptor(self, data: bytes, descriptor: int | None) -> None:
+        """Send bytes to QEMU's monitor socket, passing a file descriptor if one is given."""
         # A descriptor goes with the first part; the command finds it by QEMU's order of arrival.
         packed = [] if descriptor is None else [array.array("i", [descriptor])]
         ancillary = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, one) for one in packed]
