@@ -321,6 +321,7 @@ class StreamCountController:
         self._record_decision(reason, goodput, why)
 
     def _record_decision(self, reason: Reason, goodput: float, why: str) -> None:
+        """Add the target number of TCP streams, and the reason for it, to the history."""
         self.history.append(Decision(self._now, self.target, reason, goodput, why))
 
 

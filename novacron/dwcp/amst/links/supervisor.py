@@ -265,6 +265,7 @@ class NativeLinkSupervisor:
         return {"wanted": wanted, "got": ", ".join(used), "why": why}
 
     def _classify_path(self) -> PathClass:
+        """Classify the network path to the peer, for choosing its congestion control."""
         return self._congestion.classify(self.link.peer, self._host)
 
     def accept(self, fd: int, host: str, stream_id: int) -> None:
@@ -364,6 +365,7 @@ class NativeLinkSupervisor:
             self._backoff = min(self._backoff * 2, MAX_BACKOFF_SECONDS)
 
     async def _dial_or_retire_streams(self) -> None:
+        """Keep opening or retiring the link's TCP connections to match the target count."""
         async with trio.open_nursery() as nursery:
             while True:
                 self._wake = trio.Event()

@@ -102,6 +102,7 @@ class V1Transmission:
         self._link.outbound.wake_sender()
 
     def prioritise(self, priority: int) -> None:
+        """Change this transmission's priority and reorder the link's send queue."""
         self.priority = priority
         self._link.outbound.sort_by_priority()
 

@@ -217,6 +217,7 @@ class V1Link:
         self.inbound.remove_transmission(transmission)
 
     def _active_transmissions(self) -> list[V1Transmission]:
+        """Return the sends and receives in progress on this protocol version 1 link."""
         return [*self.outbound.active.values(), *self.inbound.active.values()]
 
     async def _run_io_tasks(self) -> None:
