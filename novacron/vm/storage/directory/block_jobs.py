@@ -92,6 +92,7 @@ async def _run_qmp_ignoring_errors(
 
 
 async def _query_merge_job(guest: RunningVm) -> dict[str, Any] | None:
+    """Return QEMU's status of the block job that merges disk overlays, or None."""
     return next((job for job in await guest.execute("query-jobs") if job["id"] == JOB_ID), None)
 
 

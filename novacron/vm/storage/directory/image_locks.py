@@ -69,6 +69,7 @@ async def _reopen_with_file_lock(
 
 
 async def _query_backing_block_nodes(guest: RunningVm) -> dict[str, str]:
+    """Ask QEMU for its block nodes; map each node's name to that of its backing node."""
     found: dict[str, str] = {}
     pending = [*await guest.execute("query-blockstats")]
     while pending:

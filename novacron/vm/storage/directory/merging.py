@@ -234,6 +234,7 @@ class OverlayMerger:
         await qemu_img.commit(upper, what=ACTION, progress=self._progress)
 
         def rename_merged_over_overlay() -> None:
+            """Replace the overlay file with the backing file that it was committed into."""
             # The merged file takes the overlay's name, so no record and no other overlay changes.
             sync(lower)
             os.rename(lower, upper)
