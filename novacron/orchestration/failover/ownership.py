@@ -152,6 +152,7 @@ class VmOwnership:
         return record if self._record_supersedes(record, vm) else None
 
     def _record_supersedes(self, record: VmRecord, vm: Vm) -> bool:
+        """Return whether the catalog shows a later generation of this VM on another node."""
         if self._own in (record.node, (record.destination or ("",))[0]) or _is_migrating(vm):
             return False
         return record.generation > vm.current_generation()

@@ -130,6 +130,7 @@ class VmRecovery:
         )
 
     async def _cluster_collections(self) -> Collections:
+        """Return the record collections of the cluster state, such as the VM catalog."""
         return (await self._catalog.service()).collections
 
     async def _read_failover_owner(self, id: str) -> Entry | None:
