@@ -57,9 +57,7 @@ class RedisSettings(Section):
         le=3600,
         description="Maximum age in seconds of a served value, counted from when its computation began. It bounds staleness after an update, even if servers, connections or messages fail. Must be the same on all nodes.",
     )
-    timeout: Seconds = Field(
-        0.5, description="Seconds before a Redis call times out as a cache miss."
-    )
+    timeout: Seconds = Field(0.5, description="Seconds until a Redis call counts as a miss.")
     connect_timeout: Seconds = Field(1.0, description="Redis connection timeout, in seconds.")
 
 
