@@ -150,6 +150,7 @@ class TransportService:
         return (V3,) if self._settings.protocol == "v3" else (V3, V1)
 
     def _codecs(self) -> tuple[str, ...]:
+        """Return the names of the chunk compression codecs that this node can use."""
         return ("raw",) if self._engine is None else (*hde.available(), "delta")
 
     async def _load_v1(self) -> V1Connections:

@@ -60,6 +60,7 @@ class V1Object(V1Transmission):
         self.finish_if_done()
 
     def bitmap(self) -> bytes:
+        """Return the bitmap of this object's completed chunks."""
         return bytes(self._bits)
 
     def leaves(self, first: int, count: int) -> array[int]:

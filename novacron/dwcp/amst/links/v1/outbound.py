@@ -262,6 +262,7 @@ class LinkSender:
         return batch
 
     async def _send_pipe_segment(self, pipe: SendingPipe) -> None:
+        """Send a byte stream's next segment to the peer, or its end if no data is left."""
         self._rotate(pipe)
         offset, segment = pipe.next_segment()
         credit = len(segment) or SMALL_CREDIT_BYTES

@@ -152,7 +152,7 @@ class ReceivingPipe(V1Pipe):
             )
         if self._arrived + len(segment) - self._written > self.window_bytes:
             raise FrameError(
-                "protocol violation by the peer", why="the stream's window was exceeded"
+                "protocol violation by the peer", why="the byte stream's window was exceeded"
             )
         if segment:
             self._waiting += segment
