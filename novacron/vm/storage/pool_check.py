@@ -52,6 +52,7 @@ def compare(vms: Sequence[Vm], images: Sequence[Image], pool: Pool) -> list[Find
 
 
 def _check_image_file_against_record(image: Image, pool: Pool) -> Iterator[Finding]:
+    """Yield a finding if an image's file is missing or differs from its metadata."""
     file = image_file(image)
     remedy = "restore the file from a backup, or delete the image and import it again"
     try:
@@ -66,6 +67,7 @@ def _check_image_file_against_record(image: Image, pool: Pool) -> Iterator[Findi
 
 
 def _check_vm_files_against_record(vm: Vm, pool: Pool) -> Iterator[Finding]:
+    """Yield findings where a VM's files in a pool do not match the VM's spec."""
     volumes = {volume for volume in volumes_of(vm) if volume.pool == pool.name}
     others = _other_files(vm, pool)
     if not volumes and not others:

@@ -154,7 +154,7 @@ class KnownPools:
             except FileNotFoundError:
                 self._pools = {}
             except (ValueError, KeyError, TypeError, AttributeError):
-                log.warning("%s is corrupt; adopting the pools again", self._path)
+                log.warning("%s is corrupt; adopting the storage pools again", self._path)
                 self._pools = {}
         return self._pools
 

@@ -193,7 +193,9 @@ class _HttpDownload:
             self._validator = etag if etag.startswith('"') else headers.get("last-modified", "")
             await trio.to_thread.run_sync(self._writer.restart)
         elif status == 416 and offset:
-            raise _RetryableError(f"cannot resume: the server has no more than {offset} bytes")
+            raise _RetryableError(
+                f"cannot resume the download: the server has no more than {offset} bytes"
+            )
         elif status in (401, 403, 407):
             remedy = "add credentials to the URL (https://USER:PASSWORD@HOST/…), or use another URL"
             raise _download_error(self._start, why, remedy)
@@ -279,7 +281,7 @@ async def download(
                     break
             await trio.sleep(RETRY_DELAY_SECONDS * 2**stalled)
         else:
-            last_error = _RetryableError(f"the connection failed {MAX_ATTEMPTS} times")
+            last_error = _RetryableError(f"the download connection failed {MAX_ATTEMPTS} times")
         raise VmUnavailableError(
             f"cannot download {source}", why=str(last_error), remedy=last_error.remedy
         )

@@ -27,6 +27,7 @@ def exists(pool: Pool, image: Image) -> bool:
 
 
 async def remove_page_index(pool: Pool, image: Image) -> None:
+    """Delete the file that indexes a disk image's pages, if there is one."""
     path = pool.path_of(index_file(image.id))
     await trio.to_thread.run_sync(lambda: path.unlink(missing_ok=True))
 
@@ -52,5 +53,6 @@ async def build(pool: Pool, image: Image) -> None:
 
 
 def _install_page_index_file(pool: Pool, temp_path: Path, file: str) -> None:
+    """Move a newly built index of an image's pages to its final path in the pool."""
     # Another node that mounts the pool may have built the index too.
     publish(pool, temp_path, file, written=False, replace=True)
