@@ -252,6 +252,7 @@ class VmNameRegistry:
         return [claim for id, claim in claims.items() if id not in self._inventory.vms]
 
     def _cached_entry(self, name: str) -> VmName | None:
+        """Return the cached cluster record of which VMs hold a name, if any."""
         if self._service is None:
             return None
         return self._service.collections.view(VM_NAMES).get(name.lower())
@@ -339,6 +340,7 @@ def _is_here(vm: Vm) -> bool:
 
 
 def _name_record_with_holders(old: VmName | None, vms: dict[str, Holder]) -> VmName | None:
+    """Return a VM name's record with the given VMs holding the name; None if none do."""
     if not vms:
         return None
     return VmName(vms=vms) if old is None else old.model_copy(update={"vms": vms})

@@ -131,6 +131,7 @@ class Neighbours:
         self._apply_gossiped_report(id)
 
     def _apply_gossiped_report(self, id: str) -> None:
+        """Update the cached host status and VM list of a peer from its latest gossip."""
         node = next((node for node in self._peers.all_nodes() if node.id == id), None)
         if node is None:
             return
@@ -216,6 +217,7 @@ class Neighbours:
         return self._state_from_report(node, _parse_report(response, vms))
 
     def _state_from_report(self, node: Node, report: _Report) -> Neighbour:
+        """Build a peer's cached state from the host status and VM list that it reported."""
         if isinstance(report.host, str):
             before = self._known.get(node.id, Neighbour(node, "silent"))
             return before._replace(node=node, state="silent", why=report.host)
@@ -237,6 +239,7 @@ class Neighbours:
                     self._known[one.node.id] = one._replace(heard_at=heard.heard_at)
 
     async def _serve_host_query(self, node: str, query: HostQuery) -> HostReport:
+        """Answer a peer with this host's status and VMs, or with those cached of other nodes."""
         if query.about is None:
             return await self._report(query)
         known = [self._known[id] for id in query.about if id in self._known]
@@ -281,6 +284,7 @@ class Neighbours:
         return responses
 
     async def _query_node(self, id: str, question: HostQuery) -> HostReport | Room:
+        """Ask a peer for its host status and VMs; fall back to asking for free capacity."""
         try:
             return await HOST_READ.call(self._peers, id, question)
         except UnknownRequestError:
