@@ -33,8 +33,7 @@ class AmstSettings(Section):
         description="off sends files unencrypted, but still checksummed; VM data stays encrypted. Requires dwcp.mode datacenter and the same setting on the peer.",
     )
     rdma: Literal["auto", "off"] = Field(
-        "auto",
-        description="Transport for data sent to peers. auto: RDMA if both nodes have a working device, otherwise TCP.",
+        "auto", description="Data transport. auto: RDMA if it works on both nodes, otherwise TCP."
     )
     rdma_device: str | None = Field(
         None, max_length=64, description="RDMA device to use, such as mlx5_0. Unset: the first."
@@ -44,12 +43,8 @@ class AmstSettings(Section):
         max_length=64,
         description="Absolute directories that peers and operators may transfer files from and to; relative paths resolve against the first. Empty: transfers in the data directory.",
     )
-    streams_min: int = Field(
-        1, ge=1, le=256, description="Minimum parallel data connections to a peer."
-    )
-    streams_max: int = Field(
-        256, ge=1, le=256, description="Maximum parallel data connections to a peer."
-    )
+    streams_min: int = Field(1, ge=1, le=256, description="Minimum data connections to a peer.")
+    streams_max: int = Field(256, ge=1, le=256, description="Maximum data connections to a peer.")
     streams_start: int = Field(
         0,
         ge=0,
