@@ -31,6 +31,7 @@ def replica_file(id: str, disk: Disk) -> str:
 
 
 def _replica_overlay_path(id: str, disk: Disk) -> str:
+    """Return the pool-relative path of the overlay for new writes to a disk's replica."""
     return f"{replica_file(id, disk)}.{disk.size_bytes}.new"
 
 
@@ -77,6 +78,7 @@ async def _has_backing_file(path: Path) -> bool:
 
 
 async def remove_replica_files(pools: Pools, id: str, but: Collection[Disk] = ()) -> None:
+    """Delete a VM's disk replicas from the non-shared pools, except those of *but*."""
     retained = {pools.get(disk.pool).path_of(replica_file(id, disk)) for disk in but}
 
     def delete_replica_files() -> None:
