@@ -178,6 +178,7 @@ class WireShare:
         self._share = 0.0
 
     def _read_link_byte_counts(self) -> tuple[int, int]:
+        """Return the link's wire bytes and content bytes in this transfer's direction."""
         counters = self._link.statistics().counters
         if self._direction == "sent":
             return counters.wire_sent_bytes, counters.sent_bytes

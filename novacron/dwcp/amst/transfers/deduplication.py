@@ -150,7 +150,7 @@ class BlockCopier:
                         should_continue=lambda: not self.interrupted,
                     )
         except (OSError, EOFError) as exc:
-            logger.info("cannot index %s: %s", self._file.part.path, exc)
+            logger.info("cannot index %s for deduplication: %s", self._file.part.path, exc)
         finally:
             self._prepared.set()
 

@@ -226,7 +226,7 @@ class IncomingTransfer(Transfer):
         try:
             await trio.to_thread.run_sync(delete_transfer_state)
         except OSError as exc:
-            self.log.warning("cannot remove %s: %s", self._directory, exc)
+            self.log.warning("cannot remove transfer state directory %s: %s", self._directory, exc)
 
     def _remove_partial_files(self) -> None:
         prefix = self.record.prefix
