@@ -76,7 +76,9 @@ class VoterList:
             )
             if directory.state.exists() and not damaged:
                 quarantined = directory.quarantine(directory.state)
-                logger.warning("state/ is from an older backup and was moved to %s", quarantined)
+                logger.warning(
+                    "the directory state/ is from an older backup and was moved to %s", quarantined
+                )
             stored, last = last, None
         self.current = stored
         if stored is not None and stored != last:
@@ -140,7 +142,7 @@ class VoterList:
                 )
             )
         except (NovaCronError, KeyError, TypeError, ValueError) as exc:
-            logger.debug("no state report from node %s: %s", session.node_id, exc)
+            logger.debug("no etcd member state report from node %s: %s", session.node_id, exc)
             return None
         await self._store_report_and_adopt_list(session, report)
         return report
