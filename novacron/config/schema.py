@@ -124,9 +124,7 @@ class HealthSettings(Section):
         json_schema_extra=RELOADABLE,
     )
     cache: Seconds = Field(
-        5.0,
-        description="Seconds to cache the result of a component's health check.",
-        json_schema_extra=RELOADABLE,
+        5.0, description="Seconds to cache a health check.", json_schema_extra=RELOADABLE
     )
     failures: int = Field(
         3,
@@ -217,10 +215,7 @@ class NetworkSettings(Section):
     ping_interval: Seconds = Field(5.0, description="Seconds between pings to each peer.")
     connect_timeout: Seconds = Field(10.0, description="Seconds to connect to a seed peer.")
     max_frame_bytes: Bytes = Field(
-        1024 * 1024,
-        ge=1024,
-        le=64 * 1024**2,
-        description="Largest frame on a control connection between nodes, in bytes.",
+        1024 * 1024, ge=1024, le=64 * 1024**2, description="Largest peer control frame, in bytes."
     )
 
 
@@ -301,8 +296,7 @@ class MailSettings(Section):
 
     server: str | None = Field(None, description="host:port of the SMTP server.")
     tls: Literal["starttls", "implicit", "off"] = Field(
-        "starttls",
-        description="TLS mode of the SMTP connection: starttls is usual on port 587, implicit on 465.",
+        "starttls", description="SMTP encryption: starttls is usual on port 587, implicit on 465."
     )
     to: tuple[str, ...] = Field((), max_length=50, description="Recipients of alert emails.")
     sender: str | None = Field(

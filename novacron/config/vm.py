@@ -109,9 +109,4 @@ class OrchestrationSettings(Section):
         7 * 86400.0,
         description="Seconds that the trash keeps data replaced by a restore, rollback, fail-over or disk removal. Only the node's uptime counts.",
     )
-    keep_tasks: int = Field(
-        500,
-        ge=10,
-        le=100000,
-        description="Number of finished VM tasks to keep in the task history.",
-    )
+    keep_tasks: int = Field(500, ge=10, le=100000, description="Finished VM task records to keep.")
