@@ -113,10 +113,12 @@ class HostGossip:
                     written[key] = value
 
     async def _read_gossip_records(self, node: str) -> dict[str, bytes]:
+        """Read the gossip entries in which a node publishes its host status and VMs."""
         listing = await self._store.list(prefix_of(node), "eventual")
         return {entry.key.removeprefix(prefix_of(node)): entry.value for entry in listing.entries}
 
     async def _watch_reports(self) -> None:
+        """Follow the host status and VM lists that nodes publish by gossip."""
         listing = await self._store.list(PREFIX, "eventual")
         changes: Sequence[Entry | Change] = listing.entries
         # Per node whose earlier records are known: its changes, until its version arrives.

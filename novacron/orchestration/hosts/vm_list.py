@@ -76,6 +76,7 @@ class VmList:
 
 
 def _index_keys_of_vm(vm: JsonObject) -> Iterator[tuple[str, str]]:
+    """Yield the keys under which a VM list indexes this VM, such as its name."""
     yield "name", vm["name"].lower()
     if isinstance(away_from := vm.get("away_from"), list | tuple):
         for name in away_from:

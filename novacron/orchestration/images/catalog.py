@@ -149,6 +149,7 @@ class ImageCatalog:
         return next((pool for pool in self._pools.all() if pool.name == name and pool.shared), None)
 
     def file_record(self, image: Image) -> ImageFile | None:
+        """Return the cluster catalog's record of an image's file, if any."""
         content = self.view(IMAGES).get(image.sha256)
         return content.files.get(image.id) if content else None
 

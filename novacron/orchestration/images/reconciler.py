@@ -127,6 +127,7 @@ class ImageReconciler:
             return users
 
     def _add_own_copies_to_record(self, sha256: str, files: dict[str, ImageFile]) -> None:
+        """List this node as a holder of its image files with this checksum."""
         own = self._catalog.own
         for image in self._inventory.images.values():
             if image.sha256 != sha256:
@@ -148,6 +149,7 @@ class ImageReconciler:
                 self._remove_own_copy_from_record(id, files)
 
     def _remove_own_copy_from_record(self, id: str, files: dict[str, ImageFile]) -> None:
+        """Remove this node from the holders of an image file in the cluster's catalog."""
         if file := files.get(id):
             nodes = {
                 node: name for node, name in file.nodes.items() if node != self._catalog.own.id
@@ -232,6 +234,7 @@ class ImageReconciler:
         """Delete a shared image file that all members have released, unless it is still in use."""
 
         def drop_file_record(files: dict[str, ImageFile]) -> None:
+            """Remove the deleted image file from the cluster's catalog record."""
             files.pop(file.image.id, None)
 
         if pool := await self._find_mounted_pool(file.pool_id):
