@@ -165,7 +165,9 @@ def _open_http_connect_tunnel(
             head += byte
         found = re.match(rb"HTTP/1\.[01] (\d{3})\b.*\n\r?\n\Z", head, re.DOTALL)
         if found is None:
-            raise ProtocolError("the response is not HTTP" if head else "the connection closed")
+            raise ProtocolError(
+                "the proxy's response is not HTTP" if head else "the connection closed"
+            )
     except OSError as exc:
         raise proxy_tunnel_error(proxy, authority, exc, timeout_seconds) from exc
     if not 200 <= int(found[1]) < 300:

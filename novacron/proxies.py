@@ -63,7 +63,7 @@ def parse(text: str, variable: str = "") -> Proxy:
     try:
         if re.search("[/?#].*@", text.partition("://")[2] or text):
             # Otherwise a part of the password would be shown as the host or the port.
-            raise ValueError("the password needs %2F for /, %3F for ? and %23 for #")
+            raise ValueError("the proxy password needs %2F for /, %3F for ? and %23 for #")
         url = urls.parse(text)
         url = url._replace(scheme=url.scheme or "http")
         if url.scheme not in _DEFAULT_PORTS:
