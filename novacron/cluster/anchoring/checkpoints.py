@@ -243,7 +243,7 @@ class AuditCheckpointWriter:
                 details={"anchored": anchor.hash, "recorded": anchor.when, "why": why},
             )
         except SecurityError as exc:
-            _LOG.error("cannot record the anchor conflict in the audit log: %s", exc)
+            _LOG.error("cannot record the checkpoint anchor conflict in the audit log: %s", exc)
 
     async def _prune_old_checkpoints(self) -> None:
         try:
