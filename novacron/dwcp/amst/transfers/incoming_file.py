@@ -114,7 +114,9 @@ class IncomingFile:
         except (FileNotFoundError, JournalError):
             return False
         except OSError as exc:
-            self._transfer.log.warning("cannot read %s: %s", self._journal_path, exc.strerror)
+            self._transfer.log.warning(
+                "cannot read transfer journal %s: %s", self._journal_path, exc.strerror
+            )
             return False
         return True
 
@@ -255,7 +257,9 @@ class IncomingFile:
             if new:
                 await trio.to_thread.run_sync(self.journal_chunks, bits, checksums_of_run)
         except NovaCronError as exc:
-            self._transfer.log.warning("stopped journalling %s: %s", self.part.path, exc)
+            self._transfer.log.warning(
+                "stopped journalling received chunks of %s: %s", self.part.path, exc
+            )
             return False
         return True
 

@@ -144,6 +144,7 @@ class Journal(Descriptor):
                 self._check = check
 
     def _replay_record(self, body: memoryview, runs_size: int) -> bool:
+        """Restore received chunks and checksums from a journal record; False if invalid."""
         try:
             part = list(runs.unpack_runs(body[:runs_size], self.subject.chunk_count))
             # Validate the size before allocating.
@@ -202,6 +203,7 @@ def open_journal(path: Path, subject: JournalHeader) -> Journal:
 
 
 def _split_into_records(new: list[runs.Run]) -> list[list[runs.Run]]:
+    """Split runs of received chunks into groups that each fit one journal record."""
     parts: list[list[runs.Run]] = []
     room = 0
     for first, count in new:

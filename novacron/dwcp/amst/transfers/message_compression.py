@@ -148,6 +148,7 @@ class MessageCompressor:
         return message
 
     def _count_and_sample_message(self, direction: str, message: bytes, body: bytes) -> None:
+        """Count a peer message's bytes in the metrics; maybe save it to train a dictionary."""
         MESSAGE_BYTES.inc(direction, by=len(message))
         SAVED_BYTES.inc(direction, by=len(message) - len(body))
         if self._sample_dir is not None and len(message) <= MAX_SAMPLE_BYTES:
