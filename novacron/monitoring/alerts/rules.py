@@ -73,7 +73,7 @@ def _read_alert_rule_file(path: Path) -> list[dict[str, Any]]:
     except ConfigUnreadableError as exc:
         raise ValueError(exc.why) from exc
     except UnicodeError as exc:
-        raise ValueError("the file is neither UTF-8 nor UTF-16") from exc
+        raise ValueError("the alert rule file is neither UTF-8 nor UTF-16") from exc
     except DocumentError as exc:
         raise ValueError(f"line {exc.line}: {exc.message}") from exc
     except (KeyError, TypeError) as exc:
