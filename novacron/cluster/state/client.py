@@ -107,7 +107,7 @@ class StateClient(StateStore):
         if revision >= self._latest:
             self._record_latest_revision(revision)
         elif not eventual:
-            raise StateUnavailableError(f"{engine.name} returned a stale revision")
+            raise StateUnavailableError(f"{engine.name} returned a stale cluster state revision")
 
     def _record_latest_revision(self, revision: Revision) -> None:
         """Track the highest cluster state revision seen, and signal when its epoch changes."""
