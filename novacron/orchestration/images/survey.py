@@ -44,6 +44,7 @@ class ImageSurveyResult(Record):
     """The ids of the other nodes that have listed their images."""
 
     def users_of_copies(self, copies: Sequence[Copy]) -> list[ImageUser]:
+        """Return the VMs and other users that depend on any of these copies of an image."""
         return sorted({user for copy in copies for user in self.users.get(copy.image.id, ())})
 
 

@@ -99,6 +99,7 @@ class ImageUses:
         return found
 
     def _local_record_keys(self) -> list[str]:
+        """Return the keys of the image-use records of local VMs, trash and replicas."""
         return [
             *(self._record_key(VM, id) for id in self._inventory.vms),
             *(self._record_key(TRASH, id) for id in self._trash.folders),
@@ -106,6 +107,7 @@ class ImageUses:
         ]
 
     def _record_key(self, kind: str, id: str) -> str:
+        """Return the cluster state key for the images a VM, trash folder or replica uses."""
         return f"{kind}/{id}" if kind == VM else f"{kind}/{id}/{self._catalog.own.id}"
 
     def _build_use_record(self, key: str) -> ImageUse | None:
@@ -156,6 +158,7 @@ class ImageUses:
             self._publish_use_record(key, self._published[key])
 
     def _publish_use_record(self, key: str, use: ImageUse | None) -> None:
+        """Publish which images a VM, trash folder or replica uses; None withdraws that."""
         collections = self._catalog.collections
         assert collections is not None
         # A publication that is pending must be replaced, even if the view agrees with *use*.

@@ -237,6 +237,7 @@ class UsageSampler:
 
 
 def _qemu_process_key(guest: Guest) -> str:
+    """Return ``VM_ID:PID``, which tells one run of a VM's QEMU from the next."""
     return f"{guest.id}:{guest.process.pid}"
 
 

@@ -89,6 +89,7 @@ class _IncomingMigration:
         """Source ids of the images that the source has indexed; later, those readable here."""
 
     def pages_from_images(self) -> int:
+        """Return how many guest RAM pages were found in local images instead of being sent."""
         return self.memory_stream.page_counts().found_pages if self.memory_stream is not None else 0
 
 
@@ -341,6 +342,7 @@ class MigrationDestination:
         return [self._pools.get(name) for name in sorted(names)]
 
     async def _release_directory_claims(self, vm: Vm, move: Move) -> None:
+        """Remove this migration's marker from the VM's directory in each target pool."""
         for pool in self._target_pools(vm, move):
             await transfer.release_claim(self._pools, pool, vm.id, move.id)
 
