@@ -122,7 +122,7 @@ class ReceiveAttempt:
 
     def _find_file(self, entry: int) -> IncomingFile:
         if entry not in self._files:
-            raise TransferUnknownError(f"entry {entry} is not in progress at the receiver")
+            raise TransferUnknownError(f"file entry {entry} is not in progress at the receiver")
         return self._files[entry]
 
     async def _close_failed_file(self, file: IncomingFile, error: NovaCronError) -> None:
@@ -144,7 +144,7 @@ class ReceiveAttempt:
     async def _accept_offered_files(self, message: Entries) -> EntriesTaken:
         entries, counters = message.entries, self._counters
         if len({entry.entry for entry in entries}) != len(entries):
-            raise MessageError("the peer offered the same entry twice in one message")
+            raise MessageError("the peer offered the same file entry twice in one message")
         counters.files_total = max(counters.files_total, message.total_files)
         counters.bytes_total = max(counters.bytes_total, message.total_bytes)
         counters.total_known = True

@@ -197,7 +197,7 @@ class TransferLedger(Descriptor):
                 try:
                     self._apply_log_entry(*map(str, json.loads(line)))
                 except (ValueError, TypeError):
-                    logger.warning("skipped a corrupt line in %s", self._path)
+                    logger.warning("skipped a corrupt line in transfer ledger %s", self._path)
             if torn:
                 os.truncate(self._path, len(data) - len(torn))
 
@@ -234,6 +234,7 @@ class TransferLedger(Descriptor):
             self._created.add(_path_digest(path))
 
     def _append_log_entries(self, kind: str, files: list[tuple[str, bytes]]) -> None:
+        """Apply file or directory changes to the transfer's ledger and append them to its file."""
         lines = [(kind, path, version.hex()) for path, version in files]
         with self._lock:
             for line in lines:
@@ -257,6 +258,7 @@ def journal_index(path: str) -> int:
 
 
 def _path_digest(path: str) -> bytes:
+    """Return a file path's truncated SHA-256, its compact key in the transfer ledger."""
     return hashlib.sha256(path.encode("utf-8", "surrogateescape")).digest()[:16]
 
 
@@ -275,6 +277,7 @@ def saving_state(directory: Path) -> Iterator[None]:
 
 
 def _serialize_record(record: TransferRecord, exclude: set[str]) -> bytes:
+    """Encode a file transfer's record as JSON for storage, without the *exclude* fields."""
     fields = record._asdict()
     fields |= fields.pop("options")._asdict() | fields.pop("totals")._asdict()
     stored = {name: value for name, value in fields.items() if name not in exclude}
@@ -289,7 +292,7 @@ def _load_record(path: Path, id: str, required: str) -> TransferRecord | None:
         if fields["format"] != FORMAT or required not in fields:
             raise ValueError("unsupported transfer record format")
         if fields["id"] != id:
-            raise ValueError("the record belongs to another transfer")
+            raise ValueError("the stored transfer record belongs to another transfer")
         options, totals = TransferOptions._read(fields), Totals._read(fields)
         record = TransferRecord._read(fields | {"options": options, "totals": totals})
         for part in (record, options, totals):
@@ -317,6 +320,7 @@ _TYPES: Final[dict[str, Any]] = {"str": str, "int": int, "float": int | float, "
 
 
 def _is_valid_record_field(name: str, annotation: str, value: Any) -> bool:
+    """Return whether *value* is valid for field *name* of a stored file transfer record."""
     if name in _CHOICES:
         return value in _CHOICES[name]
     if name == "codec":
