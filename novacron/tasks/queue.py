@@ -488,6 +488,7 @@ class Tasks:
         self._start_waiting_tasks()
 
     def _task_to_db_record(self, task: Task) -> Put:
+        """Return the write operation that stores a background task as JSON."""
         return Put("task", task.id, None, task.model_dump_json())
 
     async def _save_task(
@@ -523,7 +524,9 @@ class Tasks:
             entry, entry.task.model_copy(update=ended), [*changes, *self._prune_history()]
         )
         if error is not None:
-            log.warning("%s of %s failed: %s", entry.task.kind, entry.task.subject, error["what"])
+            log.warning(
+                "task %s of %s failed: %s", entry.task.kind, entry.task.subject, error["what"]
+            )
         entry.trace.end_spans(entry.task)
 
     def _prune_history(self) -> Sequence[Change]:
@@ -536,6 +539,7 @@ class Tasks:
         return [Remove("task", id) for id in surplus]
 
     def _set_progress(self, entry: TaskEntry, progress: Progress) -> None:
+        """Update a background task's progress and publish it as a rate-limited event."""
         entry.progress = progress
         entry.trace.step(progress.text)
         now = trio.current_time()
