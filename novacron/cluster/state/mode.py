@@ -56,7 +56,9 @@ class GossipMode:
                     await self._set_and_publish_reason(
                         f"no leader has responded for {LEADER_TIMEOUT_SECONDS:g} s ({last})"
                     )
-                    logger.warning("switching to gossip mode: %s", self.gossip_reason)
+                    logger.warning(
+                        "switching the cluster state to gossip mode: %s", self.gossip_reason
+                    )
             else:
                 good += 1
                 if good >= PROBES_TO_RECOVER:

@@ -59,7 +59,7 @@ def _parse_gossip_version(epoch: Any, number: Any) -> Revision:
 
 def _parse_unsigned_int(value: Any) -> int:
     if not 0 <= _expect_type(int, value) < 1 << 62:
-        raise ValueError("a number is out of range")
+        raise ValueError("a gossip message number is out of range")
     return int(value)
 
 
