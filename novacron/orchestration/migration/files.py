@@ -81,6 +81,7 @@ async def send_file_content(
 
 
 def _encode_file_header(file: SnapshotFile) -> str:
+    """Encode the pool and name that identify a snapshot file sent during a migration."""
     return json.dumps([file.pool, file.file])
 
 
@@ -190,7 +191,7 @@ class FileReceiver:
     async def _receive_file(self, name: str, chunks: AsyncIterator[bytes]) -> None:
         found = self._files.get(tuple(json.loads(name)))
         if found is None:
-            raise VmNotFoundError("the file is not part of this migration")
+            raise VmNotFoundError("the uploaded file is not part of this migration")
         adaptation = self._fit()
         driver = driver_for(self._pools, adaptation.pool(found.pool))
         await self._staging.receive(found, driver, adaptation.image(found.image), chunks)

@@ -49,6 +49,7 @@ class ImageIndexer:
                     )
 
     async def _build_page_index(self, pool: Pool, image: Image) -> None:
+        """Index an image's pages, so that migrations need not send RAM that matches them."""
         if not await trio.to_thread.run_sync(page_index.exists, pool, image):
             await page_index.build(pool, image)
         if image.id not in self._inventory.images:

@@ -36,6 +36,7 @@ class MigrationReceipts:
         await self._records.apply(*changes, Put(KIND, move, None, receipt.model_dump_json()))
 
     async def delete_oldest(self) -> None:
+        """Delete the oldest records of past migrations, beyond ``MAX_RECEIPTS``."""
         receipts, _ = await load_records(self._records, KIND, _Receipt, "migration")
         surplus = sorted(receipts, key=lambda receipt: receipt.at)[:-MAX_RECEIPTS]
         if surplus:
