@@ -166,6 +166,7 @@ class BootState:
             raise _unusable_boot_state_error(path, exc) from exc
 
     def _open_undo_journal(self) -> UndoJournal:
+        """Open the journal of undo steps for node startup, with those of the previous run."""
         previous = self.previous
         mark = (
             None
@@ -216,6 +217,7 @@ def _recorded_data_dir(checkpoint: JsonObject | None) -> Path | None:
 
 
 def _validate_checkpoint_file(body: JsonObject) -> None:
+    """Raise CorruptFileError if the saved checkpoint of the node's startup is malformed."""
     if not isinstance(body.get("boot_id"), str) or not isinstance(body.get("checkpoint"), str):
         raise CorruptFileError("the boot id or checkpoint name is missing")
     pending = body.get("owed")
@@ -231,6 +233,7 @@ def _validate_known_good_config(body: JsonObject) -> None:
 
 
 def _unusable_boot_state_error(path: Path, exc: OSError) -> StateWriteError:
+    """Return the error for an inaccessible file of the node's saved startup state."""
     # The failing path may be the quarantine directory rather than the file.
     place = os.fsdecode(exc.filename) if exc.filename else str(path)
     remedy = "make the file readable and writable by this user"

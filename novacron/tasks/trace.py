@@ -22,6 +22,7 @@ class TaskTrace:
         self._step = spans.Span(text, self.span.context) if text else None
 
     def end_spans(self, task: Task) -> None:
+        """End a background task's tracing spans, attaching the task's outcome."""
         if self.span is None:
             return
         self.step("")

@@ -126,6 +126,7 @@ def as_text(before: BootReport, after: BootReport) -> str:
 
 
 def _is_significantly_slower(reference: float, value: float) -> bool:
+    """Return whether a startup duration exceeds *reference* by both thresholds."""
     # Round to the reports' microsecond precision, so that the threshold is exact.
     delta = round(value - reference, 6)
     return delta >= SLOWER_BY_SECONDS and delta >= round(SLOWER_BY_SHARE * reference, 6)
