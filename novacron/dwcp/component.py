@@ -165,6 +165,7 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
             await full.aclose()
 
     async def shutdown_fallback(self) -> None:
+        """Stop the fallback transport service (DWCP version 1 only), if it is running."""
         fallback, self._fallback = self._fallback, None
         if fallback is not None:
             await fallback.aclose()

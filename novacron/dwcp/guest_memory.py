@@ -90,6 +90,7 @@ async def send_memory(
             pages.send(near, wire.fileno(), budget, limit)
 
         async def relay_replies_to_qemu(near: trio.SocketStream) -> None:
+            """Forward the migration destination's replies from the peer to the source QEMU."""
             while data := await wire.receive_some(READ_BYTES):
                 await near.send_all(data)
 
@@ -137,6 +138,7 @@ async def receive_memory(
             pages.receive(wire.fileno(), near, mapped)
 
         async def relay_replies_to_source(near: trio.SocketStream) -> None:
+            """Forward the destination QEMU's migration replies to the source node."""
             while data := await near.receive_some(READ_BYTES):
                 await wire.send_all(data)
 

@@ -47,6 +47,7 @@ class FileStamp(Record):
 
     @classmethod
     def from_stat(cls, found: os.stat_result) -> FileStamp:
+        """Build a stamp (size, times, inode) from a stat result, to detect file changes."""
         fields = (found.st_size, found.st_mtime_ns, found.st_ctime_ns, found.st_ino)
         # Some file systems exceed SQLite's signed 64 bits. Wrapping keeps different values apart.
         return cls(*((field + (1 << 63)) % (1 << 64) - (1 << 63) for field in fields))
@@ -74,7 +75,7 @@ def unpack_blocks(places: bytes, digests: bytes, begin: int, end: int) -> list[B
     """Decode a page of blocks between *begin* and *end*; raise ValueError if it is invalid."""
     count, rest = divmod(len(digests), DIGEST_BYTES)
     if rest or count > MAX_BLOCKS:
-        raise ValueError(f"invalid digest list length of {len(digests)} bytes")
+        raise ValueError(f"invalid block digest list length of {len(digests)} bytes")
     blocks: list[Block] = []
     position = 0
     for index in range(count):
@@ -84,7 +85,7 @@ def unpack_blocks(places: bytes, digests: bytes, begin: int, end: int) -> list[B
         if not 0 < size <= SCHEME.maximum:
             raise ValueError(f"invalid block size of {size} bytes")
         if begin > end:
-            raise ValueError(f"a block ends at {begin}, past the page's end at {end}")
+            raise ValueError(f"a deduplication block ends at {begin}, past the page's end at {end}")
         start = index * DIGEST_BYTES
         blocks.append((offset, size, digests[start : start + DIGEST_BYTES]))
     if position != len(places):

@@ -63,6 +63,7 @@ def index_file_name(tenant: str) -> str:
 
 
 def _digest_to_index_key(digest: bytes) -> int:
+    """Return a block digest's first 8 bytes as its integer key in the deduplication index."""
     return int.from_bytes(digest[:8], "big", signed=True)
 
 
