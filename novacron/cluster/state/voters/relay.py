@@ -156,10 +156,10 @@ async def _read_target(stream: trio.SocketStream) -> str:
         part = await stream.receive_some(MAX_REQUEST_BYTES)
         request += part
         if not part or len(request) > MAX_REQUEST_BYTES:
-            raise ValueError("the CONNECT request is incomplete or too long")
+            raise ValueError("the etcd relay CONNECT request is incomplete or too long")
     method, target, _ = request.decode("ascii").split(" ", 2)
     if method != "CONNECT":
-        raise ValueError("expected a CONNECT request")
+        raise ValueError("expected a CONNECT request from etcd")
     return target
 
 
