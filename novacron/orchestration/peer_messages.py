@@ -32,7 +32,9 @@ def decode(message: bytes) -> Any:
         decompressor = zlib.decompressobj()
         text = decompressor.decompress(message, MAX_MESSAGE_BYTES)
         if not decompressor.eof:
-            raise ValueError(f"the message is truncated or larger than {MAX_MESSAGE_BYTES} bytes")
+            raise ValueError(
+                f"the decompressed message is truncated or larger than {MAX_MESSAGE_BYTES} bytes"
+            )
         return json.loads(text)
     except (zlib.error, ValueError, RecursionError) as exc:
         raise MessageInvalidError(

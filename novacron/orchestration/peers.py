@@ -197,7 +197,7 @@ class NodePeers:
     def _transfers(self) -> Transfers:
         """The transfer service. Raises NovaCronError if it is unavailable."""
         if self._dwcp is None:
-            raise VmUnavailableError("cannot open streams to other nodes", why=NO_DWCP)
+            raise VmUnavailableError("cannot open data streams to other nodes", why=NO_DWCP)
         return self._dwcp.transfers
 
 

@@ -105,10 +105,12 @@ class PoolSharingProofs:
         return shared
 
     async def _load_proofs(self, pool: Pool) -> list[_Proof]:
+        """Load the stored results of testing which nodes share this storage pool."""
         proofs, _ = await load_records(self._records, KIND, _Proof, "pool")
         return [proof for proof in proofs if proof.pool == pool.name]
 
     async def _save_proof(self, proof: _Proof) -> None:
+        """Store whether a node shares a pool; a "no" overrules the operator's claim."""
         put = Put(KIND, f"{proof.pool}/{proof.node}", None, proof.model_dump_json())
         overruled = [] if proof.shared else [Remove(KIND, f"{proof.pool}/{OPERATOR}")]
         await self._records.apply(put, *overruled)

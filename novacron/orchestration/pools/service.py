@@ -93,6 +93,7 @@ class PoolService:
         }
 
     def _finding_as_json(self, finding: Finding, repaired: bool) -> JsonObject:
+        """Describe a problem found by a storage pool check, and whether it was repaired."""
         view = finding._asdict()
         vm = self._inventory.vms.get(view.pop("owner"))
         return {**view, "vm": vm.name if vm else None, "repaired": repaired}
