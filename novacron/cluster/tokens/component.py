@@ -274,7 +274,7 @@ class ClusterTokens:
             await self._cache.delete(_CACHE_KEY_PREFIX + id)
         except CacheError as exc:
             _LOG.warning(
-                "cannot notify other nodes through the cache that a token was %s within %g s",
+                "cannot notify other nodes through the cache that a cluster API token was %s within %g s",
                 what,
                 self._ttl_seconds,
                 extra={"token": id, "why": str(exc)},
