@@ -284,6 +284,7 @@ class BootEngine:
             self.runtime.launch_fallback(unit, deadline, lambda _: None)
 
     async def _announce_node_ready(self) -> None:
+        """Mark the node ready and call announce() on each serving component that has it."""
         self.view.seconds = round(self.runtime.uptime(), 6)
         self.view.stage = NodeState.READY
         for unit in self.runtime.units.values():
@@ -363,6 +364,7 @@ class BootEngine:
         self.request_stop(reason)
 
     async def _drain_and_stop_node(self) -> int:
+        """Let this node's components finish their work, then stop them."""
         assert self._stop_reason is not None
         self.view.stage = NodeState.STOPPING
         self._publish(events.NodeStopping(self._stop_reason, self.runtime.uptime()))
@@ -407,7 +409,9 @@ class BootEngine:
             hint = "the configuration has changed since the last successful boot; if that is the cause, boot with --last-known-good"
             failure["remedy"] = f"{failure['remedy']}; {hint}" if failure["remedy"] else hint
         path = await self._try_save_boot_report(self.view.report())
-        _log.error("boot failed: %s", failure["what"], extra={"failure": failure, "shown": True})
+        _log.error(
+            "node boot failed: %s", failure["what"], extra={"failure": failure, "shown": True}
+        )
         self._publish(events.BootFailed(self.runtime.uptime(), failure, self.view.rollback, path))
         return exits.FAILED
 

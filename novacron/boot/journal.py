@@ -178,6 +178,7 @@ class UndoJournal:
                 self.damage = self.damage or str(exc)
 
     def _replay_entry(self, entry: Any, checkpoint: str | None) -> None:
+        """Apply one journal entry to the in-memory set of pending undo steps."""
         self._lines += 1
         try:
             match entry["op"]:
