@@ -134,6 +134,7 @@ class MessageCodec:
 
     @property
     def dictionaries(self) -> Sequence[ZstdDictionary]:
+        """Return the loaded zstd dictionaries for compressing peer messages."""
         return [pair.dictionary for pair in self._contexts.values()]
 
     def best_shared_id(self, held: Mapping[int, bytes]) -> int:

@@ -30,6 +30,7 @@ class CodecTotals(Record):
     wire_bytes: int = 0
 
     def plus(self, other: CodecTotals) -> CodecTotals:
+        """Return the sum of two compression codec totals: chunks, bytes and wire bytes."""
         return CodecTotals(
             self.chunks + other.chunks,
             self.bytes + other.bytes,
@@ -51,6 +52,7 @@ class StageSeconds(Record):
     """At the receiver: decompression, delta decoding and checksum."""
 
     def plus(self, other: StageSeconds) -> StageSeconds:
+        """Return the stage-by-stage sum of two sets of CPU times."""
         return StageSeconds(*(mine + theirs for mine, theirs in zip(self, other, strict=True)))
 
 

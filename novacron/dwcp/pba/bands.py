@@ -101,6 +101,7 @@ def _choose_experts(links: Array) -> tuple[Array, Array]:
 
 
 def _score_predictions(links: Array, unit: Array) -> None:
+    """Update each link's error scores by comparing past bandwidth predictions with real rates."""
     actual = links["recent"] @ _OUTCOMES
     slots = (links["age"][:, None] - _DELAYS) % WINDOW_SECONDS
     predicted = links["pending"][numpy.arange(len(links))[:, None], slots, _EACH]

@@ -53,6 +53,7 @@ class TokenBucketEstimator:
             self._learn_from_rate_drop()
 
     def record_idle(self, seconds: float) -> None:
+        """Record idle time on the link, which refills its traffic shaper's estimated bucket."""
         self._runs[-1][1] += seconds
         self._paused = True
         self._spend_tokens(-seconds * self.low)
@@ -64,6 +65,7 @@ class TokenBucketEstimator:
         return max(median(self._budgets) - self._spent, 0.0) / (rate - self.low)
 
     def _spend_tokens(self, tokens: float) -> None:
+        """Deduct *tokens* from the estimated token bucket of the link's traffic shaper."""
         self._spent = max(self._spent + tokens, 0.0)
         self._was_full |= self._spent == 0
 

@@ -60,6 +60,7 @@ class BandwidthFlow(ABC):
     def _build_bandwidth_claim(
         self, weight: float, left_bytes: float, limit_bps: int = 0
     ) -> BandwidthClaim:
+        """Build this flow's request for link bandwidth: weight, bytes left, deadline and limits."""
         seconds = None if self.deadline_at is None else self.deadline_at - time.time()
         return BandwidthClaim(weight, left_bytes, seconds, self.floor_bps, limit_bps or math.inf)
 

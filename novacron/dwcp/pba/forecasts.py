@@ -80,6 +80,7 @@ class LinkForecasts:
         self._file_lock = trio.Lock()
 
     async def set_model(self, model: LstmModel | None) -> None:
+        """Replace the LSTM model that predicts link bandwidth, and refresh the forecasts."""
         async with self._lock:
             self._model = model
         if self._predictor is not None:
@@ -144,6 +145,7 @@ class LinkForecasts:
             self._observed_until[peer] = now
 
     async def _run_predictor(self, work: Callable[[BandwidthPredictor], T]) -> T:
+        """Run *work* on the bandwidth predictor in a thread, creating the predictor if needed."""
         async with self._lock:
             if self._predictor is None:
                 past = {

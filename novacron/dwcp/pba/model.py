@@ -35,14 +35,14 @@ class LstmModel:
         """Build a model from weight arrays; raise ValueError if they are incompatible."""
         for name, shape in SHAPES.items():
             if name not in arrays:
-                raise ValueError(f"the model's weight array {name!r} is missing")
+                raise ValueError(f"the bandwidth model's weight array {name!r} is missing")
             array = arrays[name]
             if array.shape != shape:
                 raise ValueError(
-                    f"the model's weight array {name!r} has shape {array.shape}, expected {shape}"
+                    f"the bandwidth model's weight array {name!r} has shape {array.shape}, expected {shape}"
                 )
             if array.dtype.kind != "f" or not (abs(array) < _MAX_WEIGHT).all():
-                raise ValueError(f"the model's array {name!r} contains invalid weights")
+                raise ValueError(f"the bandwidth model's array {name!r} contains invalid weights")
         return cls({name: arrays[name].astype(numpy.float32) for name in SHAPES})
 
     def copy_weights(self) -> dict[str, Array]:
@@ -56,9 +56,11 @@ class LstmModel:
             hidden, cell, _gates = self.step(calm, hidden, cell)
         heads = self.corrections(calm, hidden)[0]
         if not (abs(heads) < _MAX_CORRECTION_SPREADS).all():
-            raise ValueError("the test prediction is far from the link's rate")
+            raise ValueError("the bandwidth model's test prediction is far from the link's rate")
         if heads[1].mean() >= heads[3].mean():
-            raise ValueError("the test prediction's 10 % quantile is not below its 90 % quantile")
+            raise ValueError(
+                "the bandwidth test prediction's 10 % quantile is not below its 90 % quantile"
+            )
 
     def step(self, features: Array, hidden: Array, cell: Array) -> tuple[Array, Array, Array]:
         """Run one LSTM step; return the hidden state, cell and gates (i, f, o, g)."""
