@@ -53,6 +53,7 @@ class PublishedPort(Request):
 
 
 def _setting_field_type(one: Declaration) -> Any:
+    """Return the type of a VM setting's request field, with any limits on its items."""
     if one.setting.item_limits is None:
         return one.type
     item: Any = Annotated[get_args(one.type)[0], Field(**one.setting.item_limits)]
@@ -212,7 +213,7 @@ class RecoverVm(Request):
         False,
         description="Confirms that the VM's host is powered off. Not needed after its node was removed.",
     )
-    start: bool = Field(True, description="Start the VM if it was running.")
+    start: bool = Field(True, description="Start the recovered VM if it was running.")
     forget: bool = Field(
         False, description="Only delete the cluster's record of the VM, and leave its files."
     )
@@ -237,7 +238,7 @@ class AddDisk(OfVm):
 
 class ResizeDisk(OfVm):
     disk: Reference = Field(description="The disk's name.")
-    size_bytes: Bytes | None = Field(None, description="The new, larger size, in bytes.")
+    size_bytes: Bytes | None = Field(None, description="The disk's new, larger size, in bytes.")
     grow_bytes: Bytes | None = Field(
         None,
         description="Bytes to add to the disk's size when the task runs, instead of size_bytes.",
@@ -271,7 +272,10 @@ class MigrateVm(OfVm):
         description="Seconds within which the migration should finish; other transfers on the link yield bandwidth. An infeasible deadline is refused; a late migration continues.",
     )
     floor_bps: int = Field(
-        0, ge=0, lt=2**53, description="Guaranteed bandwidth on the link, in bytes per second."
+        0,
+        ge=0,
+        lt=2**53,
+        description="Network bandwidth guaranteed to the migration, in bytes per second.",
     )
 
 
@@ -319,12 +323,14 @@ class Execute(OfVm):
 
 class ReadLog(OfVm):
     bytes: int = Field(
-        65536, ge=1, le=1024**2, description="Bytes to read from the end of the log."
+        65536, ge=1, le=1024**2, description="Bytes to read from the end of the VM's console log."
     )
 
 
 class ReadUsage(Request):
-    span: Literal["hour", "day"] = Field("day", description="The period of usage to report.")
+    span: Literal["hour", "day"] = Field(
+        "The period of resource usage to report.", description="The period of usage to report."
+    )
 
 
 class ReadVmUsage(ReadUsage, OfVm):
@@ -362,7 +368,9 @@ class SendImage(Request):
     )
     file: str = Field("", max_length=255, description="Name of the uploaded file, for display.")
     sha256: str | None = Field(
-        None, pattern="^[0-9a-fA-F]{64}$", description="Expected SHA-256; a mismatch is refused."
+        None,
+        pattern="^[0-9a-fA-F]{64}$",
+        description="Expected SHA-256 of the image; a mismatch is refused.",
     )
     size: int = Field(0, ge=0, lt=2**63, description="Size of the file, in bytes; 0: unknown.")
     pool: Reference = Field("local", description="Storage pool for the image.")
@@ -370,7 +378,9 @@ class SendImage(Request):
 
 class ListImages(Request):
     kind: Literal["disk", "iso", "boot"] | None = Field(None, description="Filter by image kind.")
-    sha256: str | None = Field(None, pattern="^[0-9a-f]{64}$", description="Filter by SHA-256.")
+    sha256: str | None = Field(
+        None, pattern="^[0-9a-f]{64}$", description="Filter images by SHA-256."
+    )
 
 
 class OfImage(Request):
@@ -384,12 +394,14 @@ class OfClusterImage(Request):
 
 
 class OfPool(Request):
-    pool: Reference = Field(description="The pool's name.")
+    pool: Reference = Field(description="The storage pool's name.")
 
 
 class CheckPools(Request):
     pool: Reference | None = Field(None, description="Check only this storage pool. Null: all.")
-    repair: bool = Field(False, description="Move orphans to the trash, and finish pending merges.")
+    repair: bool = Field(
+        False, description="Move orphaned files to the trash, and finish pending overlay merges."
+    )
 
 
 class ImportImage(Request):
@@ -403,7 +415,9 @@ class ImportImage(Request):
         None, description="Image kind. Null: detected from the content."
     )
     sha256: str | None = Field(
-        None, pattern="^[0-9a-fA-F]{64}$", description="Expected SHA-256; a mismatch is refused."
+        None,
+        pattern="^[0-9a-fA-F]{64}$",
+        description="Expected SHA-256 of the image; a mismatch is refused.",
     )
     pool: Reference = Field("local", description="Storage pool for the image.")
 
@@ -435,13 +449,15 @@ class _EventFilter(Request):
         None,
         min_length=1,
         max_length=128,
-        description="Only events about the object with this name or id.",
+        description="Only events about the VM, image, task or node with this name or id.",
     )
 
 
 class FollowEvents(_EventFilter):
     after: int | None = Field(
-        None, ge=0, description="Number of the last event seen. Null: only new events."
+        None,
+        ge=0,
+        description="Sequence number of the last event that the client has seen. Null: only new events.",
     )
 
 
@@ -482,7 +498,10 @@ class RunDoctor(Request):
     """Run the diagnostic checks of a host."""
 
     timeout_seconds: float = Field(
-        30.0, ge=1, le=600, description="A check that takes longer is reported as failed."
+        30.0,
+        ge=1,
+        le=600,
+        description="A diagnostic check that takes longer is reported as failed.",
     )
 
 
@@ -490,7 +509,8 @@ class ListAll(Request):
     """List the VMs of all nodes."""
 
     fresh: bool = Field(
-        True, description="Query the other nodes now. false: return their cached state immediately."
+        True,
+        description="Query the other nodes now for this list. false: return their cached state immediately.",
     )
 
 

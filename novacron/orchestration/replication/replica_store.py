@@ -107,6 +107,7 @@ class ReplicaStore:
         )
 
     async def _report_whether_replica_held(self, node: str, request: ReplicaRef) -> FindResponse:
+        """Tell a peer whether this node has a VM's replica, and why replication last failed."""
         held = request.id in self._replicas
         return FindResponse(held=held, why=self._failures.get(request.id, ""))
 

@@ -45,6 +45,7 @@ class ReplicationStatus:
         self.by_vm.update((record.id, record) for record in records)
 
     def record_of_vm(self, id: str) -> Replicated:
+        """Return which nodes hold a VM's replicas, and when it was last replicated."""
         return self.by_vm.get(id) or Replicated(id=id)
 
     def last_complete_round(self, id: str) -> ReplicaState | None:
