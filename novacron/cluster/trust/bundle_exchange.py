@@ -175,7 +175,7 @@ class CaBundleExchange:
             await self._network.renew_session(session)
         except NovaCronError as exc:
             # The session ends when the old CA is dropped, and is redialled then.
-            logger.debug("cannot reopen the session with %s: %s", session.node_id, exc)
+            logger.debug("cannot reopen the peer session with %s: %s", session.node_id, exc)
 
 
 async def audit_trust_change(

@@ -333,7 +333,9 @@ class ClusterTrust(ObservableComponent):
             state = unpack(State, body)
         except NovaCronError as exc:
             # The peer is stopping, or runs an older release.
-            logger.debug("cannot get the trust state of node %s: %s", session.node_id, exc)
+            logger.debug(
+                "cannot get the certificate trust state of node %s: %s", session.node_id, exc
+            )
             return
         self._queue_peer_state(session, state)
 
@@ -383,14 +385,16 @@ class ClusterTrust(ObservableComponent):
                 await self._merge_peer_crl(session, state.number)
         except NovaCronError as exc:
             logger.warning(
-                "cannot use the trust state of node %s: %s",
+                "cannot use the certificate trust state of node %s: %s",
                 session.node_id,
                 exc,
                 extra={"peer": session.node_id},
             )
         except Exception:
             # One peer must not be able to end the component.
-            logger.exception("cannot read a node's trust state", extra={"peer": session.node_id})
+            logger.exception(
+                "cannot read a node's certificate trust state", extra={"peer": session.node_id}
+            )
 
     def _wake_renewal_and_key_sync(self) -> None:
         if self._requests is not None:
