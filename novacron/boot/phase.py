@@ -141,6 +141,7 @@ class PhaseRun:
                     self._abort(unit, unit.failure_error or error)
 
     def _build_phase_timeout_error(self, unit: Unit) -> PhaseTimeoutError:
+        """Return the error for a component that missed its startup phase's deadline."""
         entered = unit in self._starting
         why = (
             "the component was still starting and ignored cancellation"

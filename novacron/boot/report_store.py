@@ -152,6 +152,7 @@ def read_report(path: Path, *, checksum_needed: bool = False) -> BootReport:
 
 
 def _parse_checksummed_report(content: bytes, checksum_needed: bool) -> BootReport:
+    """Parse the JSON report of a node's startup and verify its CRC-32 checksum."""
     try:
         text = content.decode()
     except UnicodeDecodeError as exc:

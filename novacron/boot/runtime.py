@@ -222,6 +222,7 @@ class Runtime:
         began = self.uptime()
 
         def on_fallback_ready() -> None:
+            """Mark the component as degraded now that its fallback is serving."""
             if unit.lost_at is None:
                 unit.lost_at = began
             unit.start_seconds = None
@@ -263,6 +264,7 @@ class Runtime:
     def _record_start_attempt(
         self, unit: Unit, number: int, began: float, outcome: str, error: BaseException | None
     ) -> None:
+        """Note the timing and outcome of a try to start a component while the node boots."""
         if self.booting:
             unit.attempts.append(
                 {

@@ -91,6 +91,7 @@ class OrderedStop:
                 await self._wait_for_units_to_stop({unit})
 
     def _request_unit_stop(self, unit: Unit) -> None:
+        """Ask one component of the node to stop, within its stop timeout."""
         self._requested.add(unit)
         if not unit.stop_requested:
             if unit.serving:

@@ -81,6 +81,7 @@ class Supervisor:
         self._schedule_background_restart(unit)
 
     def _notify_dependents_soon(self, unit: Unit) -> None:
+        """Tell a component's dependents, in the background, that its state changed."""
         self._spawn_unless_stopping(self._notify_dependents, unit)
 
     def _schedule_background_restart(self, unit: Unit, *, at_once: bool = False) -> None:
@@ -134,7 +135,7 @@ class Supervisor:
         if unit.fallback is not None:
             unit.fallback.stop_requested.set()
         self._runtime.publish(events.ComponentRestored(unit.name, now, seconds))
-        _log.info("component restored", extra={"component": unit.name, "seconds": seconds})
+        _log.info("failed component restored", extra={"component": unit.name, "seconds": seconds})
         await self._on_restored(unit)
         await self._notify_dependents(unit)
         for dependent in unit.required_by:

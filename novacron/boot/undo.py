@@ -45,6 +45,7 @@ class JournalledUndoLog:
         await self._update_journal_in_thread(partial(self._state.journal.clear, step))
 
     async def _update_journal_in_thread(self, change: Callable[[], T]) -> T:
+        """Run a write to the undo journal in a worker thread, under the boot state's lock."""
         async with self._state.lock:
             remedy = "free some space in the data directory, or make it writable"
             with state_write_errors("cannot write the undo journal", remedy=remedy):
