@@ -31,6 +31,7 @@ async def build_fleet(hosts: Iterable[Host], full: float) -> Fleet:
 
 
 def _fleet_sorted_by_name(hosts: Sequence[Host], full: float) -> Fleet:
+    """Return the hosts as input for VM placement, in the same order on every node."""
     from novacron.placement.core import Fleet
 
     # Sort by name, so that every node uses the same order.

@@ -203,7 +203,7 @@ class NodeDrainer:
                 or trio.current_time() - last_success >= self._retry_seconds
             ):
                 break
-            log.warning("the drain will retry: %s", _format_why_vms_stayed(stayed))
+            log.warning("the node drain will retry: %s", _format_why_vms_stayed(stayed))
             context.progress("waiting to retry", len(moved), total, "VMs")
             await trio.sleep(pause_seconds)
             pause_seconds = min(MAX_RETRY_SECONDS, 2 * pause_seconds)

@@ -219,6 +219,7 @@ class ImageFetcher:
 
 
 def _image_report_entry(image: Image) -> HeldImage:
+    """Summarise a local image for the list of images that this node reports to peers."""
     return HeldImage(image.id, image.name, image.kind, image.sha256, image.file_bytes)
 
 
