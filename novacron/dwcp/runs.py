@@ -128,7 +128,7 @@ def unpack_runs(packed: Bits | memoryview, chunks: int) -> Iterator[Run]:
             raise ValueError("a run of chunks is empty or adjacent to the previous one")
         first, end = end + gap, end + gap + count
         if end > chunks:
-            raise ValueError(f"a run ends at chunk {end}, but there are only {chunks} chunks")
+            raise ValueError(f"a chunk run ends at chunk {end}, but there are only {chunks} chunks")
         yield first, count
 
 

@@ -90,6 +90,7 @@ class Network(ObservableComponent, Component):
         self._reset_runtime_state()
 
     def _reset_runtime_state(self) -> None:
+        """Reset the peer network's sessions, members and listener state to their initial values."""
         self._registry = SessionRegistry()
         self._id_conflict_monitor: IdConflictMonitor | None = None
         self._own_id_conflicts: OwnIdConflicts | None = None
@@ -186,6 +187,7 @@ class Network(ObservableComponent, Component):
         self._watchers.append(watcher)
 
     def unwatch_expulsions(self, watcher: ExpulsionWatcher) -> None:
+        """Stop notifying *watcher* of peers disconnected for an untrusted certificate."""
         if watcher in self._watchers:
             self._watchers.remove(watcher)
 

@@ -56,6 +56,7 @@ class _LinkState:
 
     @property
     def as_numpy_record(self) -> Array:
+        """Return a link's bandwidth predictor state as a numpy structured array."""
         # Stored as bytes, since numpy concatenates records field by field, much more slowly.
         return numpy.frombuffer(self.state, LINK)
 

@@ -78,6 +78,7 @@ def read_lines(file: Path) -> list[str]:
 
 
 def _parse_bandwidth_trace(lines: list[str]) -> tuple[str, Sequence[float] | Array]:
+    """Parse a file of recorded bandwidth measurements; return its format name and rates."""
     if lines and {"timestamp", "dl_bitrate"} <= set(_SEPARATOR.split(lines[0])):
         return "g-nettrack", _parse_nettrack_rates(lines)
     if reports := [match.groups() for line in lines if (match := _IPERF.match(line))]:
@@ -95,6 +96,7 @@ def _parse_bandwidth_trace(lines: list[str]) -> tuple[str, Sequence[float] | Arr
 
 
 def _parse_numeric_trace_table(table: Array) -> tuple[str, Sequence[float] | Array]:
+    """Detect the format of an all-numeric bandwidth trace; return its name and the rates."""
     first, columns = table[:, 0], table.shape[1]
     rising = (numpy.diff(first) < 0).mean() < 0.05 if len(first) > 1 else False
     if columns == 8 and not rising:
@@ -127,6 +129,7 @@ def _parse_iperf_rates(reports: Sequence[Sequence[str]]) -> Array:
 
 
 def _parse_nettrack_rates(lines: list[str]) -> Array:
+    """Return per-second download rates from the lines of a G-NetTrack bandwidth log."""
     names, *cells = ([cell.strip() for cell in re.split("[,;\t]", line)] for line in lines)
     rows = [dict(zip(names, row, strict=False)) for row in cells]
     loaded = [
@@ -141,6 +144,7 @@ def _parse_nettrack_rates(lines: list[str]) -> Array:
 
 
 def _average_by_second(seconds: Array, rates: Array) -> Array:
+    """Average consecutive bandwidth samples that fall in the same second."""
     if not len(rates):
         return rates
     groups = numpy.concatenate([[0], (seconds[1:] != seconds[:-1]).cumsum()])
