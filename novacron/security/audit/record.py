@@ -111,5 +111,5 @@ def parse(line: bytes) -> dict[str, Any]:  # *line* has no newline
         raise ValueError("the audit record was rewritten in a non-canonical encoding")
     bare = {name: value for name, value in record.items() if name != "hash"}
     if hashlib.sha256(canonical_json(bare)).hexdigest() != record["hash"]:
-        raise ValueError("the record was modified: hash mismatch")
+        raise ValueError("the audit record was modified: hash mismatch")
     return record
