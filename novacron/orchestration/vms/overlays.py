@@ -311,6 +311,7 @@ def _with_disk_files_replaced(hardware: HardwareOrVm, names: Mapping[Volume, str
 
 
 def _with_volume_renamed(vm: Vm, old: Volume, new: str) -> Vm:
+    """Return the VM with one disk file renamed in its disks and in all its snapshots."""
     snapshots = []
     for snapshot in vm.snapshots:
         pools = {disk.id: disk.pool for disk in (snapshot.hardware or vm).disks}
