@@ -182,6 +182,7 @@ class Handshakes:
         return revoked
 
     def _rejoin_instructions(self) -> str:
+        """Return the text that tells an operator how to rejoin this revoked node to the cluster."""
         from novacron.security.pki.joined_material import REJOIN_REMEDY  # keeps it out of the boot
 
         return REJOIN_REMEDY.format(node_id=self._local.node_id)
