@@ -234,7 +234,7 @@ class Security(ObservableComponent, ReloadableComponent):
         except (AuditUnavailableError, StorageFailedError) as exc:
             # Keep serving: health reports the failure, and the audit log itself refuses changes.
             self._maintenance_error = str(exc)
-            _LOG.error("cannot record the node start", extra={"why": str(exc)})
+            _LOG.error("cannot record the node start audit event", extra={"why": str(exc)})
         finally:
             self._boot_recorded.set()
 
@@ -501,7 +501,7 @@ class Security(ObservableComponent, ReloadableComponent):
                 if not self._active_warnings.get("step"):  # as in run_maintenance
                     self.clock.advance()
         except (AuditUnavailableError, StorageFailedError) as exc:
-            _LOG.error("cannot record the node stop", extra={"why": str(exc)})
+            _LOG.error("cannot record the node stop audit event", extra={"why": str(exc)})
         finally:
             self.audit.close_blocking()
             self.certificates.close()
