@@ -134,7 +134,7 @@ class VmPower:
             log.warning("VM was started by another node", extra={"vm": vm.name})
         elif ours:
             log.warning(
-                "running VM has no record; leaving it running",
+                "running VM has no database record; leaving it running",
                 extra={"vm": id, "pid": process.pid},
             )
 
