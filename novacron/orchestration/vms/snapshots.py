@@ -243,7 +243,7 @@ class Snapshots:
             if postponed := await self._overlays.consolidate(vm.id, discarded, context):
                 result["warning"] = f"the snapshot's space will be freed later: {postponed}"
         except VmError as exc:
-            log.warning("cannot merge overlays now: %s", exc, extra={"vm": vm.name})
+            log.warning("cannot merge disk overlays now: %s", exc, extra={"vm": vm.name})
             result["warning"] = f"the snapshot's space is not freed yet: {exc}"
             await self._restores.clean_up_later(vm, discarded, files)
         except trio.Cancelled:

@@ -236,4 +236,5 @@ class Trash:
 
 
 def _entry_display_name(entry: TrashEntry) -> str:
+    """Return a trash entry's label: its VM's name, or "orphaned files"."""
     return entry.vm.name if entry.vm else "orphaned files"

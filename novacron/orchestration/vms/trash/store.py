@@ -249,6 +249,7 @@ class TrashStore:
         return await self._save_and_log_folder(folder)
 
     async def _save_and_log_folder(self, folder: Folder) -> list[TrashEntry]:
+        """Store a trash folder's record, then log and return its trash entries."""
         await self._save_folder_record(folder)
         entries = trash_entries_of_folder(folder)
         for entry in entries:
@@ -256,6 +257,7 @@ class TrashStore:
         return entries
 
     async def _save_folder_record(self, folder: Folder) -> None:
+        """Store a trash folder's record in the node's database and announce the change."""
         with trio.CancelScope(shield=True):
             await self._records.apply(Put(FOLDER_RECORD, folder.id, None, folder.model_dump_json()))
             self._folders[folder.id] = folder
@@ -310,6 +312,7 @@ def pools_of_vm(vm: Vm) -> set[str]:
 
 
 def pools_of_entry(entry: TrashEntry) -> set[str]:
+    """Return the names of the storage pools that hold a trash entry's files."""
     return set(entry.folder.directories) if entry.folder else {disk.pool for disk in entry.disks}
 
 
