@@ -115,7 +115,7 @@ class IncomingFile:
             return False
         except OSError as exc:
             self._transfer.log.warning(
-                "cannot read transfer journal %s: %s", self._journal_path, exc.strerror
+                "cannot read journal %s: %s", self._journal_path, exc.strerror
             )
             return False
         return True
@@ -257,9 +257,7 @@ class IncomingFile:
             if new:
                 await trio.to_thread.run_sync(self.journal_chunks, bits, checksums_of_run)
         except NovaCronError as exc:
-            self._transfer.log.warning(
-                "stopped journalling received chunks of %s: %s", self.part.path, exc
-            )
+            self._transfer.log.warning("stopped journalling file %s: %s", self.part.path, exc)
             return False
         return True
 
