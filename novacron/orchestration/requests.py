@@ -272,10 +272,7 @@ class MigrateVm(OfVm):
         description="Seconds within which the migration should finish; other transfers on the link yield bandwidth. An infeasible deadline is refused; a late migration continues.",
     )
     floor_bps: int = Field(
-        0,
-        ge=0,
-        lt=2**53,
-        description="Network bandwidth guaranteed to the migration, in bytes per second.",
+        0, ge=0, lt=2**53, description="Bandwidth guaranteed to the migration, in bytes/s."
     )
 
 
@@ -328,9 +325,7 @@ class ReadLog(OfVm):
 
 
 class ReadUsage(Request):
-    span: Literal["hour", "day"] = Field(
-        "The period of resource usage to report.", description="The period of usage to report."
-    )
+    span: Literal["hour", "day"] = Field("day", description="Period of resource usage to report.")
 
 
 class ReadVmUsage(ReadUsage, OfVm):
@@ -368,9 +363,7 @@ class SendImage(Request):
     )
     file: str = Field("", max_length=255, description="Name of the uploaded file, for display.")
     sha256: str | None = Field(
-        None,
-        pattern="^[0-9a-fA-F]{64}$",
-        description="Expected SHA-256 of the image; a mismatch is refused.",
+        None, pattern="^[0-9a-fA-F]{64}$", description="SHA-256 that the image must have."
     )
     size: int = Field(0, ge=0, lt=2**63, description="Size of the file, in bytes; 0: unknown.")
     pool: Reference = Field("local", description="Storage pool for the image.")
@@ -379,7 +372,7 @@ class SendImage(Request):
 class ListImages(Request):
     kind: Literal["disk", "iso", "boot"] | None = Field(None, description="Filter by image kind.")
     sha256: str | None = Field(
-        None, pattern="^[0-9a-f]{64}$", description="Filter images by SHA-256."
+        None, pattern="^[0-9a-f]{64}$", description="Filter by image SHA-256."
     )
 
 
@@ -415,9 +408,7 @@ class ImportImage(Request):
         None, description="Image kind. Null: detected from the content."
     )
     sha256: str | None = Field(
-        None,
-        pattern="^[0-9a-fA-F]{64}$",
-        description="Expected SHA-256 of the image; a mismatch is refused.",
+        None, pattern="^[0-9a-fA-F]{64}$", description="SHA-256 that the image must have."
     )
     pool: Reference = Field("local", description="Storage pool for the image.")
 
@@ -455,9 +446,7 @@ class _EventFilter(Request):
 
 class FollowEvents(_EventFilter):
     after: int | None = Field(
-        None,
-        ge=0,
-        description="Sequence number of the last event that the client has seen. Null: only new events.",
+        None, ge=0, description="Last event number the client has seen. Null: only new events."
     )
 
 
@@ -498,10 +487,7 @@ class RunDoctor(Request):
     """Run the diagnostic checks of a host."""
 
     timeout_seconds: float = Field(
-        30.0,
-        ge=1,
-        le=600,
-        description="A diagnostic check that takes longer is reported as failed.",
+        30.0, ge=1, le=600, description="A diagnostic check that takes longer fails."
     )
 
 
