@@ -58,9 +58,7 @@ class LstmModel:
         if not (abs(heads) < _MAX_CORRECTION_SPREADS).all():
             raise ValueError("the bandwidth model's test prediction is far from the link's rate")
         if heads[1].mean() >= heads[3].mean():
-            raise ValueError(
-                "the bandwidth test prediction's 10 % quantile is not below its 90 % quantile"
-            )
+            raise ValueError("the test prediction's 10 % quantile is not below its 90 % quantile")
 
     def step(self, features: Array, hidden: Array, cell: Array) -> tuple[Array, Array, Array]:
         """Run one LSTM step; return the hidden state, cell and gates (i, f, o, g)."""
