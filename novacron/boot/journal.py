@@ -244,7 +244,7 @@ def _checksum_trailer_line(checksum: int) -> bytes:
 def _decode_journal_line(line: bytes) -> Any:
     text = line[9:-1]
     if line[-1:] != b"\n" or line[:9] != b"%08x " % zlib.crc32(text):
-        raise CorruptFileError("checksum mismatch")
+        raise CorruptFileError("undo journal checksum mismatch")
     try:
         return json.loads(text)
     except (ValueError, RecursionError) as exc:
