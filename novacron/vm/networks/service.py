@@ -115,16 +115,10 @@ def main() -> int:
         description="Create tap devices for a NovaCron node that has no privileges.",
     )
     parser.add_argument(
-        "--allow",
-        required=True,
-        metavar="USER",
-        help="user allowed to connect to this network service and request tap devices",
+        "--allow", required=True, metavar="USER", help="user allowed to request tap network devices"
     )
     parser.add_argument(
-        "socket",
-        type=Path,
-        metavar="path of the Unix socket on which this network service listens",
-        help="path of the Unix socket to listen on",
+        "socket", type=Path, metavar="SOCKET", help="Unix socket that this tap service listens on"
     )
     parser.add_argument(
         "node_arguments",

@@ -193,9 +193,7 @@ class _HttpDownload:
             self._validator = etag if etag.startswith('"') else headers.get("last-modified", "")
             await trio.to_thread.run_sync(self._writer.restart)
         elif status == 416 and offset:
-            raise _RetryableError(
-                f"cannot resume the download: the server has no more than {offset} bytes"
-            )
+            raise _RetryableError(f"cannot resume: the server has no more than {offset} bytes")
         elif status in (401, 403, 407):
             remedy = "add credentials to the URL (https://USER:PASSWORD@HOST/…), or use another URL"
             raise _download_error(self._start, why, remedy)
