@@ -76,9 +76,7 @@ class VoterList:
             )
             if directory.state.exists() and not damaged:
                 quarantined = directory.quarantine(directory.state)
-                logger.warning(
-                    "the directory state/ is from an older backup and was moved to %s", quarantined
-                )
+                logger.warning("state/ is from an older backup and was moved to %s", quarantined)
             stored, last = last, None
         self.current = stored
         if stored is not None and stored != last:
