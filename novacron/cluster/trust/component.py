@@ -333,9 +333,7 @@ class ClusterTrust(ObservableComponent):
             state = unpack(State, body)
         except NovaCronError as exc:
             # The peer is stopping, or runs an older release.
-            logger.debug(
-                "cannot get the certificate trust state of node %s: %s", session.node_id, exc
-            )
+            logger.debug("cannot get the CA trust state of node %s: %s", session.node_id, exc)
             return
         self._queue_peer_state(session, state)
 
@@ -385,16 +383,14 @@ class ClusterTrust(ObservableComponent):
                 await self._merge_peer_crl(session, state.number)
         except NovaCronError as exc:
             logger.warning(
-                "cannot use the certificate trust state of node %s: %s",
+                "cannot use the CA trust state of node %s: %s",
                 session.node_id,
                 exc,
                 extra={"peer": session.node_id},
             )
         except Exception:
             # One peer must not be able to end the component.
-            logger.exception(
-                "cannot read a node's certificate trust state", extra={"peer": session.node_id}
-            )
+            logger.exception("cannot read a node's CA trust state", extra={"peer": session.node_id})
 
     def _wake_renewal_and_key_sync(self) -> None:
         if self._requests is not None:
