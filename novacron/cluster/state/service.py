@@ -412,7 +412,6 @@ class ClusterStateService:
             self._crl_failure = ""
 
     def _position_in_restart_order(self) -> int:
-        """Return this node's index in the voter list, by which etcd restarts are staggered."""
         voter_set = self.voter_list.current
         nodes = voter_set.nodes if voter_set is not None else ()
         return nodes.index(self.node_id) if self.node_id in nodes else len(nodes)
