@@ -298,9 +298,7 @@ class LinkRegistry:
             raise LinkRefusedError("the node is shutting down")
         old = self._by_peer.get(peer)
         if self._wins_collision(session, old):
-            raise LinkConflictError(
-                CONFLICT, why="the link request of the node with the lower id wins"
-            )
+            raise LinkConflictError(CONFLICT, why="the request of the node with the lower id wins")
         if old is not None:
             old.supervisor.end(LinkLostError("the link was lost", why="the peer opened a new link"))
             await old.ended.wait()
