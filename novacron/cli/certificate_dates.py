@@ -52,7 +52,7 @@ def explain(start: float, end: float, now: float, node_time: float | None) -> tu
     if start <= now <= end:
         dates = "the CA certificate has expired or is not yet valid"
     elif now < start:
-        dates = f"the node's certificate is not valid until {format_utc(start)}"
+        dates = f"the node's certificate is not yet valid (valid from {format_utc(start)})"
     else:
         dates = f"the node's certificate expired at {format_utc(end)}"
     why = f"{dates}; this host's clock reads {format_utc(now)}"

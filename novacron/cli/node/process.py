@@ -260,7 +260,7 @@ def _print_config_reload_result(outcome: JsonObject) -> None:
     if applied:
         print(f"Applied: {', '.join(applied)}.")
     if refused:
-        print(f"Not applied, restart required: {', '.join(refused)}.")
+        print(f"Restart required, so the setting stays as it was: {', '.join(refused)}.")
     # Earlier releases report only the failed components.
     for key, why in outcome.get("errors", {}).items():
         print(f"Failed to apply: {key}: {why}")
