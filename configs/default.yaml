@@ -107,7 +107,7 @@ boot:
     # Seconds between deep health checks of every component. Reloadable with SIGHUP.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     deep_interval: 30.0
-    # Seconds to cache a health result. Reloadable with SIGHUP.
+    # Seconds to cache a health check. Reloadable with SIGHUP.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     cache: 5.0
     # Consecutive failed deep checks after which a component counts as failed. Reloadable with
@@ -271,7 +271,7 @@ database:
     # PEM file of this node's client certificate; saves a round trip compared with a password.
     # Accepts text, or null.
     certificate: null
-    # Reference (file:, env:, credential:) to the client certificate's private key.
+    # Reference (file:, env:, credential:) to the PostgreSQL client certificate's private key.
     # Accepts a reference: file:PATH, env:NAME or credential:NAME (systemd).
     private_key: null
     # Idle PostgreSQL connections to keep.
@@ -306,10 +306,10 @@ cache:
 
   # The Redis server shared by the cluster's nodes; used if cache.engine is redis.
   redis:
-    # host:port of the server. The host must match the server's certificate.
+    # host:port of the Redis server. The host must match the server's certificate.
     # Accepts host:port, or [address]:port for IPv6.
     address: "127.0.0.1:6379"
-    # ACL user to log in as. Unset: the default user.
+    # Redis ACL user to log in as. Unset: the default user.
     # Accepts text, or null.
     user: null
     # Reference (file:, env:, credential:) to the Redis user's password.
@@ -341,7 +341,7 @@ cache:
     # the same on all nodes.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     max_staleness: 2.0
-    # Seconds before a call times out as a cache miss.
+    # Seconds until a Redis call counts as a miss.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     timeout: 0.5
     # Redis connection timeout, in seconds.
@@ -362,7 +362,7 @@ network:
   # host:port of peers to stay connected to.
   # Accepts a list in brackets, each text, at most 1024 of them.
   seeds: []
-  # Maximum concurrent sessions; further connections wait in the kernel's backlog.
+  # Maximum concurrent peer sessions; further connections wait in the kernel's backlog.
   # Accepts a whole number, at least 1 and at most 1000000.
   max_connections: 10000
   # Maximum concurrent peer sessions from one address.
@@ -371,7 +371,7 @@ network:
   # Seconds for the TLS and protocol handshake with a peer.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   handshake_timeout: 10.0
-  # Seconds without a frame after which a session is closed.
+  # Seconds without a frame after which a peer session is closed.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   idle_timeout: 60.0
   # Seconds between pings to each peer.
@@ -380,7 +380,7 @@ network:
   # Seconds to connect to a seed peer.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   connect_timeout: 10.0
-  # Largest control frame, in bytes.
+  # Largest peer control frame, in bytes.
   # Accepts a whole number of bytes (or 64MiB), at least 1024 and at most 67108864.
   max_frame_bytes: 1048576
 
@@ -407,7 +407,7 @@ dwcp:
     # dwcp.mode datacenter and the same setting on the peer.
     # Accepts one of on, off.
     encryption: "on"
-    # auto: RDMA if both nodes have a working device, otherwise TCP.
+    # Data transport. auto: RDMA if it works on both nodes, otherwise TCP.
     # Accepts one of auto, off.
     rdma: auto
     # RDMA device to use, such as mlx5_0. Unset: the first.
@@ -417,10 +417,10 @@ dwcp:
     # paths resolve against the first. Empty: transfers in the data directory.
     # Accepts a list in brackets, each text, at most 64 of them.
     directories: []
-    # Minimum data streams per link.
+    # Minimum data connections to a peer.
     # Accepts a whole number, at least 1 and at most 256.
     streams_min: 1
-    # Maximum data streams per link.
+    # Maximum data connections to a peer.
     # Accepts a whole number, at least 1 and at most 256.
     streams_max: 256
     # Initial streams per link. 0: 1 on the same host, 4 in a datacenter, otherwise 8.
@@ -668,7 +668,7 @@ orchestration:
   # removal. Only the node's uptime counts.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   trash_retention: 604800.0
-  # Finished task records to keep.
+  # Finished VM task records to keep.
   # Accepts a whole number, at least 10 and at most 100000.
   keep_tasks: 500
 
@@ -698,7 +698,7 @@ api:
   # API requests per second for each token or address. Reloadable with SIGHUP.
   # Accepts a number, greater than 0.
   rate_limit: 50.0
-  # Requests allowed in a burst above the rate limit. Reloadable with SIGHUP.
+  # API requests allowed in a burst above the rate limit. Reloadable with SIGHUP.
   # Accepts a whole number, at least 1.
   rate_burst: 200
   # Seconds an API request may take.
@@ -739,7 +739,7 @@ monitoring:
     # Authorization header.
     # Accepts a reference: file:PATH, env:NAME or credential:NAME (systemd).
     endpoint_authorization: null
-    # Fraction of the traces started at this node that are recorded.
+    # Fraction of the OpenTelemetry traces started at this node that are recorded.
     # Accepts a number, at least 0 and at most 1.
     sample_ratio: 1.0
 
@@ -785,7 +785,7 @@ monitoring:
       # host:port of the SMTP server.
       # Accepts text, or null.
       server: null
-      # starttls is usual on port 587, implicit on 465.
+      # SMTP encryption: starttls is usual on port 587, implicit on 465.
       # Accepts one of starttls, implicit, off.
       tls: starttls
       # Recipients of alert emails.

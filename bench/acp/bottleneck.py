@@ -47,10 +47,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--delay", type=float, default=5.0, help="one-way delay in ms (default: 5)")
     parser.add_argument(
-        "--queue-ms",
-        type=float,
-        default=400.0,
-        help="bottleneck queue depth in ms (default: 400)",
+        "--queue-ms", type=float, default=400.0, help="bottleneck queue depth in ms (default: 400)"
     )
     parser.add_argument(
         "--congestion",

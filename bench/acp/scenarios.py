@@ -78,11 +78,7 @@ def run_one_transfer(bottleneck: Bottleneck, congestion: str, acp: str) -> dict[
         _sample_rtts(a, trips, _SETTLE_SECONDS)
         cleared = time.monotonic()
         path.relay.clear()
-        settled_at, received, began = (
-            trips.count,
-            b.received_bytes(),
-            time.monotonic(),
-        )
+        settled_at, received, began = (trips.count, b.received_bytes(), time.monotonic())
         _sample_rtts(a, trips, bottleneck.seconds)
         seconds, received = time.monotonic() - began, b.received_bytes() - received
         stats = path.relay.statistics().ab
@@ -241,10 +237,7 @@ def run_halved_rate(bottleneck: Bottleneck, acp: str) -> dict[str, Any]:
         bottleneck.open_path() as path,
         start_nodes(
             bottleneck.directory, *bottleneck.sites(path, settings={"dwcp.acp.queue": acp})
-        ) as (
-            a,
-            b,
-        ),
+        ) as (a, b),
     ):
         _start_transfer(a, bottleneck.source, b, "one")
         time.sleep(_SETTLE_SECONDS + _STAGGER_SECONDS)

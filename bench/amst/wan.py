@@ -394,8 +394,7 @@ def plot(result: dict[str, Any], path: Path) -> None:
         label="one TCP connection",
     )
     left.set_yticks(
-        positions,
-        [f"{c['delay_ms']:g} ms, {c['loss']:g}, {c['flow_mbps'] or '-'}" for c in cells],
+        positions, [f"{c['delay_ms']:g} ms, {c['loss']:g}, {c['flow_mbps'] or '-'}" for c in cells]
     )
     left.invert_yaxis()
     left.set_xlabel("Mbit/s")

@@ -124,10 +124,7 @@ class Worker:
         self._sender: bool = request["role"] == "sender"
         self._congestion = CongestionControl(request["congestion"])
         self._content = Content(
-            request["path"],
-            request["size"],
-            mapped=request["mapped"],
-            writable=not self._sender,
+            request["path"], request["size"], mapped=request["mapped"], writable=not self._sender
         )
         if request["protocol"] == 1:
             return await self._open_v1()

@@ -71,10 +71,7 @@ def _build_requests(address: str, seconds: float) -> list[tuple[str, dict[str, A
         ("memory get", {**memory, "work": "get"}),
     ]
     found += [
-        (
-            f"driver {work} {tasks}",
-            {**common, "subject": "driver", "work": work, "tasks": tasks},
-        )
+        (f"driver {work} {tasks}", {**common, "subject": "driver", "work": work, "tasks": tasks})
         for tasks in (1, MANY_TASKS)
         for work in ("read", "write")
     ]

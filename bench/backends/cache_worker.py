@@ -31,9 +31,7 @@ MAX_STALENESS_SECONDS = 3600.0
 
 
 def build_cache(request: dict[str, Any]) -> Cache:
-    security = SimpleNamespace(
-        certificates=SimpleNamespace(cluster_hashes=lambda: ("0" * 64,)),
-    )
+    security = SimpleNamespace(certificates=SimpleNamespace(cluster_hashes=lambda: ("0" * 64,)))
     settings = {"engine": request["engine"]}
     if request["engine"] == "redis":
         settings["redis"] = {

@@ -99,10 +99,7 @@ def run_outages(directory: Path, rounds: int, outage: float, calm: float) -> dic
             "worst_staleness_s": round(max(watch.staleness, default=0.0), 3),
             "median_staleness_s": round(percentile(watch.staleness or [0.0], 0.5), 3),
             "recovery_s": {
-                name: {
-                    "median": round(percentile(values, 0.5), 3),
-                    "worst": round(max(values), 3),
-                }
+                name: {"median": round(percentile(values, 0.5), 3), "worst": round(max(values), 3)}
                 for name, values in recoveries.items()
             },
             "statuses": {

@@ -150,7 +150,7 @@ def _summarize(series: Series, engine: str, work: str) -> dict[str, Any]:
 def as_text(result: dict[str, Any]) -> str:
     lines = [
         f"{'':<12}{'':<13}{'':<19}{'ops/s':>10} {'P50 us':>9} {'P99 us':>9} {'ratio':>6} "
-        f"{'to hops':>8}",
+        f"{'to hops':>8}"
     ]
     for engine, works in result["engines"].items():
         for work, subjects in works.items():

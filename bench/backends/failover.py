@@ -276,7 +276,7 @@ def _boot_with_two_primaries(pair: PostgresqlPair, cluster: Cluster) -> dict[str
 def as_text(result: dict[str, Any]) -> str:
     lines = [
         f"{result['rounds']} kills of the primary, half of them with the standby {result['lag_s']:g} s "
-        f"behind; promoted {result['outage_s']:g} s later, {result['rtt_ms']:g} ms RTT between the servers",
+        f"behind; promoted {result['outage_s']:g} s later, {result['rtt_ms']:g} ms RTT between the servers"
     ]
     for mode in MODES:
         if mode in result:

@@ -45,11 +45,7 @@ class Backends:
             postgresql, redis = self._given
             self.postgresql = postgresql or stack.enter_context(PostgreSQL())
             self.redis = redis or stack.enter_context(
-                RedisServer(
-                    tls=True,
-                    durable=True,
-                    users={USER: (self._password, "~* &* +@all")},
-                )
+                RedisServer(tls=True, durable=True, users={USER: (self._password, "~* &* +@all")})
             )
             self.to_postgresql = stack.enter_context(Proxy(("127.0.0.1", self.postgresql.port)))
             self.to_redis = stack.enter_context(Proxy(("127.0.0.1", self.redis.port)))

@@ -58,7 +58,7 @@ class Proxy:
         )
         try:
             self.port = int(
-                self._request(target=list(target), rtt=rtt, rate=rate, mode=mode)["port"],
+                self._request(target=list(target), rtt=rtt, rate=rate, mode=mode)["port"]
             )
         except BaseException:
             self.close()

@@ -112,14 +112,11 @@ class _Testbed:
         postgresql = stack.enter_context(PostgreSQL(authority=self._authority))
         # Authenticate by client certificate, which takes two round trips fewer than a password.
         postgresql.allow(
-            f"hostssl all {USER} 127.0.0.1/32 cert",
-            "hostssl all all 127.0.0.1/32 scram-sha-256",
+            f"hostssl all {USER} 127.0.0.1/32 cert", "hostssl all all 127.0.0.1/32 scram-sha-256"
         )
         postgresql.reload()
         password = secrets.token_hex(16)
-        redis = stack.enter_context(
-            RedisServer(tls=True, users={USER: (password, "~* &* +@all")}),
-        )
+        redis = stack.enter_context(RedisServer(tls=True, users={USER: (password, "~* &* +@all")}))
         assert redis.tls is not None
         peers = [
             stack.enter_context(

@@ -259,9 +259,7 @@ def plot(result: dict[str, Any], path: Path) -> None:
     left.set_title(f"boot / floor: {result['ratio_p50']:.2f} (n = {result['runs']})")
     names = list(result["phases"])
     right.barh(
-        range(len(names)),
-        [result["phases"][name]["p50"] * 1000 for name in names],
-        color="#2f6fab",
+        range(len(names)), [result["phases"][name]["p50"] * 1000 for name in names], color="#2f6fab"
     )
     right.set_yticks(range(len(names)), names)
     right.invert_yaxis()

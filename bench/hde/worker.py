@@ -109,10 +109,7 @@ class Worker:
         held = None if base is None else Base(_BASE_ID, fd=self._open(base, os.O_RDONLY))
         self._cpu = cpu_seconds()
         self._transmission = self._link.receive_object(
-            _OBJECT_ID,
-            0,
-            Target(size, fd=target, sparse=True, base=held),
-            chunk_bytes=CHUNK_BYTES,
+            _OBJECT_ID, 0, Target(size, fd=target, sparse=True, base=held), chunk_bytes=CHUNK_BYTES
         )
         return {}
 

@@ -6,13 +6,7 @@ hands the channel to the transport engine.
 
 from __future__ import annotations
 
-from novacron._native.ffi import (
-    Native,
-    NativeInvalidError,
-    Pointer,
-    native,
-    struct_to_record,
-)
+from novacron._native.ffi import Native, NativeInvalidError, Pointer, native, struct_to_record
 from novacron.record import Record
 
 GID_BYTES = 16

@@ -83,7 +83,7 @@ class HealthMonitor:
                     f"{unit.name} is unhealthy",
                     why=f"{count} consecutive deep health checks failed; last result: {health.message}",
                     remedy="the node restarts the component; check the log if this recurs",
-                ),
+                )
             )
 
     async def check(self, unit: Unit, depth: HealthDepth, *, fresh: bool = False) -> Health:

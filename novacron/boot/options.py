@@ -10,12 +10,7 @@ from novacron.record import Record
 from novacron.retry import RetryPolicy
 
 DEFAULT_DEADLINES_SECONDS: Mapping[Phase, float] = MappingProxyType(
-    {
-        Phase.PRE_INIT: 10.0,
-        Phase.CORE: 20.0,
-        Phase.SERVICES: 20.0,
-        Phase.POST_INIT: 10.0,
-    }
+    {Phase.PRE_INIT: 10.0, Phase.CORE: 20.0, Phase.SERVICES: 20.0, Phase.POST_INIT: 10.0}
 )
 
 

@@ -33,12 +33,7 @@ class PhaseRun:
     """
 
     def __init__(
-        self,
-        runtime: Runtime,
-        phase: Phase,
-        units: Sequence[Unit],
-        deadline: float,
-        abort: Abort,
+        self, runtime: Runtime, phase: Phase, units: Sequence[Unit], deadline: float, abort: Abort
     ) -> None:
         """Prepare the phase; *deadline* is absolute, on Trio's clock."""
         self._runtime = runtime

@@ -118,10 +118,7 @@ class Supervisor:
             self._runtime.options.retry.schedule()[: attempts - 1]
         )
         self._runtime.launch(
-            unit,
-            trio.current_time() + 1.25 * budget,
-            attempts,
-            lambda _: settled.set(),
+            unit, trio.current_time() + 1.25 * budget, attempts, lambda _: settled.set()
         )
         await settled.wait()
         return unit.state is ComponentState.READY

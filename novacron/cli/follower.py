@@ -7,12 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from novacron.cli.client import (
-    NodeClient,
-    NodeNotRunningError,
-    NodeUnreachableError,
-    client_for,
-)
+from novacron.cli.client import NodeClient, NodeNotRunningError, NodeUnreachableError, client_for
 from novacron.cli.client_errors import GatewayError
 from novacron.cli.output.progress import ENDED, Screen, View
 from novacron.errors import ApiError

@@ -20,8 +20,7 @@ class AmstSettings(Section):
     """The multi-stream transport for file transfers and VM migrations between nodes."""
 
     listen_address: str | None = Field(
-        None,
-        description="Address that the data listener binds to. Unset: network.listen_address.",
+        None, description="Address that the data listener binds to. Unset: network.listen_address."
     )
     port: Port = Field(7403, description="TCP port for incoming data streams; 0 picks a free port.")
     protocol: Literal["auto", "v3", "v1"] = Field(

@@ -53,9 +53,7 @@ class SecuritySettings(Section):
         description="Seconds that the clock may lag the latest time this node has seen before the boot reports that it was set back.",
     )
     audit_max_bytes: Bytes = Field(
-        64 * 1024**2,
-        ge=65536,
-        description="Size at which the audit log is rotated, in bytes.",
+        64 * 1024**2, ge=65536, description="Size at which the audit log is rotated, in bytes."
     )
     audit_on_failure: Literal["stop", "continue"] = Field(
         "stop",

@@ -54,8 +54,7 @@ _lag = observe.Gauge(
     "novacron_trio_loop_lag_seconds", "Latest event loop lag: how late a sleeping task was woken."
 )
 _lag_spread = observe.Histogram(
-    "novacron_trio_loop_lag_distribution_seconds",
-    "Event loop lag, sampled each second.",
+    "novacron_trio_loop_lag_distribution_seconds", "Event loop lag, sampled each second."
 )
 _scrape_seconds = observe.Gauge(
     "novacron_metrics_scrape_seconds", "Duration of the previous scrape."

@@ -21,12 +21,7 @@ from novacron._native import tcp
 from novacron.address import is_loopback, join_address
 from novacron.environment.ports import Listener, ListeningSockets, open_listening
 from novacron.errors import NativeError
-from novacron.network.errors import (
-    AcceptAbortedError,
-    AcceptExhaustedError,
-    ConnectError,
-    TlsError,
-)
+from novacron.network.errors import AcceptAbortedError, AcceptExhaustedError, ConnectError, TlsError
 from novacron.protocol.events import ConnectionLostError
 
 _READ_BYTES: Final = 16384

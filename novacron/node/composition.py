@@ -9,13 +9,7 @@ from typing import Any
 from novacron.boot.node_view import EngineView
 from novacron.boot.options import EngineOptions, HealthOptions, StopBudget
 from novacron.boot.registry import ComponentDefinition, construct
-from novacron.component import (
-    Component,
-    NodeView,
-    Phase,
-    Progress,
-    UndoLog,
-)
+from novacron.component import Component, NodeView, Phase, Progress, UndoLog
 from novacron.config import LoadedConfiguration
 from novacron.config.component import Configuration
 from novacron.config.schema import Settings

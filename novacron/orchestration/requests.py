@@ -280,8 +280,7 @@ class Rebalance(Request):
     """Migrate running VMs one at a time so that no node is overloaded."""
 
     even: bool = Field(
-        False,
-        description="Spread VMs evenly, even if no node is over its fill limit.",
+        False, description="Spread VMs evenly, even if no node is over its fill limit."
     )
 
 

@@ -380,14 +380,14 @@ class ClusterImagesStandIn:
         self._images = images
         self.survey = self.deletion = self
 
-    async def view(self, reference: str, principal: Any) -> dict[str, Any]:
+    async def describe_image(self, reference: str, principal: Any) -> dict[str, Any]:
         image = self._images.view(reference)
         copies = [{"id": image["id"], "pool": "local", "shared": False, "nodes": ["one"]}]
         return image | {"reference": reference, "nodes": ["one"], "copies": copies, "uses": []}
 
     async def list_cluster_images(self, wanted: Any, principal: Any) -> dict[str, Any]:
         images = self._images.list(wanted)
-        return {"images": [await self.view(image["name"], principal) for image in images]}
+        return {"images": [await self.describe_image(image["name"], principal) for image in images]}
 
     async def delete_local(self, reference: str, principal: Any) -> dict[str, Any]:
         return {"deleted": self._images.view(reference)["id"]}

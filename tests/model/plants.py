@@ -86,7 +86,7 @@ def deleting_migration() -> None:
             await self._provisioner.remove_files(vm, vm.move.shared)
         await end_arrival(self, step)
 
-    _replace(SharedStorage, "_probe", by_name)
+    _replace(SharedStorage, "_probe_pool_sharing", by_name)
     _replace(MigrationPreflight, "_check_storage", _nothing)
     _replace(MigrationDestination, "_end_arrival", remove_all)
 

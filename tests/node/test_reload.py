@@ -258,7 +258,7 @@ async def test_a_limit_reaches_the_fallback_and_a_restoration_under_way(
         dwcp._fallback._nursery = nursery
         links = await dwcp._fallback._load_v1()
         await dwcp.initialize(nursery)
-    engine.limit.assert_called_with(7)
+    engine.set_rate_limit.assert_called_with(7)
 
 
 # --- Files that keys name ---------------------------------------------------------------------

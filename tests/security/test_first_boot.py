@@ -197,7 +197,7 @@ def test_a_first_boot_imports_ahead_and_leaves_no_thread(tmp_path: Path) -> None
         assert started == ["novacron import x509"]
         open_all(tmp_path)
         assert started == ["novacron import x509"], "later boots import nothing"
-    assert set(threading.enumerate()) == before
+    assert set(threading.enumerate()) <= before  # idle workers of earlier tests may exit
 
 
 def test_a_first_boot_without_another_thread_to_be_had_works_all_the_same(

@@ -131,11 +131,7 @@ def register(subparsers: Subparsers) -> None:
 
 
 def _add_transfer_command(
-    subparsers: Subparsers,
-    name: str,
-    help: str,
-    description: str,
-    examples: list[tuple[str, str]],
+    subparsers: Subparsers, name: str, help: str, description: str, examples: list[tuple[str, str]]
 ) -> argparse.ArgumentParser:
     parser = add_node_action(
         subparsers, name, None, help, description, examples, _EXIT_CODES, _FILES

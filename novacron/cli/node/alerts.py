@@ -27,10 +27,7 @@ def register(subparsers: Subparsers) -> None:
         list_alerts,
         "List firing and pending alerts",
         "List a node's alerts with their remedies, and any rules or receivers that are failing.",
-        [
-            ("novacron alerts list --cluster", "on all nodes"),
-            ("novacron alerts list --json", ""),
-        ],
+        [("novacron alerts list --cluster", "on all nodes"), ("novacron alerts list --json", "")],
     )
     add_all_nodes_option(listing, "alerts")
     listing.add_argument(

@@ -67,9 +67,7 @@ def register(subparsers: Subparsers) -> None:
         "--name", type=parse_name, metavar="NAME", help="image name (default: from FILE)"
     )
     importing.add_argument(
-        "--sha256",
-        metavar="HASH|FILE",
-        help="expected SHA-256, or a SHA256SUMS file that lists it",
+        "--sha256", metavar="HASH|FILE", help="expected SHA-256, or a SHA256SUMS file that lists it"
     )
     importing.add_argument("--pool", metavar="POOL", help="storage pool (see `novacron pool`)")
     importing.add_argument(

@@ -37,12 +37,7 @@ def register(subparsers: Subparsers) -> None:
         },
     )
     parser.add_argument(
-        "-o",
-        "--output",
-        type=Path,
-        default=Path(),
-        metavar="FILE",
-        help="output file or directory",
+        "-o", "--output", type=Path, default=Path(), metavar="FILE", help="output file or directory"
     )
     add_shared_options(actions, forwardable=False)
 

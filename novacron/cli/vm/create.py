@@ -62,9 +62,7 @@ def register(actions: Subparsers) -> None:
         "--image", type=parse_image_name, metavar="IMAGE", help="disk image to clone"
     )
     start.add_argument(
-        "--iso",
-        metavar="FILE|IMAGE",
-        help="ISO to install from: a local file or an imported image",
+        "--iso", metavar="FILE|IMAGE", help="ISO to install from: a local file or an imported image"
     )
     start.add_argument("--kernel", metavar="FILE|IMAGE", help="kernel to boot directly")
     start.add_argument("--initrd", metavar="FILE|IMAGE", help="initial RAM disk for the kernel")

@@ -38,11 +38,7 @@ class NodeAdmission:
     """Admits nodes and revokes their certificates; *issuers* are peers with the CA key."""
 
     def __init__(
-        self,
-        security: Security,
-        network: Network,
-        issuers: set[str],
-        records: CaRecordSync | None,
+        self, security: Security, network: Network, issuers: set[str], records: CaRecordSync | None
     ) -> None:
         self._security = security
         self._network = network

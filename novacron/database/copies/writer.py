@@ -58,12 +58,7 @@ def write_backup(snapshot: DatabaseSnapshot, path: Path, version: str, report: R
       DatabaseError: the file cannot be written, or *snapshot* cannot be read.
     """
     header = BackupHeader(
-        version,
-        snapshot.revision,
-        snapshot.engine,
-        snapshot.owner,
-        time.time(),
-        snapshot.tables,
+        version, snapshot.revision, snapshot.engine, snapshot.owner, time.time(), snapshot.tables
     )
     try:
         with _create_atomically(path) as file:

@@ -379,9 +379,7 @@ class QueueController:
             return
         if self._now - self._min_rtt.confirmed_at >= RTT_WINDOW_SECONDS:
             self._start_rtt_slowdown(
-                DRAIN_GAIN,
-                self._step + 2 * self.queue + seconds,
-                "measuring the minimum RTT again",
+                DRAIN_GAIN, self._step + 2 * self.queue + seconds, "measuring the minimum RTT again"
             )
             return
         error = self.target - self.queue

@@ -93,10 +93,7 @@ class TransportService:
         """Start the C engine unless only v1 is used; raise NativeError if it is unusable."""
         if not self._v1_only:
             self._engine = await NativeEngine.open(
-                nursery,
-                threads=threads,
-                limit_bps=self._limit_bps,
-                encode_cpu=self._dwcp.hde.cpu,
+                nursery, threads=threads, limit_bps=self._limit_bps, encode_cpu=self._dwcp.hde.cpu
             )
             # In the background: drivers can be slow, and links use TCP in the meantime.
             nursery.start_soon(self._rdma.run)

@@ -13,12 +13,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from novacron.dwcp.hde.dictionary import (
-    KEY,
-    ZstdDictionary,
-    read_dictionary,
-    shipped_paths,
-)
+from novacron.dwcp.hde.dictionary import KEY, ZstdDictionary, read_dictionary, shipped_paths
 from novacron.dwcp.hde.errors import CodedMessageError, DictionaryError
 from novacron.errors import NovaCronError
 

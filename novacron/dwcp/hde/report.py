@@ -32,9 +32,7 @@ class CodecTotals(Record):
     def plus(self, other: CodecTotals) -> CodecTotals:
         """Return the sum of two compression codec totals: chunks, bytes and wire bytes."""
         return CodecTotals(
-            self.chunks + other.chunks,
-            self.bytes + other.bytes,
-            self.wire_bytes + other.wire_bytes,
+            self.chunks + other.chunks, self.bytes + other.bytes, self.wire_bytes + other.wire_bytes
         )
 
 

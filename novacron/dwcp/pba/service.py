@@ -224,11 +224,7 @@ class BandwidthService:
             claims = [flow.bandwidth_claim() for flow in flows]
             claims = [one._replace(left_bytes=one.left_bytes + sample.in_flight) for one in claims]
             limits = self._allocators[peer].limits(
-                claims,
-                low,
-                median,
-                used=sample.rate,
-                loaded=sample.loaded,
+                claims, low, median, used=sample.rate, loaded=sample.loaded
             )
             for flow, limit in zip(flows, limits, strict=True):
                 flow.update_send_rate(now)

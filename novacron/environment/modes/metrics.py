@@ -19,9 +19,7 @@ MODE_MEASURED = Gauge(
     "Whether the network mode is based on a measured path rather than on devices alone.",
 )
 MODE_SWITCHES = Counter(
-    "novacron_environment_mode_switches_total",
-    "Network mode changes, by new mode.",
-    ("mode",),
+    "novacron_environment_mode_switches_total", "Network mode changes, by new mode.", ("mode",)
 )
 PATHS = Gauge("novacron_environment_paths", "Paths to peers by network mode.", ("mode",))
 ROUND_TRIP = Gauge(

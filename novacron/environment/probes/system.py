@@ -176,7 +176,4 @@ CLOCK_SOURCE = "/sys/devices/system/clocksource/clocksource0/current_clocksource
 def probe_clock(host: HostFiles) -> Value:
     """Return the kernel's clock synchronisation status and clock source."""
     state = native_clock.read()
-    return {
-        **state._asdict(),
-        "source": host.read_optional(CLOCK_SOURCE),
-    }
+    return {**state._asdict(), "source": host.read_optional(CLOCK_SOURCE)}

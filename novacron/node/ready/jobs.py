@@ -42,10 +42,7 @@ class BackgroundJobs(ObservableComponent):
     criticality = Criticality.WARNING
 
     def __init__(
-        self,
-        environment: Environment | None,
-        database: Database,
-        discovery: Discovery | None,
+        self, environment: Environment | None, database: Database, discovery: Discovery | None
     ) -> None:
         self._environment = environment
         self._database = database

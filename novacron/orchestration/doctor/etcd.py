@@ -12,13 +12,7 @@ import trio
 
 from novacron.cluster.state.voters.process import DEBIAN_PACKAGE, with_parent_death_signal
 from novacron.component import JsonObject
-from novacron.orchestration.doctor.findings import (
-    Finding,
-    failed,
-    ok,
-    skipped,
-    warning,
-)
+from novacron.orchestration.doctor.findings import Finding, failed, ok, skipped, warning
 from novacron.orchestration.doctor.versions import ETCD, check_version_supported
 
 _STATUS: Final = "novacron cluster status"

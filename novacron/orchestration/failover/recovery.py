@@ -19,13 +19,7 @@ from novacron.cluster.members import MEMBERS
 from novacron.cluster.state.store import Delete, Entry, Expect, Put, Revision
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
-from novacron.orchestration.catalog.records import (
-    TAKEOVERS,
-    VMS,
-    Takeover,
-    VmRecord,
-    takeover_key,
-)
+from novacron.orchestration.catalog.records import TAKEOVERS, VMS, Takeover, VmRecord, takeover_key
 from novacron.orchestration.catalog.service import VmCatalog
 from novacron.orchestration.catalog.volume_sync import sync_with_volumes
 from novacron.orchestration.failover.core import RANK_DELAY_SECONDS, backoff_seconds

@@ -158,10 +158,7 @@ class MigrationDestination:
         self._arrivals[offer.move] = arrival
         try:
             task = await self._tasks.enqueue(
-                Arrive(id=vm.id, move=offer.move),
-                vm.name,
-                caller=caller,
-                holds=[vm.id],
+                Arrive(id=vm.id, move=offer.move), vm.name, caller=caller, holds=[vm.id]
             )
         except NovaCronError:
             del self._arrivals[offer.move]

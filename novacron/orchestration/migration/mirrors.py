@@ -29,11 +29,7 @@ def exports_of(vm: Vm, shared: Collection[str]) -> dict[str, str]:
 
 
 async def mirrors_of(
-    pools: Pools,
-    guest: Guest,
-    vm: Vm,
-    changes_only: Collection[str],
-    shared: Collection[str],
+    pools: Pools, guest: Guest, vm: Vm, changes_only: Collection[str], shared: Collection[str]
 ) -> list[Mirror]:
     """Return the block devices that the source mirrors to the destination.
 

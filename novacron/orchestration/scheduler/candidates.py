@@ -96,11 +96,7 @@ def need_of(vm: Vm, own: HostStatus, *, runs: bool) -> Need:
         data[f"pool:{one.pool}" if one.pool in shared else f"host:{own.id}"] += one.size_bytes
     return Need(
         vm.name,
-        {
-            CPUS: vm.cpus * runs,
-            MEMORY: vm.memory_bytes * runs,
-            NETWORK: vm.network_bps * runs,
-        },
+        {CPUS: vm.cpus * runs, MEMORY: vm.memory_bytes * runs, NETWORK: vm.network_bps * runs},
         Demands(
             features=features(vm.cpu_model),
             labels=frozenset(vm.where.items()),

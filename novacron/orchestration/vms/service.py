@@ -8,12 +8,7 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 
 from novacron.component import JsonObject
-from novacron.orchestration.requests import (
-    CreateVm,
-    DeleteVm,
-    EditVm,
-    OfVm,
-)
+from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, OfVm
 from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.blueprint import apply_edit, build_vm, needs_restart
 from novacron.orchestration.vms.clones import Clones
@@ -32,9 +27,7 @@ from novacron.orchestration.vms.snapshots import Snapshots
 from novacron.orchestration.vms.views import details, summary
 from novacron.tasks.queue import Task, Tasks
 from novacron.tasks.rollback import describe_pending
-from novacron.vm.errors import (
-    VmConflictError,
-)
+from novacron.vm.errors import VmConflictError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS, Hypervisor
 from novacron.vm.live import hot_plug
 from novacron.vm.spec import Vm

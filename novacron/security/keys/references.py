@@ -64,12 +64,7 @@ def register_token(secret: str) -> None:
             forget_secret(_tokens.popitem(last=False)[0])
 
 
-def read_secret(
-    reference: str,
-    *,
-    key: str,
-    environ: Mapping[str, str] | None = None,
-) -> bytes:
+def read_secret(reference: str, *, key: str, environ: Mapping[str, str] | None = None) -> bytes:
     """Resolve a secret reference, and redact the secret from logs. Blocks.
 
     *key* is the configuration key that holds the reference, for messages. Raises

@@ -459,8 +459,5 @@ def _peer_rejected_error(
     why: str, remedy: str = "give the peer a certificate issued by this cluster's CA"
 ) -> PeerRejectedError:
     return PeerRejectedError(
-        "peer certificate rejected",
-        why=why,
-        remedy=remedy,
-        key="security.ca_certificate",
+        "peer certificate rejected", why=why, remedy=remedy, key="security.ca_certificate"
     )

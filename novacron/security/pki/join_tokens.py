@@ -246,7 +246,7 @@ class JoinTokens(TokenFile[JoinToken]):
         if now >= token.expires:
             _CHECKS.inc("expired")
             raise _join_token_rejected_error(
-                f"the token expired at {documents.format_time(token.expires)}; the time on the issuing node is {documents.format_time(now)}",
+                f"the token expired at {documents.format_time(token.expires)}; the time on the issuing node is {documents.format_time(now)}"
             )
 
     def create_blocking(

@@ -37,8 +37,7 @@ MAX_CRL_BYTES: Final = 480 * 1024
 """In DER, at about 40 bytes per entry. Fits in one peer message."""
 
 _NUMBER = Gauge(
-    "novacron_revocation_list_number",
-    "CRL number in use on this node; 0 if there is no CRL.",
+    "novacron_revocation_list_number", "CRL number in use on this node; 0 if there is no CRL."
 )
 _ENTRIES = Gauge("novacron_revoked_certificates", "Certificates on the revocation list.")
 

@@ -37,8 +37,7 @@ def read_ssh_key(text: bytes | str) -> tuple[str, ...]:
     )
     if "BEGIN " in text and "PUBLIC KEY-----" in text:
         raise _ssh_key_error(
-            "the public key is not in OpenSSH format",
-            "convert it: ssh-keygen -i -m PKCS8 -f FILE",
+            "the public key is not in OpenSSH format", "convert it: ssh-keygen -i -m PKCS8 -f FILE"
         )
     keys: list[str] = []
     lines = [line.strip().strip("\u200b") for line in text.split("\n")]

@@ -65,8 +65,7 @@ async def flush_exports(guest: Guest, names: Iterable[str]) -> None:
                 await (await nbd.Export.open(stream, name)).flush()
         except (OSError, trio.BrokenResourceError, trio.TooSlowError) as exc:
             raise VmError(
-                f"cannot flush disk {name} of {guest.name}",
-                why=str(exc) or "QEMU does not respond",
+                f"cannot flush disk {name} of {guest.name}", why=str(exc) or "QEMU does not respond"
             ) from exc
 
 

@@ -90,9 +90,7 @@ class NetworkServiceClient:
 async def _receive_packet_and_fds(connection: trio.socket.SocketType) -> tuple[bytes, list[int]]:
     descriptors = array.array("i")
     packet, control, _, _ = await connection.recvmsg(
-        messages.MAX_MESSAGE_BYTES,
-        socket.CMSG_LEN(descriptors.itemsize),
-        socket.MSG_CMSG_CLOEXEC,
+        messages.MAX_MESSAGE_BYTES, socket.CMSG_LEN(descriptors.itemsize), socket.MSG_CMSG_CLOEXEC
     )
     for level, kind, data in control:
         if (level, kind) == (socket.SOL_SOCKET, socket.SCM_RIGHTS):

@@ -55,10 +55,7 @@ def sample_threads(pid: int) -> Activity:
 
 
 async def wait_while_active(
-    event: trio.Event,
-    pid: int,
-    stall_seconds: float,
-    max_seconds: float = MAX_WAIT_SECONDS,
+    event: trio.Event, pid: int, stall_seconds: float, max_seconds: float = MAX_WAIT_SECONDS
 ) -> bool:
     """Wait for *event*; return False if QEMU *pid* makes no progress for *stall_seconds*."""
     before: Activity | None = None

@@ -8,9 +8,7 @@ from novacron.vm.storage.directory.driver import DirectoryDriver
 from novacron.vm.storage.driver import PoolDriver
 from novacron.vm.storage.pools import Pools
 
-DRIVERS: Final[dict[str, type[PoolDriver]]] = {
-    "directory": DirectoryDriver,
-}
+DRIVERS: Final[dict[str, type[PoolDriver]]] = {"directory": DirectoryDriver}
 
 
 def driver_for(pools: Pools, name: str) -> PoolDriver:

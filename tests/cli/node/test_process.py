@@ -36,7 +36,9 @@ def test_a_node_says_what_it_reloaded_and_is_gone_when_stop_returns(
         status, out, _ = run("reload", "--json", *at)
         assert status == 1
         assert json.loads(out)["refused"] == ["cache.ttl"]
-        assert run("reload", *at)[1].startswith("Restart required, so the setting stays as it was: cache.ttl")
+        assert run("reload", *at)[1].startswith(
+            "Restart required, so the setting stays as it was: cache.ttl"
+        )
         given = (*at, "--config", str(file))
         explained = json.loads(run("config", "explain", "cache.ttl", "--json", *given)[1])
         assert (explained["value"], explained["in_force"]) == (77, 300)

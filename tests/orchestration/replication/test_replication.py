@@ -252,10 +252,7 @@ async def test_a_replica_follows_its_machine_and_leaves_a_node_that_fails(
 
 async def test_a_replica_has_all_that_its_machine_starts_from(hosts, tmp_path, monkeypatch):
     # Nothing is started: any file will do for the firmware.
-    for module in ("orchestration.vms.provisioner", "vm.devices.firmware"):
-        monkeypatch.setattr(
-            f"novacron.{module}.firmware", lambda: (__file__, __file__), raising=False
-        )
+    monkeypatch.setattr("novacron.vm.devices.firmware.find_uefi_files", lambda: (__file__,) * 2)
     async with hosts[0].running() as a, hosts[1].running() as b:
         for name, kind in (("base", "disk"), ("kernel", "boot")):
             (tmp_path / name).write_bytes((name.encode().ljust(510, b"\0") + b"\x55\xaa") * 2048)

@@ -443,10 +443,7 @@ class NativeLinkSupervisor:
         while True:
             streams = self.link.streams()
             round_trips = [s.rtt_us for s in streams if s.rtt_us]
-            pause = max(
-                MIN_INTERVAL_SECONDS,
-                INTERVAL_ROUND_TRIPS * (median(round_trips)) / 1e6,
-            )
+            pause = max(MIN_INTERVAL_SECONDS, INTERVAL_ROUND_TRIPS * (median(round_trips)) / 1e6)
             await trio.sleep(pause)
             self._leave_dctcp(streams)
             after, now = self.link.counters(), trio.current_time()

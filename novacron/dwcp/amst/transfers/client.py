@@ -14,11 +14,7 @@ from novacron.dwcp.messages import Message, pack, unpack
 from novacron.errors import DwcpError, NetworkError, TransientError
 from novacron.network import Network
 from novacron.network.errors import RequestFailedError
-from novacron.network.session import (
-    STATUS_DENIED,
-    STATUS_FAILED,
-    STATUS_UNKNOWN_METHOD,
-)
+from novacron.network.session import STATUS_DENIED, STATUS_FAILED, STATUS_UNKNOWN_METHOD
 
 REQUEST_TIMEOUT_SECONDS: Final = 60.0  # allows for a few system calls on a busy disk
 

@@ -17,14 +17,7 @@ from novacron.durable import make_directory
 from novacron.dwcp.amst.transfers.messages import Checked
 from novacron.dwcp.errors import MessageError
 from novacron.dwcp.hde.messages import MessageCodec, is_compressed_message
-from novacron.dwcp.messages import (
-    binary,
-    integer,
-    list_of,
-    nested,
-    pack,
-    unpack,
-)
+from novacron.dwcp.messages import binary, integer, list_of, nested, pack, unpack
 from novacron.errors import NetworkError
 from novacron.network.session import PeerSession
 from novacron.observe import Counter

@@ -237,12 +237,7 @@ def is_link_local_address(address: str) -> bool:
 
 
 async def download(
-    pools: Pools,
-    pool: Pool,
-    url: str,
-    *,
-    verified: bool = False,
-    progress: Progress | None = None,
+    pools: Pools, pool: Pool, url: str, *, verified: bool = False, progress: Progress | None = None
 ) -> Received:
     """Download *url* into *pool*. *verified* means that the caller will check the SHA-256.
 

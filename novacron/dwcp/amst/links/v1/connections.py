@@ -47,12 +47,7 @@ class V1Connections:
         self._awaited: dict[bytes, V1LinkSupervisor] = {}
 
     async def create_supervisor(
-        self,
-        peer: str,
-        agreement: LinkParameters,
-        host: str,
-        port: int,
-        initiator: bool,
+        self, peer: str, agreement: LinkParameters, host: str, port: int, initiator: bool
     ) -> V1LinkSupervisor:
         """Create the supervisor of a new v1 link, dialling the peer if this is the initiator.
 
