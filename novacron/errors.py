@@ -46,6 +46,9 @@ class NovaCronError(Exception):
         return text
 
 
+# --- What the caller can do -----------------------------------------------------------------------
+
+
 class TransientError(NovaCronError):
     """Retry: the same call may succeed later."""
 
@@ -105,6 +108,9 @@ class RemoteProtocolError(NovaCronError):
     """The peer violated the protocol: disconnect it."""
 
     code = "novacron.remote_protocol"
+
+
+# --- Where it failed ------------------------------------------------------------------------------
 
 
 class ConfigError(NovaCronError):

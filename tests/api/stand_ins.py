@@ -432,7 +432,7 @@ class ImagesStandIn:
 
 
 class DoctorStandIn:
-    async def run(self, timeout_seconds: float) -> dict[str, Any]:
+    async def run_host_checks(self, timeout_seconds: float) -> dict[str, Any]:
         found = findings.warning("kvm.module", "there is no /dev/kvm", "load it", "modprobe kvm")
         return findings.report("one", [("qemu", findings.ok("7.2.0")), ("kvm", found)])
 

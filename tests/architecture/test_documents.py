@@ -149,7 +149,7 @@ def test_the_architecture_lists_the_packages_in_the_order_of_their_layers() -> N
     linter = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]
     [contract] = [one for one in linter["contracts"] if one["id"] == "layers"]
     *layers, _top_level_modules = contract["layers"]
-    page = (ROOT / "docs/internals/architecture.md").read_text()
+    page = (ROOT / "docs/internals/architecture.md").read_text().partition("## Packages")[2]
     cells = re.findall(r"^\| (`[^|]+)", page, re.MULTILINE)
     assert [re.findall(r"\w+", one) for one in cells] == [re.findall(r"\w+", one) for one in layers]
 

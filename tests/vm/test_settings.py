@@ -52,7 +52,7 @@ for record in (CreateVm, EditVm, VmSummary):
 print(json.dumps({
     "stored": [stored["sockets_count"], stored["spec_version"]],
     "snapshot": vm.hardware().sockets_count,
-    "view": views._settings(edited, listed=True)["sockets_count"],
+    "view": views._vm_settings_as_json(edited, listed=True)["sockets_count"],
     "needs_restart": blueprint.needs_restart(vm, edited),
     "schema": CreateVm.model_json_schema()["properties"]["sockets_count"],
     "grpc": [name for name, text in messages.texts.items() if "sockets_count" in str(text)],

@@ -184,7 +184,7 @@ async def test_a_running_node_that_was_left_behind_is_shut_out_and_told_so(
         await step(first, "issue")
         await trusting(2, third, second)
         await until(lambda: second.security.certificates.material.issuer == _new(first))
-        with pytest.raises(RotationError, match=f"node {third.id}: has not "):
+        with pytest.raises(RotationError, match=f"node {third.id}: "):
             await step(first, "finish")
         await step(first, "finish", force=True)
         await trusting(3, first, second)

@@ -25,10 +25,10 @@ class Node:
     async def has_left(self, id):
         return id in self.outdated
 
-    def ids(self):
+    def vm_ids(self):
         return self.vms
 
-    marked_ids = ids
+    marked_ids = vm_ids
 
     def is_running(self, id):
         return self.running

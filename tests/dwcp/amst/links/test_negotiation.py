@@ -165,7 +165,7 @@ def test_a_window_holds_a_chunk_at_least() -> None:
 
 
 def test_no_codec_in_common_is_refused() -> None:
-    with pytest.raises(LinkRefusedError, match="no codec"):
+    with pytest.raises(LinkRefusedError, match="codec in common"):
         agree({"codecs": ("raw",)}, {"codecs": ("other",)})
 
 
