@@ -19,7 +19,7 @@ def test_an_explanation_names_value_source_and_meaning(tmp_path: Path) -> None:
     assert found.value == 7
     assert found.default == 50.0
     assert found.source == f"{file}:2"
-    assert found.meaning == "Requests per second for each token or address."
+    assert found.meaning == "API requests per second for each token or address."
     assert found.accepted == "a number, greater than 0"
     assert found.reloadable
     assert found.environment == "NOVACRON_API__RATE_LIMIT"

@@ -25,7 +25,7 @@ def test_explain_names_value_source_and_meaning(run: Run, file: Path) -> None:
     assert status == 0
     assert out.splitlines() == [
         "api.rate_limit",
-        "  meaning:  Requests per second for each token or address.",
+        "  meaning:  API requests per second for each token or address.",
         "  value:    7.0",
         f"  source:   {file}:2",
         "  default:  50.0",

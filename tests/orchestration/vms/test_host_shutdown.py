@@ -100,7 +100,7 @@ async def test_what_may_run_on_another_node_never_runs_here_again(host, monkeypa
     await until(lambda: processes.is_frozen(guests[fenced.id].process.pid))
     calls = []
     record_calls(monkeypatch, "execute", calls)
-    record_calls(monkeypatch, "_send_signal", calls)
+    record_calls(monkeypatch, "_signal_qemu_process", calls)
     assert [result for _, result in await shut_down(host, 100)] == ["powered_off"] * 3
     assert not {call[1] for call in calls} & {"cont", signal.SIGCONT}
     assert not any(processes.is_running(*guest.process[1:]) for guest in guests.values())
