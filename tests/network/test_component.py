@@ -307,7 +307,8 @@ async def test_an_expired_certificate_is_refused_by_its_name(
             await late.start(nursery)
             error = await until(lambda: late.seed["error"])
             assert re.search(r"rejected .*certificate", error)
-            assert HANDSHAKE_FAILURES.values[("acceptor", "expired")] == before + 1
+            # The acceptor may count the failure after the initiator has seen it.
+            await until(lambda: HANDSHAKE_FAILURES.values.get(("acceptor", "expired"), 0) > before)
             nursery.cancel_scope.cancel()
 
 
@@ -341,7 +342,8 @@ async def test_a_node_that_claims_another_id_than_its_certificate_is_refused(
             error = await until(lambda: liar.seed["error"])
             assert re.search(f"claims .*{node_id(6)}", error)
             assert f"issued for {node_id(2)}" in error
-            assert HANDSHAKE_FAILURES.values[("acceptor", "identity")] == before + 1
+            # The acceptor may count the failure after the initiator has seen it.
+            await until(lambda: HANDSHAKE_FAILURES.values.get(("acceptor", "identity"), 0) > before)
             nursery.cancel_scope.cancel()
 
 

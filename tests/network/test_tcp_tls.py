@@ -51,6 +51,7 @@ async def test_a_foreign_client_without_a_certificate_gets_an_alert_and_no_byte(
             assert "tlsv13 alert certificate required" in said
             # With -quiet standard output holds application data alone.
             assert received == b""
+            await until(lambda: failures("no_certificate") > before)
             assert failures("no_certificate") == before + 1
             nursery.cancel_scope.cancel()
 
@@ -68,6 +69,7 @@ async def test_a_foreign_client_with_another_authoritys_certificate_learns_no_mo
             )
             assert "alert unknown ca" in said
             assert received == b""
+            await until(lambda: failures("untrusted") > before)
             assert failures("untrusted") == before + 1
             nursery.cancel_scope.cancel()
 
@@ -85,6 +87,7 @@ async def test_tls_1_2_is_refused(
             )
             assert "alert protocol version" in said
             assert received == b""
+            await until(lambda: failures("tls_version") > before)
             assert failures("tls_version") == before + 1
             nursery.cancel_scope.cancel()
 
@@ -102,6 +105,7 @@ async def test_a_foreign_client_with_a_certificate_is_told_what_is_wrong_with_it
             )
             # Eight bytes of a header, then silence.
             assert b"handshake timed out after 2 s" in received
+            await until(lambda: failures("handshake_timeout") > before)
             assert failures("handshake_timeout") == before + 1
             nursery.cancel_scope.cancel()
 
@@ -134,6 +138,7 @@ async def test_a_client_that_says_nothing_is_dropped_at_the_handshake_deadline(
             stream = await trio.open_tcp_stream(*node.host_port)
             assert await stream.receive_some() == b""
             await stream.aclose()
+            await until(lambda: failures("handshake_timeout") > before)
             assert failures("handshake_timeout") == before + 1
             nursery.cancel_scope.cancel()
 
