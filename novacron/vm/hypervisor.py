@@ -1,6 +1,6 @@
 """Starts VMs (:meth:`Hypervisor.start` launches QEMU) and finds running ones.
 
-Its caller, ``Power`` in :mod:`novacron.orchestration.vms.power`, checks capacity and supervises.
+Its caller, ``VmPower`` in :mod:`novacron.orchestration.vms.power`, checks capacity and supervises.
 """
 
 from __future__ import annotations
