@@ -1,4 +1,4 @@
-"""Operations on virtual machines."""
+"""Operations on VMs."""
 
 from __future__ import annotations
 

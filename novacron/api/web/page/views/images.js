@@ -5,7 +5,7 @@ import { clusterHeading } from "../parts/cluster.js";
 import { h, update } from "../parts/dom.js";
 import { bytes, day, ORDER } from "../parts/format.js";
 import { confirm, field, nameField, openForm, openOnce, select } from "../parts/forms.js";
-import { createVm } from "../parts/machine-forms.js";
+import { createVm } from "../parts/vm-forms.js";
 import { listColumn, Listing } from "../parts/table.js";
 import { actionButton, note, usageBar } from "../parts/widgets.js";
 

@@ -8,7 +8,7 @@ import { editFailover, failoverFacts, recoverButton } from "../parts/failover.js
 import { bytes, dateTime, duration, exactSize } from "../parts/format.js";
 import { checkbox, confirm, nameField, openForm, openOnce, sizeField } from "../parts/forms.js";
 import { loadUsage, usageGraphs } from "../parts/graph.js";
-import { editVm, formatPorts, migrateVm, powerButton, vmPath } from "../parts/machine-forms.js";
+import { editVm, formatPorts, migrateVm, powerButton, vmPath } from "../parts/vm-forms.js";
 import { table } from "../parts/table.js";
 import { actionButton, badge, card, empty, facts, grid, heading, note, row, warning } from "../parts/widgets.js";
 

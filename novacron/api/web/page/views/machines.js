@@ -5,7 +5,7 @@ import { clusterHeading } from "../parts/cluster.js";
 import { h, redraw, refresh } from "../parts/dom.js";
 import { bytes, duration, sortByName } from "../parts/format.js";
 import { confirm, openForm, openOnce } from "../parts/forms.js";
-import { createVm, forceCheckbox, powerButton, vmPath } from "../parts/machine-forms.js";
+import { createVm, forceCheckbox, powerButton, vmPath } from "../parts/vm-forms.js";
 import { openNotification, waitForTask } from "../parts/notices.js";
 import { Listing } from "../parts/table.js";
 import { actionButton, badge, link, note, usageBar, warning } from "../parts/widgets.js";

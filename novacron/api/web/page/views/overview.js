@@ -7,7 +7,7 @@ import { h } from "../parts/dom.js";
 import { bytes, count, sortByName } from "../parts/format.js";
 import { openOnce } from "../parts/forms.js";
 import { loadUsage, usageGraphs } from "../parts/graph.js";
-import { createVm } from "../parts/machine-forms.js";
+import { createVm } from "../parts/vm-forms.js";
 import { table } from "../parts/table.js";
 import { actionButton, card, heading, link, note, warning } from "../parts/widgets.js";
 
