@@ -134,7 +134,7 @@ async def test_every_way_to_give_a_name_is_refused_and_a_freed_name_is_usable_at
             lambda: b.vms.receive("web", 0, "test", None),
             lambda: b.trash.restore(RestoreTrashEntry(entry=entry.id, name="web"), "test"),
         ):
-            with pytest.raises(VmConflictError, match=r"is on a\."):
+            with pytest.raises(VmConflictError, match=r"is on a[.,]"):
                 await attempt()
 
         # Whether or not the node gets to say so.
@@ -208,7 +208,7 @@ async def test_a_lost_nodes_vm_keeps_its_name_until_that_is_released(cluster):
 async def test_duplicates_move_in_are_named_with_their_node_and_block_nothing(cluster):
     async with cluster.node("a", shares=False) as a, cluster.node("b", shares=False) as b:
         first = await create(a, "web", start=False)
-        with pytest.raises(VmConflictError, match=r"is on a\."):
+        with pytest.raises(VmConflictError, match=r"is on a[.,]"):
             await b.swarm.scheduler.create(stopped("web"), "ann", ANN, here=True)
         second = await put(b, "Web")
     async with cluster.node("a") as a, cluster.node("b") as b:

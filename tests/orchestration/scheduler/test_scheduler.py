@@ -131,7 +131,7 @@ async def test_a_host_can_be_emptied_although_machines_are_to_be_apart(pair):
 async def test_what_no_host_can_take_is_refused_with_the_reason_of_each(pair):
     a, b = pair
     await create(b, "web", start=False)
-    with pytest.raises(VmConflictError, match=r"already exists.* on b\."):
+    with pytest.raises(VmConflictError, match=r"already exists.* on b[.,]"):
         await made(a, "Web")
     with pytest.raises(VmNotFoundError, match="VM wep"):
         await made(a, "db", near=("wep",))
