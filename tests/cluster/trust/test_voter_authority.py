@@ -237,6 +237,9 @@ async def reports_the_loss_of_all_holders(spare: Node, *holders: Node) -> None:
         for holder in holders:
             nursery.start_soon(holder.lose)
     await eventually(lambda: spare.trust._keys.health_problem)
+    # A holder may have rejected the node's previous certificate just before it was lost. Only a new
+    # session clears that.
+    spare.trust._network._handshakes.rejection_reason = ""
     health = await spare.trust.health_check(HealthDepth.SHALLOW)
     assert health.state is HealthState.DEGRADED
     assert re.search("no node.*CA key", health.message)
