@@ -11,7 +11,7 @@ import trio
 from novacron.dwcp.pba.forecasts import Band
 from novacron.orchestration.peers import Peers
 from novacron.record import Record
-from novacron.units import KIB, MIB
+from novacron.units import GIB, KIB, MIB
 from novacron.vm.errors import VmError
 from novacron.vm.live.migration import INITIAL_DOWNTIME_RATIO
 from novacron.vm.qemu.guest import Guest
@@ -21,6 +21,8 @@ MIN_PROBE_SECONDS = 0.1
 MIN_PROBE_BYTES, MAX_PROBE_BYTES = 64 * KIB, 32 * MIB
 LENGTH_PREFIX_BYTES = 8
 DIRTY_SAMPLE_SECONDS = 1
+DIRTY_SAMPLES_PER_GIB, MAX_DIRTY_SAMPLES_PER_GIB = 512, 4096
+"""QEMU's default and limit."""
 SETUP_SECONDS = 2.0
 SWITCHOVER_SECONDS = 0.1
 """Downtime in addition to sending the last dirty pages."""
@@ -192,7 +194,12 @@ async def serve_rate_probe(stream: trio.abc.HalfCloseableStream) -> None:
 
 async def measure_dirty_rate(guest: Guest) -> float:
     """Measure the guest's dirty rate in bytes per second; not during a migration (it slows both)."""
-    await guest.execute("calc-dirty-rate", {"calc-time": DIRTY_SAMPLE_SECONDS})
+    # QEMU samples pages per GiB. Its default takes so few of a small guest that it may see no write.
+    per_gib = MAX_DIRTY_SAMPLES_PER_GIB * GIB // max(guest.memory_bytes, GIB)
+    await guest.execute(
+        "calc-dirty-rate",
+        {"calc-time": DIRTY_SAMPLE_SECONDS, "sample-pages": max(per_gib, DIRTY_SAMPLES_PER_GIB)},
+    )
     while True:
         await trio.sleep(DIRTY_SAMPLE_SECONDS / 4)
         found = await guest.execute("query-dirty-rate")

@@ -120,7 +120,7 @@ class Guest:
         """Disk names by block node name, to attribute I/O errors."""
         self._on_change = on_change
         self._kill = kill
-        self._memory_bytes = memory_bytes
+        self.memory_bytes = memory_bytes
         self._monitor: QmpMonitor | None = None
         self._connected = trio.Event()
         self.next_event = trio.Event()  # set by the next QMP event, and then replaced
@@ -325,7 +325,7 @@ class Guest:
 
     async def wait_started(self, stall_seconds: float) -> None:
         """Wait for a new QEMU's monitor, extending the timeout while it makes progress."""
-        max_seconds = scaled_seconds(MAX_START_SECONDS, self._memory_bytes)
+        max_seconds = scaled_seconds(MAX_START_SECONDS, self.memory_bytes)
         began = trio.current_time()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_cancel_scope_on_event, self.ended, nursery.cancel_scope)
@@ -429,13 +429,13 @@ class Guest:
         if self._monitor is not None and not self.freeze_reason:
             with contextlib.suppress(VmError):
                 await self.execute("quit", within=QUIT_GRACE_SECONDS, wait_while_busy=False)
-            max_seconds = scaled_seconds(MAX_QUIT_SECONDS, self._memory_bytes)
+            max_seconds = scaled_seconds(MAX_QUIT_SECONDS, self.memory_bytes)
             if await wait_while_active(
                 self.ended, self.process.pid, QUIT_GRACE_SECONDS, max_seconds
             ):
                 return
         await self._signal_qemu_process(signal.SIGKILL)
-        with trio.move_on_after(scaled_seconds(KILL_GRACE_SECONDS, self._memory_bytes)):
+        with trio.move_on_after(scaled_seconds(KILL_GRACE_SECONDS, self.memory_bytes)):
             await self.ended.wait()
             return
         raise VmUnresponsiveError(
