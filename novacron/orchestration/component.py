@@ -202,7 +202,13 @@ class Orchestration(Announcer, ObservableComponent):
         own = Node(self._identity.node_id, self._identity.node_name)
         self.peers = NodePeers(self._network, self._dwcp)
         parts = NodeServices(
-            self._vm_settings, self._settings, self._data, self.peers, own.name, self._ml
+            self._vm_settings,
+            self._settings,
+            self._data,
+            self.peers,
+            own.name,
+            self._ml,
+            self._state,
         )
         self.predictor = parts.predictor
         cluster = ClusterServices(

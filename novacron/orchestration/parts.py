@@ -8,6 +8,7 @@ from typing import Any
 
 import trio
 
+from novacron.cluster.state.component import StateComponent
 from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.database.host_records import HostRecords
@@ -23,6 +24,7 @@ from novacron.orchestration.migration.destination import MigrationDestination
 from novacron.orchestration.migration.history import VmHistoryTransfer
 from novacron.orchestration.migration.indexer import ImageIndexer
 from novacron.orchestration.migration.source import MigrationSource
+from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.pools.evidence import NodeEvidence
 from novacron.orchestration.pools.proofs import PoolSharingProofs
@@ -68,7 +70,9 @@ class NodeServices:
         peers: Peers,
         node_name: str,
         ml: Ml | None = None,
+        state: StateComponent | None = None,
     ) -> None:
+        self.network_catalog = NetworkCatalog(state)
         self.records = HostRecords(data.root / "vm" / "state.db", data)
         self.events = Events()
         self.inventory = Inventory(self.records, self.events.publish)

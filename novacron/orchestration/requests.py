@@ -52,6 +52,24 @@ class PublishedPort(Request):
         return Publish(**self.model_dump())
 
 
+class NewNic(Request):
+    """A NIC on a guest network."""
+
+    network: Name = Field(description="The network's name, or `user` for the user network.")
+    ips: tuple[Annotated[str, Field(max_length=64)], ...] = Field(
+        (),
+        max_length=2,
+        description="An IPv4 address, an IPv6 address or both. A private network assigns the rest.",
+    )
+    mac: str | None = Field(None, max_length=32, description="MAC address. Null: a free one.")
+    anti_spoofing: bool = Field(
+        True, description="Drop frames from other MAC and IP addresses. A router needs false."
+    )
+    limit_bits_per_second: int = Field(
+        0, ge=0, lt=2**53, description="Rate limit in each direction; 0: no limit."
+    )
+
+
 def _setting_field_type(one: Declaration) -> Any:
     """Return the type of a VM setting's request field, with any limits on its items."""
     if one.setting.item_limits is None:
@@ -142,6 +160,14 @@ class CreateVm(_NewSettings):
         pattern=r"^[A-Za-z0-9_.-]{1,15}$",
         description="Host bridge to attach the NIC to. Null: a private user-mode network with NAT.",
     )
+    nics: tuple[NewNic, ...] = Field(
+        (),
+        max_length=4,
+        description="NICs on guest networks. Empty: one NIC on `bridge`, or else on the default network, or else on the user network.",
+    )
+    host_loopback: bool = Field(
+        False, description="Let a guest on the user network reach the host's loopback."
+    )
     start: bool = Field(True, description="Start the VM immediately.")
 
     @model_validator(mode="after")
@@ -150,6 +176,9 @@ class CreateVm(_NewSettings):
         for name, one in SETTINGS.items():
             if one.spec_version > FIRST_SPEC_VERSION and getattr(self, name) == one.default:
                 self.model_fields_set.discard(name)
+        self.model_fields_set.difference_update(
+            name for name in ("nics", "host_loopback") if not getattr(self, name)
+        )
         return self
 
 
@@ -161,6 +190,9 @@ class EditVm(_ChangedSettings):
         None, max_length=64, description="Guest ports to forward from the host; replaces the list."
     )
     eject: bool = Field(False, description="Eject the ISO.")
+    host_loopback: bool | None = Field(
+        None, description="Whether a guest on the user network reaches the host's loopback."
+    )
 
 
 class DeleteVm(OfVm):

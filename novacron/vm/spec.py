@@ -49,15 +49,61 @@ class Publish(Stored):
     guest_port: int
 
 
+class StaticAddressing(Stored):
+    """What cloud-init configures on a NIC whose network has no DHCP server of NovaCron."""
+
+    addresses: tuple[str, ...]  # with their prefix lengths
+    gateways: tuple[str, ...] = ()
+    dns: tuple[str, ...] = ()
+
+
 class Nic(Stored):
     """One NIC of a VM."""
 
     id: str = Field(default_factory=new_id)
-    kind: Literal["user", "bridge"] = "user"
+    kind: Literal["user", "bridge", "lan", "private"] = "user"
+    """The network driver. lan and private are the kinds of :attr:`network`."""
     bridge: str | None = None
     mac: str
     publish: tuple[Publish, ...] = ()
     slot: int = 3
+    host_loopback: Annotated[bool, Since(FIRST_SPEC_VERSION)] = True
+    """Whether a guest on the user network reaches the host's loopback, as all once did."""
+    network: Annotated[str | None, Since(3, "a guest network")] = None
+    """The network's name, which never changes."""
+    ipv4: Annotated[str | None, Since(3, "a guest network")] = None
+    """The addresses that are reserved for the NIC."""
+    ipv6: Annotated[str | None, Since(3, "a guest network")] = None
+    static: Annotated[StaticAddressing | None, Since(3, "a guest network")] = None
+    mtu: Annotated[int | None, Since(3, "a guest network")] = None
+    """The guest sees the MTU and the queues, so they are the same on every host."""
+    queues: Annotated[int, Since(3, "a NIC with several queues")] = 1
+    anti_spoofing: Annotated[bool, Since(3, "a guest network")] = True
+    limit_bits_per_second: Annotated[int, Since(3, "a NIC rate limit")] = 0
+    """In each direction; 0 for no limit."""
+
+
+class FirewallRule(Stored):
+    """A firewall rule. At most one of the three peer fields is set; none means any peer."""
+
+    action: Literal["allow", "deny"] = "allow"
+    direction: Literal["in", "out"] = "in"
+    protocol: Literal["tcp", "udp", "icmp", "any"] = "any"
+    ports: tuple[int, int] | None = None
+    """The first and last destination port; None for all."""
+    peer_cidr: str | None = None
+    peer_network: str | None = None
+    peer_vm: str | None = None
+    """A VM's id, so that the rule follows a rename and never admits a later VM of that name."""
+    peer_vm_name: str = ""  # for display, if that VM no longer exists
+
+
+class Firewall(Stored):
+    """The filter on a VM's NICs in lan and private networks. The first matching rule decides."""
+
+    inbound: Literal["allow", "deny"] = "allow"
+    outbound: Literal["allow", "deny"] = "allow"
+    rules: tuple[FirewallRule, ...] = ()
 
 
 class Hardware(Stored, HardwareSettings):
@@ -72,7 +118,7 @@ class Hardware(Stored, HardwareSettings):
     nics: tuple[Nic, ...] = ()
 
     def published_ports(self) -> list[Publish]:
-        """Return the forwarded ports, ignoring those that earlier releases stored for bridged NICs."""
+        """Return the ports that QEMU forwards from this host, which are those of user NICs."""
         return [port for nic in self.nics if nic.kind == "user" for port in nic.publish]
 
 
@@ -162,6 +208,7 @@ class VmSpec(Hardware, PolicySettings):
     """The cloud-init instance id; a change provisions the guest again. None means the VM's id."""
     related_ids: Annotated[dict[str, str], Since(FIRST_SPEC_VERSION)] = {}  # noqa: RUF012
     """The ids of the VMs that ``after``, ``near`` and ``away_from`` name, by name."""
+    firewall: Annotated[Firewall | None, Since(3, "a firewall")] = None
 
     @field_validator("spec_version")
     @classmethod

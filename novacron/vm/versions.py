@@ -1,7 +1,7 @@
 """Versions of the VM spec: which releases can hold a VM without losing a setting or a device.
 
 A release ignores the fields that it does not know. So every field that was added to a stored record of a
-VM says since when it exists, as in ``tpm: Annotated[Tpm | None, Since(3)] = None``, and a VM needs that
+VM says since when it exists, as in ``tpm: Annotated[Tpm | None, Since(4)] = None``, and a VM needs that
 version while the field differs from its default. A VM that uses nothing new fits every release.
 """
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pydantic import BaseModel
 
 FIRST_SPEC_VERSION: Final = 1  # of releases that neither state nor check a version
-SPEC_VERSION: Final = 2  # the newest supported; the first release that adds a field raises it
+SPEC_VERSION: Final = 3  # the newest supported; the first release that adds a field raises it
 
 
 class Since:

@@ -33,7 +33,11 @@ Handler = Callable[["Caller", Any], Awaitable[JsonObject]]
 """Takes the caller and request record; returns plain values or raises a NovaCronError. The call is
 already authorised, validated and, if it is a change, audited."""
 
-REQUEST_MODULES = ("novacron.api.operations.requests", "novacron.orchestration.requests")
+REQUEST_MODULES = (
+    "novacron.api.operations.requests",
+    "novacron.orchestration.requests",
+    "novacron.orchestration.network_requests",
+)
 RESPONSE_MODULE = "novacron.api.operations.responses"
 
 

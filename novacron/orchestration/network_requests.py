@@ -1,0 +1,121 @@
+"""Request models for guest networks, NICs and firewalls."""
+
+from typing import Annotated, Literal
+
+from pydantic import Field
+
+from novacron.orchestration.requests import Name, NewNic, OfVm, Request
+
+Address = Annotated[str, Field(max_length=64)]
+Policy = Literal["allow", "deny"]
+_INTERFACE_PATTERN = r"^[A-Za-z0-9_.-]{1,15}$"
+
+
+class OfNetwork(Request):
+    network: Name = Field(description="The network's name.")
+
+
+class CreateNetwork(Request):
+    """A lan if `bridge` is given, otherwise a private network."""
+
+    name: Name = Field(description="The network's name: letters, digits and -.")
+    bridge: str | None = Field(
+        None, pattern=_INTERFACE_PATTERN, description="The hosts' existing bridge, for a lan."
+    )
+    vlan: int | None = Field(None, ge=1, le=4094, description="VLAN id of a lan. Null: untagged.")
+    subnets: tuple[Address, ...] = Field(
+        (), max_length=2, description="An IPv4 subnet, an IPv6 subnet or both, in CIDR notation."
+    )
+    gateways: tuple[Address, ...] = Field(
+        (),
+        max_length=2,
+        description="The router's address in each subnet. A private network uses the first address by default.",
+    )
+    dns: tuple[Address, ...] = Field(
+        (),
+        max_length=4,
+        description="DNS servers: for a lan's static addresses, or for a private network's resolver to forward to. Empty: the gateway host's.",
+    )
+    mtu: int | None = Field(
+        None, ge=576, le=65000, description="MTU. Null: the largest that all nodes can carry."
+    )
+    nat: bool = Field(True, description="Let a private network's guests reach the outside.")
+    outside_addresses: tuple[Address, ...] = Field(
+        (),
+        max_length=2,
+        description="Free addresses on the hosts' LAN, one per IP version, that follow the gateway and carry NAT and published ports.",
+    )
+    encryption: Literal["auto", "on", "off"] = Field(
+        "auto", description="Use WireGuard between nodes. auto: if all nodes have it."
+    )
+    default: bool = Field(False, description="Attach VMs that are created without a network.")
+
+
+class EditNetwork(OfNetwork):
+    """The network settings to change; null leaves a setting unchanged."""
+
+    dns: tuple[Address, ...] | None = Field(
+        None, max_length=4, description="DNS servers; replaces the list."
+    )
+    nat: bool | None = Field(None, description="Let a private network's guests reach the outside.")
+    outside_addresses: tuple[Address, ...] | None = Field(
+        None, max_length=2, description="Addresses that follow the gateway; replaces the list."
+    )
+    default: bool | None = Field(None, description="Attach VMs that are created without a network.")
+    gateway_node: str | None = Field(
+        None, min_length=1, max_length=255, description="Hand the gateway over to this node."
+    )
+
+
+class AddNic(NewNic, OfVm):
+    """Add a NIC to a running or stopped VM."""
+
+
+class OfNic(OfVm):
+    nic: str = Field(
+        min_length=1, max_length=64, description="The NIC's MAC address, or its network's name."
+    )
+
+
+class EditNic(OfNic):
+    """The NIC settings to change, with immediate effect; null leaves a setting unchanged."""
+
+    anti_spoofing: bool | None = Field(
+        None, description="Drop frames from other MAC and IP addresses."
+    )
+    limit_bits_per_second: int | None = Field(
+        None, ge=0, lt=2**53, description="Rate limit in each direction; 0: no limit."
+    )
+
+
+class AddFirewallRule(OfVm):
+    """Append a rule. A direction's first rule, if it allows, makes deny that direction's policy."""
+
+    action: Policy = Field("allow", description="What happens to matching traffic.")
+    direction: Literal["in", "out"] = Field("in", description="To the VM, or from it.")
+    traffic: str = Field(
+        min_length=1,
+        max_length=64,
+        description="tcp:PORT, udp:FIRST-LAST, tcp, udp, icmp or any.",
+    )
+    peer: str | None = Field(
+        None,
+        min_length=1,
+        max_length=255,
+        description="A VM's name, network:NAME, an address or a subnet. Null: any peer.",
+    )
+    position: int | None = Field(
+        None, ge=1, le=1000, description="The number that the rule gets. Null: last."
+    )
+
+
+class RemoveFirewallRule(OfVm):
+    rule: int = Field(ge=1, le=1000, description="The rule's number, counted from 1.")
+
+
+class EditFirewall(OfVm):
+    """Set what happens to traffic that no rule matches; null leaves a policy unchanged."""
+
+    inbound: Policy | None = Field(None, description="Policy for connections to the VM.")
+    outbound: Policy | None = Field(None, description="Policy for connections from the VM.")
+    reset: bool = Field(False, description="First remove all rules and allow everything.")

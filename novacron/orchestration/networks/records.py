@@ -1,0 +1,71 @@
+"""The records of guest networks in the cluster state."""
+
+from __future__ import annotations
+
+from typing import Final, Literal
+
+from pydantic import Field
+
+from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.vm.spec import Publish
+
+
+class GuestNetwork(SharedRecord):
+    """A network. The key is its name, in lower case."""
+
+    name: str
+    id: int
+    """Unique; names the network's interfaces, and is its VXLAN network identifier."""
+    kind: Literal["lan", "private"]
+    created_at: float
+    bridge: str | None = None
+    vlan: int | None = None
+    subnets: tuple[str, ...] = ()
+    """At most one per IP version, IPv4 first; so are the gateways and outside addresses."""
+    gateways: tuple[str, ...] = ()
+    dns: tuple[str, ...] = ()
+    mtu: int
+    nat: bool = False
+    outside_addresses: tuple[str, ...] = ()
+    encrypted: bool = False
+    default: bool = False
+
+
+class NicRecord(SharedRecord):
+    """The reservation of a NIC's MAC, addresses and published ports. The key is its MAC."""
+
+    vm_id: str
+    vm_name: str
+    network: str | None = None
+    """None for a NIC on a host bridge, which reserves only its MAC."""
+    addresses: tuple[str, ...] = ()
+    publish: tuple[Publish, ...] = ()
+    default_route: bool = True
+    """False if an earlier NIC of the VM provides the default route."""
+
+
+class NodeRecord(SharedRecord):
+    """A node's tunnel endpoint and the networks that it has. The key is its id; only it writes."""
+
+    name: str
+    address: str | None = None
+    wireguard_key: str | None = None
+    vhost_net: bool = False
+    ready: tuple[int, ...] = ()
+    """The ids of the networks to which it can attach a NIC."""
+    problems: dict[str, str] = Field(default_factory=dict)
+    """Why it lacks a network, by the network's name."""
+
+
+class GatewayRecord(SharedRecord):
+    """The node that owns a private network's gateway. The key is the network's name."""
+
+    node: str  # its id
+    node_name: str
+    since: float  # seconds since the epoch
+
+
+NETWORKS: Final = Collection("networks", GuestNetwork)
+NICS: Final = Collection("nics", NicRecord)
+NODES: Final = Collection("network-nodes", NodeRecord)
+GATEWAYS: Final = Collection("gateways", GatewayRecord)
