@@ -6,6 +6,7 @@ import array
 import contextlib
 import os
 import socket
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -17,24 +18,26 @@ from novacron.vm.networks import messages
 from novacron.vm.networks.messages import UNIT, OpenTap, Ping, Request, Status
 
 RESTART_WAIT_SECONDS = 5.0  # for an absent service, which may be starting
-RESPONSE_TIMEOUT_SECONDS = 30.0
+RESPONSE_TIMEOUT_SECONDS = 60.0
 RETRY_SECONDS = 0.1
 
 
 class NetworkServiceClient:
     """A network service client. Methods raise VmUnavailableError or VmInvalidError."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, start: Callable[[], Awaitable[None]] | None = None) -> None:
+        """*start* is called while the service is absent, unless a service manager runs it."""
         self._path = path
+        self._start = start
 
     async def ping(self) -> Status:
         """Return the network service's version and allowed bridges."""
-        result, _ = await self._request_with_retry(Ping())
+        result, _ = await self.request(Ping())
         return Status._read(result)
 
     async def open_tap(self, bridge: str) -> int:
         """Create a tap on *bridge* and return its descriptor for the caller to close."""
-        _, descriptors = await self._request_with_retry(OpenTap(bridge))
+        _, descriptors = await self.request(OpenTap(bridge))
         if not descriptors:
             raise VmUnavailableError(
                 f"cannot connect a VM to {bridge}",
@@ -43,27 +46,44 @@ class NetworkServiceClient:
             )
         return descriptors[0]
 
-    async def _request_with_retry(self, request: Request) -> tuple[dict[str, Any], list[int]]:
+    async def request(self, request: Request) -> tuple[dict[str, Any], list[int]]:
+        """Send *request*; return the result, and descriptors for the caller to close."""
+        packet, attached = messages.pack(messages.encode_request(request))
+        try:
+            return await self._send_with_retry(packet, attached)
+        finally:
+            for descriptor in attached:
+                os.close(descriptor)
+
+    async def _send_with_retry(
+        self, packet: bytes, attached: list[int]
+    ) -> tuple[dict[str, Any], list[int]]:
         deadline = trio.current_time() + RESTART_WAIT_SECONDS
         with trio.move_on_after(RESPONSE_TIMEOUT_SECONDS):
             while True:
                 try:
-                    return await self._send_request_once(request)
+                    return await self._send_once(packet, attached)
                 except (FileNotFoundError, ConnectionError, BlockingIOError) as exc:
-                    # Retrying is safe: the kernel deletes a tap that was never received.
-                    if trio.current_time() >= deadline:
+                    # Retrying is safe: the kernel deletes a tap that was never received, and all
+                    # other requests are idempotent.
+                    if self._start is not None:
+                        await self._start()
+                    elif trio.current_time() >= deadline:
                         raise self._unreachable_error(exc.strerror or str(exc)) from exc
                 except (OSError, ValueError) as exc:
                     raise self._unreachable_error(str(exc)) from exc
                 await trio.sleep(RETRY_SECONDS)
         raise self._unreachable_error(f"no response within {RESPONSE_TIMEOUT_SECONDS:g} s")
 
-    async def _send_request_once(self, request: Request) -> tuple[dict[str, Any], list[int]]:
+    async def _send_once(
+        self, packet: bytes, attached: list[int]
+    ) -> tuple[dict[str, Any], list[int]]:
+        rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", attached))]
         with await connect_socket(self._path, socket.SOCK_SEQPACKET) as connection:
             # A service that rejects this user closes without reading. The kernel reports the reset
             # once, and then delivers the error response.
             with contextlib.suppress(ConnectionError):
-                await connection.send(messages.encode_request(request))
+                await connection.sendmsg([packet], rights if attached else [])
             try:
                 packet, descriptors = await _receive_packet_and_fds(connection)
             except ConnectionResetError:
@@ -71,13 +91,19 @@ class NetworkServiceClient:
         try:
             if not packet:
                 raise ConnectionResetError("the network service closed the connection")
-            return messages.decode_response(packet), descriptors
+            return messages.decode_response(messages.unpack(packet, descriptors)), descriptors
         except BaseException:
             for descriptor in descriptors:
                 os.close(descriptor)
             raise
 
     def _unreachable_error(self, cause: str) -> VmUnavailableError:
+        if self._start is not None:
+            return VmUnavailableError(
+                "cannot reach the network service, which runs the guest networks",
+                why=f"{self._path}: {cause}",
+                remedy=f"read its log in {self._path.parent}",
+            )
         return VmUnavailableError(
             "cannot reach the network service, which connects VMs to bridges",
             why=f"{self._path}: {cause}",
@@ -89,8 +115,9 @@ class NetworkServiceClient:
 
 async def _receive_packet_and_fds(connection: trio.socket.SocketType) -> tuple[bytes, list[int]]:
     descriptors = array.array("i")
+    control_bytes = socket.CMSG_LEN(messages.MAX_DESCRIPTORS * descriptors.itemsize)
     packet, control, _, _ = await connection.recvmsg(
-        messages.MAX_MESSAGE_BYTES, socket.CMSG_LEN(descriptors.itemsize), socket.MSG_CMSG_CLOEXEC
+        messages.MAX_MESSAGE_BYTES, control_bytes, socket.MSG_CMSG_CLOEXEC
     )
     for level, kind, data in control:
         if (level, kind) == (socket.SOL_SOCKET, socket.SCM_RIGHTS):

@@ -4,19 +4,31 @@ A connection carries one request and one response, each a JSON object in one pac
 ``{"kind": KIND, FIELD: VALUE, …}``. A response is ``{"result": {…}}``, perhaps with a descriptor,
 or ``{"error": {…}}``. Requests are parsed strictly: a service that ignored a field, such as a
 filter, would falsely report success. Results may gain fields.
+
+A message too large for a packet is in a memfd, the packet's last descriptor; see :func:`pack`.
 """
 
 from __future__ import annotations
 
+import fcntl
 import json
-from typing import Any, ClassVar, get_args, get_type_hints
+import os
+from typing import Any, ClassVar, get_args, get_origin, get_type_hints
 
 from novacron.errors import NovaCronError
 from novacron.record import Record
-from novacron.vm.errors import VmInvalidError, VmUnavailableError
+from novacron.system_calls import memfd_create
+from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
 
 UNIT = "novacron-network.service"
 MAX_MESSAGE_BYTES = 65536
+MAX_ATTACHED_BYTES = 64 * 1024**2  # a network of 65,000 dual-stack NICs takes 10 MiB
+MAX_DESCRIPTORS = 32
+SAVED_STATE = "applied.json"
+"""The file beside the socket that exists while the service has something to maintain."""
+
+_ATTACHED = b'{"kind": "attached"}'
+_F_GET_SEALS = 1034
 
 
 class Ping(Record):
@@ -32,12 +44,119 @@ class OpenTap(Record):
     bridge: str
 
 
-Request = Ping | OpenTap
+class Probe(Record):
+    """A request for a :class:`Status` that includes what the host offers to guest networks."""
+
+    kind: ClassVar[str] = "probe"
+
+
+class CheckLan(Record):
+    """A request for the MTU of a lan, or the reason why this host cannot join it."""
+
+    kind: ClassVar[str] = "check_lan"
+    lan: str  # a Lan as JSON
+
+
+class Apply(Record):
+    """A request to make the kernel match a description, and to keep it so."""
+
+    kind: ClassVar[str] = "apply"
+    description: str  # a HostDescription as JSON
+
+
+class OpenPort(Record):
+    """A request for the descriptors of a described port: its queues, then those of vhost-net."""
+
+    kind: ClassVar[str] = "open_port"
+    mac: str
+    queues: int
+
+
+class RenewGateways(Record):
+    kind: ClassVar[str] = "renew_gateways"
+    deadlines: dict[str, float]  # CLOCK_BOOTTIME seconds by network id
+
+
+class ExportConnections(Record):
+    kind: ClassVar[str] = "export_connections"
+    network: int
+
+
+class ImportConnections(Record):
+    kind: ClassVar[str] = "import_connections"
+    network: int
+    connections: list[dict[str, Any]]
+
+
+Request = (
+    Ping
+    | OpenTap
+    | Probe
+    | CheckLan
+    | Apply
+    | OpenPort
+    | RenewGateways
+    | ExportConnections
+    | ImportConnections
+)
 
 
 class Status(Record):
     version: str  # the service's release
     bridges: list[str]  # the allowed ones
+    # Only Probe fills in the rest.
+    missing: tuple[str, ...] = ()
+    """The programs that are not installed, of ip, bridge, tc, nft, dnsmasq, conntrack and wg."""
+    vxlan: bool = False
+    vlan: bool = False
+    wireguard_key: str | None = None
+    """The host's public key; None if it cannot encrypt."""
+    vhost_net: bool = False
+
+
+class PortDescriptors(Record):
+    """What QEMU needs for one NIC. The receiver closes them; the tap ends with its last one."""
+
+    taps: tuple[int, ...]  # one per queue
+    vhosts: tuple[int, ...] = ()  # one per queue, or none without vhost-net
+
+
+def pack(message: bytes) -> tuple[bytes, list[int]]:
+    """Return the packet for *message*, and the memfd, if any, to send with it and then close."""
+    if len(message) <= MAX_MESSAGE_BYTES:
+        return message, []
+    _check_size(len(message))
+    with open(memfd_create("network-message"), "wb") as file:
+        file.write(message)
+        return _ATTACHED, [os.dup(file.fileno())]
+
+
+def unpack(packet: bytes, descriptors: list[int]) -> bytes:
+    """Return the message of a packet; its memfd, if any, is closed and taken off *descriptors*."""
+    if packet != _ATTACHED or not descriptors:
+        return packet
+    attached = descriptors.pop()
+    try:
+        # Only files in memory have seals; reading anything else could block forever.
+        fcntl.fcntl(attached, _F_GET_SEALS)
+        size = os.fstat(attached).st_size
+        _check_size(size)
+        return os.pread(attached, size, 0)
+    except OSError as exc:
+        raise VmInvalidError(
+            "cannot read a message of the network service", why="it is not in a readable memfd"
+        ) from exc
+    finally:
+        os.close(attached)
+
+
+def _check_size(size_bytes: int) -> None:
+    if size_bytes > MAX_ATTACHED_BYTES:
+        raise VmInvalidError(
+            "a message of the network service is too large",
+            why=f"it has {size_bytes} bytes; the limit is {MAX_ATTACHED_BYTES}",
+            remedy="use fewer NICs or firewall rules on this node",
+        )
 
 
 def encode_request(request: Request) -> bytes:
@@ -57,7 +176,7 @@ def decode_request(packet: bytes) -> Request:
         for record in get_args(Request):
             types = get_type_hints(record)
             if record.kind == kind and field_types == {
-                name: types[name] for name in record._fields
+                name: get_origin(types[name]) or types[name] for name in record._fields
             }:
                 request: Request = record(**fields)
                 return request
@@ -72,9 +191,21 @@ def encode_success_response(result: dict[str, Any]) -> bytes:
     return json.dumps({"result": result}).encode()
 
 
+def encode_error(error: NovaCronError) -> dict[str, str]:
+    return {name: getattr(error, name) for name in ("code", "what", "why", "remedy", "key")}
+
+
+def decode_error(fields: object) -> VmError:
+    """Return the error that :func:`encode_error` encoded. Raises ValueError if malformed."""
+    match fields:
+        case {"code": code, "what": what, "why": why, "remedy": remedy, "key": key}:
+            kinds = {kind.code: kind for kind in (VmInvalidError, VmConflictError)}
+            return kinds.get(code, VmUnavailableError)(what, why=why, remedy=remedy, key=key)
+    raise ValueError("malformed error in a response")
+
+
 def encode_error_response(error: NovaCronError) -> bytes:
-    names = ("code", "what", "why", "remedy", "key")
-    return json.dumps({"error": {name: getattr(error, name) for name in names}}).encode()
+    return json.dumps({"error": encode_error(error)}).encode()
 
 
 def decode_response(packet: bytes) -> dict[str, Any]:
@@ -82,7 +213,6 @@ def decode_response(packet: bytes) -> dict[str, Any]:
     match json.loads(packet):
         case {"result": dict(result)}:
             return result
-        case {"error": {"code": code, "what": what, "why": why, "remedy": remedy, "key": key}}:
-            kind = VmInvalidError if code == VmInvalidError.code else VmUnavailableError
-            raise kind(what, why=why, remedy=remedy, key=key)
+        case {"error": error}:
+            raise decode_error(error)
     raise ValueError("malformed response: neither a result nor an error")

@@ -1,0 +1,105 @@
+"""The node's side of guest networks: what it asks of the host's network service."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import trio
+
+from novacron.config.vm import VmSettings
+from novacron.data_directory import DataDirectory
+from novacron.vm.errors import VmError, VmUnavailableError
+from novacron.vm.networks import messages
+from novacron.vm.networks.client import NetworkServiceClient
+from novacron.vm.networks.messages import PortDescriptors, Request, Status
+from novacron.vm.networks.own_service import OwnService
+
+if TYPE_CHECKING:
+    from novacron.vm.networks.description import HostDescription, Lan
+    from novacron.vm.networks.kernel.conntrack import Connection
+
+
+class NetworkService:
+    """The service at ``vm.network_service``, or else one that a root node starts on demand.
+
+    Methods raise VmError.
+    """
+
+    def __init__(self, settings: VmSettings, data: DataDirectory) -> None:
+        self._own: OwnService | None = None
+        if settings.network_service:
+            self.socket = Path(settings.network_service)
+            self._client = NetworkServiceClient(self.socket)
+        else:
+            self._own = OwnService(data.root / "vm" / "network", settings.bridges)
+            self.socket = self._own.socket
+            self._client = NetworkServiceClient(self.socket, self._own.start)
+
+    async def status(self) -> Status:
+        """Return what this host offers to guest networks. Changes no interface and no rule."""
+        result, _ = await self._request(messages.Probe())
+        return Status._read(result | {"missing": tuple(result["missing"])})
+
+    async def check_lan(self, lan: Lan) -> int:
+        """Return the MTU of *lan*, or raise why this host cannot join it. Changes nothing."""
+        result, _ = await self._request(messages.CheckLan(lan.model_dump_json()))
+        return int(result["mtu"])
+
+    async def apply(self, description: HostDescription) -> dict[int, VmError]:
+        """Make the host match *description*; return problems by network id. The others work."""
+        saved = self.socket.with_name(messages.SAVED_STATE)
+        if self._own is not None and not description.networks and not saved.exists():
+            return {}  # nothing to remove, so no reason to start a service
+        encoded = await trio.to_thread.run_sync(description.model_dump_json)
+        result, _ = await self._request(messages.Apply(encoded))
+        return {int(id): messages.decode_error(error) for id, error in result["problems"].items()}
+
+    async def open_port(self, mac: str, queues: int) -> PortDescriptors:
+        """Create the tap of a port of the applied description, filtered and on its bridge."""
+        result, descriptors = await self._request(messages.OpenPort(mac.lower(), queues))
+        if len(descriptors) != result["descriptors"]:
+            for descriptor in descriptors:
+                os.close(descriptor)
+            raise VmUnavailableError(
+                f"cannot connect the NIC {mac}",
+                why="not all descriptors were received; the node may have too many open files",
+                remedy="restart the node; VMs keep running",
+            )
+        return PortDescriptors(tuple(descriptors[:queues]), tuple(descriptors[queues:]))
+
+    async def renew_gateways(self, deadlines: Mapping[int, float]) -> None:
+        """Let the described gateways work until their *deadlines* (CLOCK_BOOTTIME seconds)."""
+        by_id = {str(id): float(deadline) for id, deadline in deadlines.items()}
+        await self._request(messages.RenewGateways(by_id))
+
+    async def export_connections(self, network: int) -> list[Connection]:
+        """Return the NAT connections of a private network, for its next gateway."""
+        from novacron.vm.networks.kernel.conntrack import Connection
+
+        result, _ = await self._request(messages.ExportConnections(network))
+        return await trio.to_thread.run_sync(
+            lambda: [Connection.model_validate(fields) for fields in result["connections"]]
+        )
+
+    async def import_connections(self, network: int, connections: Sequence[Connection]) -> None:
+        """Take over the NAT connections that the network's previous gateway exported."""
+        encoded = await trio.to_thread.run_sync(
+            lambda: [connection.model_dump(mode="json") for connection in connections]
+        )
+        await self._request(messages.ImportConnections(network, encoded))
+
+    async def _request(self, request: Request) -> tuple[dict[str, Any], list[int]]:
+        if self._own is not None:
+            if os.geteuid() != 0:
+                raise VmUnavailableError(
+                    "guest networks are unavailable on this node",
+                    why="the node has no network service, and cannot start one without root",
+                    remedy=f"run the node with its systemd units, which include {messages.UNIT}, "
+                    "or as root",
+                    key="vm.network_service",
+                )
+            self._own.configure()
+        return await self._client.request(request)
