@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     import argparse
 
 DEFAULT_ACTIONS = {
-    **dict.fromkeys(("vm", "image", "task", "pool", "replica", "trash"), "list"),
+    **dict.fromkeys(("vm", "image", "network", "task", "pool", "replica", "trash"), "list"),
     **dict.fromkeys(("context", "alerts", "transfers", "ml"), "list"),
     "node": "capacity",
     "cluster": "status",
 }
 
 SYNONYMS = {"ls": "list", "ps": "list", "rm": "delete", "info": "show", "inspect": "show"}
-"""Aliases for the actions of ``vm``, ``image`` and ``context``."""
+"""Aliases for the actions of ``vm``, ``image``, ``network`` and ``context``."""
 
 _LEADING_OPTIONS = ("-c", "--config", "--context", "--set", "--data-dir", "--log-")
 """Prefixes of the configuration options, which may also precede the command."""
@@ -74,7 +74,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         first = arguments[1] if len(arguments) > 1 else "-"
         if first.startswith("-") and first not in ("-h", "--help"):
             arguments.insert(1, DEFAULT_ACTIONS[arguments[0]])
-        elif arguments[0] in ("vm", "image", "context"):
+        elif arguments[0] in ("vm", "image", "network", "context"):
             arguments[1] = SYNONYMS.get(first, first)
     try:
         if arguments[:1] == ["boot"]:

@@ -30,6 +30,10 @@ _NAME_SOURCES = {
     "novacron vm VM": _VMS,
     "novacron vm IMAGE": _IMAGES,
     "novacron image IMAGE": _IMAGES,
+    "novacron vm NETWORK": ("networks", "name"),
+    "novacron vm PEER": _VMS,
+    "novacron network NETWORK": ("networks", "name"),
+    "novacron network NODE": _NODES,
     "novacron vm POOL": ("pools", "name"),
     "novacron pool POOL": ("pools", "name"),
     "novacron image POOL": ("pools", "name"),
@@ -50,7 +54,7 @@ def register(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "completion",
         help="Print a shell completion script",
-        description="Print a shell script that completes novacron's commands and options and, while the node is\nrunning, the names of VMs, images, pools, transfers and tasks.",
+        description="Print a shell script that completes novacron's commands and options and, while the node is\nrunning, the names of VMs, images, networks, pools, transfers and tasks.",
         epilog=manual(
             examples=[
                 ('eval "$(novacron completion bash)"', "in ~/.bashrc"),

@@ -16,7 +16,7 @@ Rows = list[tuple[str, str]]
 
 COMMAND_GROUPS = {
     "novacron": {
-        "VMs and storage": ("vm image task events", "pool replica trash"),
+        "VMs and storage": ("vm image network task events", "pool replica trash"),
         "Cluster": ("cluster nodes node", "rebalance context peers join identity"),
         "This node": (
             "status doctor logs config boot stop",
@@ -33,6 +33,7 @@ COMMAND_GROUPS = {
         ),
         "Guest access": ("console ssh exec", "screen port"),
         "Snapshots and disks": ("snapshot restore disk", "snapshots export import"),
+        "Networking": ("", "nic firewall"),
         "Migration and recovery": ("migrate", "place recover release-name"),
     },
     "novacron cluster": {
@@ -135,6 +136,11 @@ class Parser(argparse.ArgumentParser):
             f"see `{self.prog} --help`",
         )
 
+    def _get_option_tuples(self, option_string: str) -> list[Any]:
+        """Return the options that an abbreviation may stand for; see :func:`yield_abbreviations`."""
+        found = super()._get_option_tuples(option_string)
+        return [one for one in found if not hasattr(one[0], "yields_abbreviations")] or found
+
     def _get_value(self, action: argparse.Action, arg_string: str) -> Any:
         """Convert one argument, first decoding it as text unless it may be a file name."""
         # Arguments for another parser or program are not decoded either.
@@ -161,6 +167,11 @@ class Parser(argparse.ArgumentParser):
             self._exit_with_usage_error(text, f"see `{self.prog} --help` for the commands{order}")
         text = f"invalid choice: {value!r} (choose from {', '.join(names)})"
         raise argparse.ArgumentError(action, f"{text}; did you mean {near}?" if near else text)
+
+
+def yield_abbreviations(option: argparse.Action) -> None:
+    """Keep a newer *option* from making released abbreviations ambiguous, such as ``--m``."""
+    vars(option)["yields_abbreviations"] = True
 
 
 def printable(text: str) -> str:

@@ -14,6 +14,7 @@ from novacron.config.options import add_configuration_options
 COMMANDS = {
     "vm": "vm",
     "image": "storage.image",
+    "network": "networks",
     "task": "node.task",
     "events": "node.events",
     "pool": "storage.pool",

@@ -20,6 +20,7 @@ from novacron.api.operations.cluster import Cluster
 from novacron.api.operations.cluster_activity import ClusterActivity
 from novacron.api.operations.images import Images
 from novacron.api.operations.models import Models
+from novacron.api.operations.networks import Firewalls, Networks, Nics
 from novacron.api.operations.node import Node
 from novacron.api.operations.operation import Operation, Services
 from novacron.api.operations.placement import Placement
@@ -42,6 +43,9 @@ _GROUPS = (
     Tokens,
     Trust,
     Vms,
+    Nics,
+    Firewalls,
+    Networks,
     Images,
     Replicas,
     Trash,

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from novacron import rights
+from novacron.cli.dwcp.transfer_arguments import parse_rate
 from novacron.cli.storage.upload import REFERENCE
 from novacron.cli.stored import ArgumentError
 from novacron.text import parse_duration
@@ -103,6 +104,34 @@ def parse_name(text: str) -> str:
     raise argparse.ArgumentTypeError(
         f"invalid name {text!r}: use up to 63 letters, digits, - and dots{example}"
     )
+
+
+def parse_network_name(text: str) -> str:
+    """Validate a network's name, and return it in lower case."""
+    return parse_name(text.strip()).lower()
+
+
+def parse_addresses(text: str) -> list[str]:
+    """Split a list of IP addresses or subnets, or ``none``; the node validates them."""
+    words = re.findall(r"[^,;\s]+", text)
+    if not words:
+        raise argparse.ArgumentTypeError("expected an address, or none")
+    return [] if text.strip().lower() == "none" else words
+
+
+def parse_mac(text: str) -> str:
+    """Parse a MAC address with any of the usual separators into ``52:54:00:12:34:56``."""
+    digits = re.sub(r"[-:.]", "", text.strip().lower())
+    if not re.fullmatch("[0-9a-f]{12}", digits):
+        raise argparse.ArgumentTypeError(
+            f"invalid MAC address {text!r}: use six pairs of hex digits, such as 52:54:00:12:34:56"
+        )
+    return ":".join(re.findall("..", digits))
+
+
+def parse_bits_per_second(text: str) -> int:
+    """Parse a rate option such as 10M or 800Mbit, and return it in bits per second."""
+    return parse_rate("none" if text.strip().lower() in ("none", "off") else text) * 8
 
 
 def parse_image_name(text: str) -> str:

@@ -11,6 +11,7 @@ from novacron.address import join_address
 from novacron.cli import sizes
 from novacron.cli.actions import add_node_action, add_quiet_option, add_task_options, quote_segment
 from novacron.cli.client import client_for
+from novacron.cli.manual import yield_abbreviations
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.storage.upload import resolve_image
 from novacron.cli.stored import ArgumentError, Subparsers
@@ -21,6 +22,12 @@ from novacron.cli.vm.arguments import (
     parse_ports,
     read_keys,
     read_user_data,
+)
+from novacron.cli.vm.nic_options import (
+    add_network_option,
+    add_nic_options,
+    default_network,
+    given_nics,
 )
 from novacron.cli.vm.placement import show_placement
 from novacron.cli.vm.setting_options import add_options, given_settings
@@ -40,6 +47,10 @@ def register(actions: Subparsers) -> None:
             (
                 "novacron vm create web --image debian-12 --cpus 2 --memory 2G --disk 20G --ssh-key ~/.ssh/id_ed25519.pub --publish 8080:80",
                 "from an image; forward host port 8080 to guest port 80",
+            ),
+            (
+                "novacron vm create db --image debian-12 --network backend --ip 10.20.0.5",
+                "on a guest network",
             ),
             ("novacron vm create box --iso debian-12-netinst.iso --disk 20G", "from an ISO"),
             (
@@ -79,11 +90,17 @@ def register(actions: Subparsers) -> None:
     hardware.add_argument(
         "--pool", metavar="POOL", help="storage pool for the disks (see `novacron pool`)"
     )
-    hardware.add_argument(
-        "--bridge",
-        metavar="BRIDGE",
-        help="host bridge to attach the NIC to (default: a private NAT network)",
+
+    network = create.add_argument_group("network")
+    add_network_option(
+        network,
+        "add a NIC on this guest network, or on user (repeatable; the next four options apply to it; default: the default network, or else user, which is NAT through the host)",
     )
+    add_nic_options(network)
+    network.add_argument(
+        "--bridge", metavar="BRIDGE", help="host bridge to attach the only NIC to, unfiltered"
+    )
+    _add_host_loopback_option(network)
 
     guest = create.add_argument_group("cloud-init")
     guest.add_argument(
@@ -139,6 +156,7 @@ def register(actions: Subparsers) -> None:
     )
     edit.add_argument("name", metavar="NAME", help="VM name")
     _add_vm_hardware_options(edit)
+    _add_host_loopback_option(edit)
     edit.add_argument("--eject", action="store_true", help="eject the ISO")
     add_options(edit.add_argument_group("placement, from the next migration"), "placement")
     add_options(edit.add_argument_group("policy"), "policy")
@@ -175,8 +193,17 @@ def _add_vm_hardware_options(parser: argparse._ActionsContainer) -> None:
         action="append",
         type=parse_ports,
         metavar="[ADDRESS:]HOST:GUEST[/udp]",
-        help="forward a host port to a guest port, on loopback unless ADDRESS is given (repeatable); none for no ports",
+        help="forward a host port to a guest port, on loopback unless ADDRESS is given; a private network publishes on its gateway (repeatable); none for no ports",
     )
+
+
+def _add_host_loopback_option(parser: argparse._ActionsContainer) -> None:
+    option = parser.add_argument(
+        "--host-loopback",
+        action=argparse.BooleanOptionalAction,
+        help="let a guest on the user network reach the host's loopback",
+    )
+    yield_abbreviations(option)
 
 
 def _parse_disk_size_or_none(text: str) -> int:
@@ -196,6 +223,13 @@ def create_vm(args: argparse.Namespace) -> int:
             why="--initrd and --append require a kernel",
             remedy="add --kernel",
         )
+    nics = given_nics(args)
+    if nics and args.bridge:
+        raise ArgumentError(
+            f"cannot create {args.name}",
+            why=f"--bridge cannot be combined with {args.nic_options[0][0]}",
+            remedy=f"create a lan with `novacron network create NAME --bridge {args.bridge}`, and use --network NAME",
+        )
     disk = args.disk
     if disk is None and args.iso and not args.image:
         disk = sizes.parse_disk_size(_DEFAULT_ISO_DISK_SIZE)
@@ -205,12 +239,16 @@ def create_vm(args: argparse.Namespace) -> int:
         "disk_bytes": disk or None,
         "pool": args.pool,
         "bridge": args.bridge,
+        "nics": nics or None,
+        "host_loopback": args.host_loopback or None,
         "firmware": "uefi" if args.uefi else None,
         "ssh_keys": [key for given in args.ssh_key for key in read_keys(given)],
         "user_data": read_user_data(args.user_data) if args.user_data else None,
         "start": not args.no_start,
     }
     with TaskRunner(args) as runner:
+        if nics and "network" not in nics[0]:
+            nics[0]["network"] = default_network(runner.client, nics[0])
         for option, kind in (("kernel", "boot"), ("initrd", "boot"), ("iso", "iso")):
             if given := getattr(args, option, None):
                 body[option] = resolve_image(runner, given, kind)
@@ -243,6 +281,8 @@ def _format_created(runner: TaskRunner, task: Task) -> str:
         runner.client.node or len(runner.follower.get("nodes")["nodes"]) > 1
     )
     place = f" on {cell(vm['node'])}" if several else ""
+    if reserved := [one for nic in vm.get("nics", ()) for one in nic.get("addresses", ())]:
+        place += f" with {cell(reserved)}"
     if vm["state"] == "stopped":
         return f"created {shown}{place}; start it with `novacron vm start {shown}`"
     viewer = "console" if vm["display"] == "none" else "screen"
@@ -274,7 +314,7 @@ def clone_vm(args: argparse.Namespace) -> int:
 
 
 def edit_vm_settings(args: argparse.Namespace) -> int:
-    body = _drop_unset(_shared_fields(args))
+    body = _drop_unset(_shared_fields(args) | {"host_loopback": args.host_loopback})
     if args.eject:
         body["eject"] = True
     if not body:

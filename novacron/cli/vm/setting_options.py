@@ -9,8 +9,12 @@ from functools import partial
 from typing import Any, Literal, get_args, get_origin
 
 from novacron.cli import sizes
-from novacron.cli.dwcp.transfer_arguments import parse_rate
-from novacron.cli.vm.arguments import parse_interval, parse_label, parse_ready
+from novacron.cli.vm.arguments import (
+    parse_bits_per_second,
+    parse_interval,
+    parse_label,
+    parse_ready,
+)
 from novacron.vm.settings import MAX_CPU_MODEL_CHARACTERS, SETTINGS, Declaration, Group
 
 
@@ -71,15 +75,10 @@ def _parse_cpu_model(text: str) -> str:
     return model
 
 
-def _parse_bits_per_second(text: str) -> int:
-    """Parse a rate option such as 10M or 800Mbit, and return it in bits per second."""
-    return parse_rate(text) * 8
-
-
 _PARSERS: Mapping[str, Callable[[str], Any]] = {
     "cpu_model": _parse_cpu_model,
     "memory_bytes": sizes.parse_memory,
-    "network_bps": _parse_bits_per_second,
+    "network_bps": parse_bits_per_second,
     "ready": parse_ready,
     "replicate_seconds": parse_interval,
 }

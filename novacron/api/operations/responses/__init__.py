@@ -10,6 +10,7 @@ from novacron.api.operations.responses.cluster_activity import *  # noqa: F403
 from novacron.api.operations.responses.doctor import *  # noqa: F403
 from novacron.api.operations.responses.links import *  # noqa: F403
 from novacron.api.operations.responses.models import *  # noqa: F403
+from novacron.api.operations.responses.networks import *  # noqa: F403
 from novacron.api.operations.responses.node import *  # noqa: F403
 from novacron.api.operations.responses.placement import *  # noqa: F403
 from novacron.api.operations.responses.pools import *  # noqa: F403

@@ -9,7 +9,7 @@ from novacron.vm.settings import SETTINGS
 
 
 class PublishedPortView(Response):
-    """A guest port that is forwarded from this host."""
+    """A guest port that is forwarded from the VM's host, or from its private network's gateway."""
 
     protocol: Literal["tcp", "udp"]
     host_address: str
@@ -90,6 +90,7 @@ class VmSummary(_ListedSettings):
     why: str = Field(description="Why the VM is in this state, if notable; otherwise empty.")
     image: str | None = Field(description="Name of the image that the VM was created from.")
     addresses: list[str] = Field(description="Known IP addresses of the guest.")
+    networks: list[str] = Field([], description="Names of the VM's guest networks.")
     publish: list[PublishedPortView] = Field(description="Forwarded guest ports.")
     uptime_seconds: float | None = Field(description="The VM's uptime; null unless it is running.")
     started_at: float | None = Field(description="VM start, in epoch seconds; null unless running.")
@@ -141,9 +142,22 @@ class DiskView(Response):
 class NicView(Response):
     """A NIC of a VM."""
 
-    kind: Literal["user", "bridge"] = Field(description="NIC type; user: NAT through this host.")
+    kind: Literal["user", "bridge", "lan", "private"] = Field(
+        description="NIC type; user: NAT through this host. lan and private: a guest network."
+    )
     bridge: str | None
     mac: str
+    network: str | None = Field(None, description="Name of the NIC's guest network, if any.")
+    addresses: list[str] = Field([], description="The IP addresses that are reserved for the NIC.")
+    mtu: int | None = Field(None, description="The NIC's MTU; null outside guest networks.")
+    queues: int = Field(1, description="The number of virtio queue pairs.")
+    anti_spoofing: bool = Field(
+        False, description="Whether frames from other MAC and IP addresses are dropped."
+    )
+    limit_bits_per_second: int = Field(0, description="Rate limit in each direction; 0: no limit.")
+    host_loopback: bool = Field(
+        True, description="For a user NIC: whether the guest may reach the host's loopback."
+    )
 
 
 class SnapshotView(Response):

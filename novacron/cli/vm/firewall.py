@@ -1,0 +1,186 @@
+"""``novacron vm firewall``: show and change a VM's firewall."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Mapping
+from typing import Any
+
+from novacron.cli.actions import add_node_action, add_quiet_option, quote_segment
+from novacron.cli.client import client_for
+from novacron.cli.output.tables import cell, print_result, table
+from novacron.cli.stored import Subparsers
+
+Firewall = Mapping[str, Any]
+
+_POLICIES = ("allow", "deny")
+_DIRECTIONS = {"in": "inbound", "out": "outbound"}
+_RULE_OPTIONS = ("--from", "--to", "--out", "--position")
+_OPTIONS_BY_VERB = {
+    "show": (),
+    "allow": _RULE_OPTIONS,
+    "deny": _RULE_OPTIONS,
+    "remove": (),
+    "policy": ("--in", "--out"),
+    "reset": (),
+}
+_OPERANDS = {
+    **dict.fromkeys(_POLICIES, "the traffic: tcp:PORT, udp:FIRST-LAST, tcp, udp, icmp or any"),
+    "remove": "the number of a rule",
+}
+
+
+def register(actions: Subparsers) -> None:
+    """Add ``vm firewall`` to the parser."""
+    parser = add_node_action(
+        actions,
+        "firewall",
+        run_firewall_command,
+        "Show or change a VM's firewall",
+        "Show or change the firewall on a VM's NICs in guest networks. The first matching rule decides,\notherwise the direction's policy. A direction's first rule, if it allows, makes deny its policy.\nReplies, published ports, DHCP, DNS and `vm ssh` on a private network always pass.",
+        [
+            ("novacron vm firewall db", "show the rules"),
+            (
+                "novacron vm firewall db allow tcp:5432 --from web",
+                "and deny other connections to db",
+            ),
+            ("novacron vm firewall web deny tcp:25 --out", "no outgoing mail"),
+            ("novacron vm firewall db remove 2", "remove the second rule"),
+            ("novacron vm firewall db policy --in deny --out allow", ""),
+            ("novacron vm firewall db reset", "remove all rules and allow everything"),
+        ],
+    )
+    parser.add_argument("name", metavar="NAME", help="VM name")
+    parser.add_argument(
+        "verb",
+        nargs="?",
+        default="show",
+        type=str.lower,
+        choices=tuple(_OPTIONS_BY_VERB),
+        metavar="ACTION",
+        help="show (default), allow, deny, remove, policy or reset",
+    )
+    parser.add_argument(
+        "operand",
+        nargs="?",
+        metavar="TRAFFIC|NUMBER",
+        help="tcp:PORT, udp:FIRST-LAST, tcp, udp, icmp or any; for remove, the rule's number",
+    )
+    peers = parser.add_mutually_exclusive_group()
+    peers.add_argument(
+        "--from",
+        metavar="PEER",
+        help="match connections from a VM, network:NAME, address or subnet (default: any)",
+    )
+    peers.add_argument("--to", metavar="PEER", help="match the VM's own connections to this peer")
+    parser.add_argument(
+        "--position",
+        type=_parse_rule_number,
+        metavar="NUMBER",
+        help="the new rule's number (default: last)",
+    )
+    parser.add_argument(
+        "--in", type=str.lower, choices=_POLICIES, help="with policy: for connections to the VM"
+    )
+    parser.add_argument(
+        "--out",
+        nargs="?",
+        const=True,
+        type=str.lower,
+        choices=_POLICIES,
+        help="alone: the rule matches the VM's own connections; with policy: for these",
+    )
+    add_quiet_option(parser)
+    parser.set_defaults(parser=parser)
+
+
+def _parse_rule_number(text: str) -> int:
+    if not text.strip().isdecimal() or int(text) < 1:
+        raise argparse.ArgumentTypeError(f"invalid rule number {text!r}: rules are counted from 1")
+    return int(text)
+
+
+def _check_usage(args: argparse.Namespace) -> None:
+    """Exit with a usage error unless the operand and the options fit the verb."""
+    error, verb, given = args.parser.error, args.verb, vars(args)
+    for option in (*_RULE_OPTIONS, "--in"):
+        if given[option[2:]] is not None and option not in _OPTIONS_BY_VERB[verb]:
+            error(f"{option} does not apply to `{verb}`")
+    if verb in _OPERANDS and args.operand is None:
+        error(f"`{verb}` needs {_OPERANDS[verb]}")
+    if verb not in _OPERANDS and args.operand is not None:
+        error(f"unexpected argument for `{verb}`: {args.operand}")
+    if verb == "policy" and (args.out is True or not (args.out or given["in"])):
+        error("`policy` needs --in or --out, each with allow or deny")
+    if verb in _POLICIES and args.out not in (None, True):
+        error(f"--out takes no value with `{verb}`")
+    if given["from"] is not None and args.out:
+        error("--out matches the VM's own connections: name their peer with --to, not --from")
+    if verb == "remove":
+        try:
+            _parse_rule_number(args.operand)
+        except argparse.ArgumentTypeError as exc:
+            error(str(exc))
+
+
+def run_firewall_command(args: argparse.Namespace) -> int:
+    try:
+        _check_usage(args)
+    except SystemExit as exit:  # argparse has printed its message already.
+        return int(exit.code or 0)
+    client, path = client_for(args), f"vms/{quote_segment(args.name)}/firewall"
+    notes = []
+    if args.verb == "show":
+        firewall = client.get(path, "")
+    elif args.verb == "remove":
+        firewall = client.delete(f"{path}/rules/{int(args.operand)}")
+    elif args.verb == "reset":
+        firewall = client.patch(path, {"reset": True})
+    elif args.verb == "policy":
+        policies = {field: vars(args)[option] for option, field in _DIRECTIONS.items()}
+        firewall = client.patch(path, {field: one for field, one in policies.items() if one})
+    else:
+        rule = _rule_fields(args)
+        before = client.get(path, "")
+        firewall = client.post(f"{path}/rules", rule)
+        policy = _DIRECTIONS[rule["direction"]]
+        if before[policy] != firewall[policy]:
+            notes.append(
+                f"this is the first {policy} rule, so all other {policy} connections are now denied; "
+                f"undo that with `novacron vm firewall {cell(firewall['vm'])} policy --{rule['direction']} allow`"
+            )
+    return print_result(args, firewall, "\n".join([_format_firewall(firewall), *notes]))
+
+
+def _rule_fields(args: argparse.Namespace) -> dict[str, Any]:
+    outbound = args.out or args.to is not None
+    fields = {
+        "action": args.verb,
+        "direction": "out" if outbound else "in",
+        "traffic": args.operand,
+        "peer": args.to if outbound else vars(args)["from"],
+        "position": args.position,
+    }
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def _format_firewall(firewall: Firewall) -> str:
+    rows = [
+        [rule["number"], rule["action"], rule["direction"], rule["traffic"], rule["peer"] or "any"]
+        for rule in firewall["rules"]
+    ]
+    rules = table(("rule", "action", "direction", "traffic", "peer"), rows) if rows else "no rules"
+    return f"{rules}\n{_format_policies(firewall)}"
+
+
+def _format_policies(firewall: Firewall) -> str:
+    return f"policy: {cell(firewall['inbound'])} inbound, {cell(firewall['outbound'])} outbound"
+
+
+def summarize_firewall(firewall: Firewall) -> list[str]:
+    """Return each rule as a phrase, such as ``allow tcp:5432 from web``, and then the policies."""
+    rules = [
+        f"{rule['action']} {rule['traffic']} {'to' if rule['direction'] == 'out' else 'from'} {rule['peer'] or 'any'}"
+        for rule in firewall["rules"]
+    ]
+    return [*rules, _format_policies(firewall)]

@@ -1,0 +1,236 @@
+"""``novacron vm nic``: list, add, change and remove a VM's NICs."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Mapping
+from typing import Any
+
+from novacron.cli.actions import (
+    add_group,
+    add_node_action,
+    add_quiet_option,
+    add_shared_options,
+    add_task_options,
+    quote_segment,
+)
+from novacron.cli.client import NodeClient, client_for
+from novacron.cli.output.tables import cell, print_result, table
+from novacron.cli.stored import ArgumentError, Subparsers
+from novacron.cli.task_progress import Task, TaskRunner, with_notes
+from novacron.cli.vm.arguments import parse_bits_per_second, parse_network_name
+from novacron.cli.vm.nic_options import (
+    RATE_HELP,
+    USER_NETWORK,
+    add_network_option,
+    add_nic_options,
+    given_nics,
+)
+
+Nic = Mapping[str, Any]
+
+
+def register(actions: Subparsers) -> None:
+    """Add the ``vm nic`` actions to the parser."""
+    nic = add_group(
+        actions,
+        "nic",
+        "List, add, change and remove a VM's NICs",
+        "List, add, change and remove the NICs of a running or stopped VM.",
+        [
+            ("novacron vm nic add web --network backend", ""),
+            ("novacron vm nic remove web backend", ""),
+        ],
+    )
+    listing = add_node_action(
+        nic,
+        "list",
+        list_nics,
+        "List a VM's NICs",
+        "List a VM's NICs with their networks and reserved addresses.",
+        [("novacron vm nic list web", "")],
+    )
+    add = add_node_action(
+        nic,
+        "add",
+        add_nic,
+        "Add a NIC to a VM",
+        "Add a NIC. A running guest sees it at once, but may need to be told to configure it.",
+        [
+            ("novacron vm nic add web --network backend", ""),
+            ("novacron vm nic add web backend --ip 10.20.0.7", "with a chosen address"),
+        ],
+    )
+    edit = add_node_action(
+        nic,
+        "edit",
+        edit_nic,
+        "Change a NIC's rate limit or anti-spoofing",
+        "Change the rate limit or anti-spoofing of a NIC on a guest network, with immediate effect.",
+        [
+            ("novacron vm nic edit web --rate-limit 100Mbit", ""),
+            ("novacron vm nic edit router backend --no-anti-spoofing", "let it route"),
+        ],
+    )
+    remove = add_node_action(
+        nic,
+        "remove",
+        remove_nic,
+        "Remove a NIC from a VM",
+        "Remove a NIC and release its addresses. A running guest must acknowledge the removal.",
+        [("novacron vm nic remove web backend", "its NIC on the network backend")],
+    )
+    for parser in (listing, add, edit, remove):
+        parser.add_argument("name", metavar="NAME", help="VM name")
+    add.add_argument(
+        "network",
+        nargs="?",
+        type=parse_network_name,
+        metavar="NETWORK",
+        help="a guest network, or user (default: the default or only network)",
+    )
+    add_network_option(add, "the same as the argument NETWORK")
+    add_nic_options(add)
+    for parser in (edit, remove):
+        parser.add_argument(
+            "nic",
+            nargs="?",
+            metavar="NETWORK|MAC",
+            help="the NIC's network or MAC address (default: the only NIC)",
+        )
+        parser.add_argument(
+            "--network",
+            dest="nic_network",
+            metavar="NETWORK",
+            help="the same as the argument NETWORK",
+        )
+    edit.add_argument(
+        "--anti-spoofing",
+        action=argparse.BooleanOptionalAction,
+        help="drop frames from other MAC and IP addresses",
+    )
+    edit.add_argument("--rate-limit", type=parse_bits_per_second, metavar="RATE", help=RATE_HELP)
+    add_quiet_option(edit)
+    add_task_options(add)
+    add_task_options(remove)
+    add_shared_options(nic)
+
+
+def network_of(nic: Nic) -> str:
+    """Return what a NIC is attached to: a guest network's name, ``bridge NAME`` or ``user``."""
+    return str(nic.get("network") or (f"bridge {nic['bridge']}" if nic["bridge"] else USER_NETWORK))
+
+
+def format_bit_rate(bits_per_second: int) -> str:
+    """Format a rate as the options take it: ``100Mbit``."""
+    for unit, size in (("Gbit", 10**9), ("Mbit", 10**6), ("kbit", 10**3)):
+        if bits_per_second >= size:
+            return f"{bits_per_second / size:g}{unit}"
+    return f"{bits_per_second}bit"
+
+
+def _fetch_nics(client: NodeClient, name: str) -> list[Nic]:
+    return list(client.get(f"vms/{quote_segment(name)}", "")["nics"])
+
+
+def list_nics(args: argparse.Namespace) -> int:
+    nics = _fetch_nics(client_for(args), args.name)
+    rows = [
+        [
+            network_of(nic),
+            nic["mac"],
+            nic.get("addresses"),
+            nic.get("mtu"),
+            nic["anti_spoofing"] if nic.get("network") else None,
+            format_bit_rate(limit) if (limit := nic.get("limit_bits_per_second")) else None,
+        ]
+        for nic in nics
+    ]
+    heads = ("network", "mac", "addresses", "mtu", "anti-spoofing", "rate_limit")
+    text = table(heads, rows, optional=("mtu",)) if rows else "no NICs"
+    return print_result(args, {"nics": nics}, text)
+
+
+def add_nic(args: argparse.Namespace) -> int:
+    nics = given_nics(args) or [{}]
+    if len(nics) > 1 or (args.network and "network" in nics[0]):
+        raise ArgumentError(
+            f"cannot add several NICs to {args.name} at once",
+            remedy="run the command once for each network",
+        )
+    body = nics[0]
+
+    def describe_added_nic(task: Task) -> str:
+        nic = (task["result"] or {}).get("nic") or {}
+        details = [*nic.get("addresses", ()), *filter(None, [nic.get("mac")])]
+        line = f"added a NIC on {cell(body['network'])} to {cell(task['subject'])}"
+        return with_notes(f"{line}: {cell(details)}" if details else line, task)
+
+    with TaskRunner(args) as runner:
+        if "network" not in body:
+            body["network"] = args.network or _default_or_only_network(runner.client, args.name)
+        path = f"vms/{quote_segment(args.name)}/nics"
+        return runner.run([lambda client: client.post(path, body)], describe_added_nic)
+
+
+def _default_or_only_network(client: NodeClient, vm: str) -> str:
+    networks = client.get("networks")["networks"]
+    names = [one["name"] for one in networks if one["default"] or len(networks) == 1]
+    if names:
+        return str(names[0])
+    choices = cell([*(one["name"] for one in networks), USER_NETWORK])
+    raise ArgumentError(
+        f"cannot add a NIC to {vm}",
+        why="no network was given, and none is the default",
+        remedy=f"add --network with one of: {choices}",
+    )
+
+
+def _choose_nic(client: NodeClient, args: argparse.Namespace, *, guest_networks_only: bool) -> str:
+    """Return the NIC that was named, or else the MAC of the only candidate."""
+    if args.nic and args.nic_network:
+        raise ArgumentError("the NIC was named twice", remedy="omit --network")
+    if named := args.nic or args.nic_network:
+        return str(named).strip()
+    nics = [
+        nic
+        for nic in _fetch_nics(client, args.name)
+        if nic.get("network") or not guest_networks_only
+    ]
+    if len(nics) == 1:
+        return str(nics[0]["mac"])
+    if not nics:
+        raise ArgumentError(
+            f"{args.name} has no NIC{' on a guest network' if guest_networks_only else ''}",
+            remedy=f"add one with `novacron vm nic add {args.name} --network NAME`",
+        )
+    raise ArgumentError(
+        f"{args.name} has {len(nics)} NICs",
+        why=cell([f"{network_of(nic)} ({nic['mac']})" for nic in nics]),
+        remedy="add the network or MAC address of one to the command",
+    )
+
+
+def edit_nic(args: argparse.Namespace) -> int:
+    given = {"anti_spoofing": args.anti_spoofing, "limit_bits_per_second": args.rate_limit}
+    body = {field: value for field, value in given.items() if value is not None}
+    if not body:
+        raise ArgumentError(
+            f"cannot change a NIC of {args.name}",
+            why="no changes were given",
+            remedy="give --rate-limit, --anti-spoofing or --no-anti-spoofing",
+        )
+    client = client_for(args)
+    nic = _choose_nic(client, args, guest_networks_only=True)
+    vm = client.patch(f"vms/{quote_segment(args.name)}/nics/{quote_segment(nic)}", body)
+    return print_result(args, vm, f"updated NIC {cell(nic)} of {cell(vm['name'])}")
+
+
+def remove_nic(args: argparse.Namespace) -> int:
+    with TaskRunner(args) as runner:
+        nic = _choose_nic(runner.client, args, guest_networks_only=False)
+        path = f"vms/{quote_segment(args.name)}/nics/{quote_segment(nic)}"
+        return runner.run(
+            [lambda client: client.delete(path)],
+            lambda task: with_notes(f"removed NIC {cell(nic)} from {cell(task['subject'])}", task),
+        )
