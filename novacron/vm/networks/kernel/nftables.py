@@ -9,7 +9,7 @@ import errno
 import os
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final, Literal
 
 from novacron.vm.networks.kernel.commands import TIMEOUT_SECONDS, CommandError, run
@@ -115,6 +115,16 @@ class Table:
         """Return the table's objects of one kind; attribute 1 of each names its table."""
         found = _query(message, _FAMILIES[self._family], self._name, *names)
         return [attributes for attributes in found if _text(attributes[1]) == self._name]
+
+
+def chain_text(name: str, rules: Iterable[str]) -> str:
+    return "\n".join((f"chain {name} {{", *rules, "}"))
+
+
+def set_text(name: str, declaration: str, elements: Iterable[str] = (), kind: str = "set") -> str:
+    listed = ", ".join(elements)
+    content = f" elements = {{ {listed} }};" if listed else ""
+    return f"{kind} {name} {{ {declaration};{content} }}"
 
 
 def _query(message: int, family: int, *names: str, dump: bool = True) -> list[dict[int, bytes]]:
