@@ -55,11 +55,24 @@ class Strict(BaseModel):
     model_config = ConfigDict(extra="forbid", frozen=True, defer_build=True)
 
 
+class Listener(Strict):
+    """Where another node's gateway accepts connections to a published port."""
+
+    protocol: Literal["tcp", "udp"]
+    listen: Address
+    """0.0.0.0 or :: means every address of that node."""
+    port: PortNumber
+
+
 class Peer(Strict):
     """Another node, as the far end of the tunnels."""
 
     address: Address
     wireguard_key: Annotated[str, Field(pattern=r"^[A-Za-z0-9+/]{43}=$")] | None = None
+    other_addresses: tuple[Address, ...] = ()
+    """The node's further addresses, which guests may not reach; never an outside address."""
+    published: tuple[Listener, ...] = ()
+    """The only ports of the node that guests may reach."""
 
 
 class Lan(Strict):
@@ -136,6 +149,8 @@ class Port(Strict):
     mac: Mac
     addresses: tuple[Address, ...] = ()
     """Reserved addresses. On a lan, an IP version without one is left to the LAN's DHCP server."""
+    default_route: bool = True
+    """False if an earlier NIC of the VM provides the default route."""
     anti_spoofing: bool = True
     limit_bits_per_second: Annotated[int, Field(ge=0, lt=2**53)] = 0
     inbound: Policy = "allow"

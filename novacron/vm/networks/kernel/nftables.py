@@ -14,10 +14,10 @@ from typing import Final, Literal
 
 from novacron.vm.networks.kernel.commands import TIMEOUT_SECONDS, CommandError, run
 
-Family = Literal["inet", "bridge"]
+Family = Literal["inet", "arp", "bridge"]
 
 # From linux/netlink.h, linux/netfilter.h and linux/netfilter/nf_tables.h.
-_FAMILIES: Final = {"inet": 1, "bridge": 7}
+_FAMILIES: Final = {"inet": 1, "arp": 3, "bridge": 7}
 _NETLINK_NETFILTER: Final = 12
 _SUBSYSTEM: Final = 10 << 8
 _GET_TABLE, _GET_CHAIN, _GET_RULE, _GET_SET, _GET_ELEMENTS, _GET_GENERATION = 1, 4, 7, 10, 13, 16
