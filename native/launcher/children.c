@@ -17,7 +17,7 @@
 #include <unistd.h>
 
 /* Above all of a child's target fds, so that dup2 overwrites no source. */
-enum { MIN_TEMPORARY_FD = 64 };
+enum { MIN_TEMPORARY_FD = MAX_PASSED_FDS + 48 };
 
 struct child *child_find(const char *id)
 {

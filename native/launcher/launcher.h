@@ -16,14 +16,14 @@
 #include <sys/types.h>
 
 /* Bump on each change, so that a node replaces an older running launcher. */
-#define LAUNCHER_VERSION 3
+#define LAUNCHER_VERSION 4
 
 enum {
     MAX_CHILDREN = 4096,
     MAX_CLIENTS = 64,
     MAX_PACKET_BYTES = 131072,
     MAX_FIELDS = 2048,
-    MAX_PASSED_FDS = 16,
+    MAX_PASSED_FDS = 80, /* The log, and a tap and vhost-net for 8 queues of 4 NICs. */
     MAX_TEXT_BYTES = 512,
     ID_SIZE = 65,
     LIST_PAGE_ENTRIES = 500,

@@ -22,6 +22,7 @@ from novacron.record import Record
 from novacron.unix_sockets import listener_pid
 from novacron.vm.devices import registry
 from novacron.vm.devices.device import LaunchContext
+from novacron.vm.devices.nic import user_netdev_id
 from novacron.vm.errors import (
     VmConflictError,
     VmError,
@@ -30,6 +31,8 @@ from novacron.vm.errors import (
     VmUnresponsiveError,
 )
 from novacron.vm.networks.bridges import Bridges
+from novacron.vm.networks.driver import PortOpener, TapSources
+from novacron.vm.networks.drivers import driver_of, with_live_settings
 from novacron.vm.qemu import allowances, command_line, error_log, freeze, processes
 from novacron.vm.qemu.accelerator import Accelerator, probe
 from novacron.vm.qemu.command_line import Invocation
@@ -38,11 +41,12 @@ from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.installation import Qemu, QemuLocator
 from novacron.vm.qemu.launcher import Child, Launch, Launcher
 from novacron.vm.qemu.processes import Process
-from novacron.vm.spec import Disk, Hardware, Image, Vm
+from novacron.vm.spec import Disk, Hardware, Image, Nic, Vm
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
 START_TIMEOUT_SECONDS = 30.0  # how long a new QEMU may make no progress before it responds
+OLDER_LAUNCHER_MAX_DESCRIPTORS = 15  # what one below version 4 passes to QEMU
 HARDWARE_FILE = "hardware.json"
 MIGRATED_HISTORY_FILE = "carried.json"
 """The history received with a migration; removed when the VM's next QEMU starts."""
@@ -72,6 +76,7 @@ class Hypervisor:
         self._qemu_locator = QemuLocator(settings.qemu)
         self._launcher = Launcher(settings, data)
         self._bridges = Bridges(settings)
+        self.ports: PortOpener | None = None
         self.accelerator: Accelerator | None = None  # set by capabilities()
         self._probe_lock = trio.Lock()
         self.last_qemu: Qemu | None = None  # the latest result of capabilities()
@@ -136,11 +141,7 @@ class Hypervisor:
         capabilities = await self.capabilities()
         version, accelerator = capabilities.qemu.version, capabilities.accelerator.name
         context = LaunchContext(version, accelerator, self._pools, images)
-        argv = command_line.command_line(
-            vm,
-            Invocation(capabilities.qemu.path, version, accelerator, incoming, paused),
-            registry.device_options(vm, context),
-        )
+        invocation = Invocation(capabilities.qemu.path, version, accelerator, incoming, paused)
         sandbox = registry.sandbox(vm, context)
         directory = self.directory(vm.id)
         await self._launcher.check_visible()
@@ -161,11 +162,8 @@ class Hypervisor:
             await self._launcher.ensure()
         descriptors: list[int] = []
         try:
-            for device in registry.devices_of(vm):
-                # One by one, so that the earlier ones are closed when a later one fails.
-                descriptor = await device.open_descriptor(self._bridges)
-                if descriptor is not None:
-                    descriptors.append(descriptor)
+            context = context._replace(vhost_slots=await self._open_taps(vm, descriptors))
+            argv = command_line.command_line(vm, invocation, registry.device_options(vm, context))
             child = await self._launch_qemu(
                 Launch(
                     id=vm.id,
@@ -186,6 +184,22 @@ class Hypervisor:
             for descriptor in descriptors:
                 os.close(descriptor)
         return self._make_guest_handle(vm, Process(child.id, child.pid, child.started))
+
+    @property
+    def tap_sources(self) -> TapSources:
+        return TapSources(self._bridges, self.ports)
+
+    async def _open_taps(self, vm: Vm, descriptors: list[int]) -> set[int]:
+        """Append the NICs' descriptors, for the caller to close; return the slots with vhost-net."""
+        vhost_slots = set()
+        for nic in vm.nics:
+            port = await driver_of(nic).open(vm, self.tap_sources)
+            descriptors += port.taps + port.vhosts
+            if port.vhosts:
+                vhost_slots.add(nic.slot)
+        if len(descriptors) > OLDER_LAUNCHER_MAX_DESCRIPTORS:
+            await self._launcher.ensure()
+        return vhost_slots
 
     async def _launch_qemu(self, launch: Launch) -> Child:
         """Start QEMU through the launcher; kill a stuck earlier launch and retry once."""
@@ -234,6 +248,14 @@ class Hypervisor:
         changed = hardware.model_copy(update={"disks": tuple(disks.values())})
         await self._save_hardware(vm.id, changed)
 
+    async def record_nic(self, vm: Vm, slot: int, nic: Nic | None) -> Hardware:
+        """Record *nic*, or None, as what the running VM has in *slot*; return its hardware."""
+        hardware = await self.hardware(vm)
+        nics = {one.slot: one for one in hardware.nics} | {slot: nic}
+        changed = hardware.model_copy(update={"nics": tuple(filter(None, nics.values()))})
+        await self._save_hardware(vm.id, changed)
+        return changed
+
     def blockdev(self, vm: Vm, disk: Disk) -> dict[str, Any] | None:
         """Return the ``blockdev-add`` arguments for a *disk* of *vm*."""
         return registry.drive_of(disk).qemu_blockdev_arguments(vm, self._pools)
@@ -248,7 +270,10 @@ class Hypervisor:
         # Snapshots and resizes change these without a restart.
         disks = {disk.id: disk for disk in registry.writable_disks(vm)}
         return found.model_copy(
-            update={"disks": tuple(disks.get(disk.id, disk) for disk in found.disks)}
+            update={
+                "disks": tuple(disks.get(disk.id, disk) for disk in found.disks),
+                "nics": tuple(with_live_settings(nic, vm) for nic in found.nics),
+            }
         )
 
     async def set_watchdog(self, ids: Sequence[str], deadline: float | None) -> set[str]:
@@ -333,7 +358,8 @@ class Hypervisor:
             self.directory(vm.id),
             self._on_change,
             partial(self._launcher.kill, process=process),
-            bridged=any(nic.kind == "bridge" for nic in vm.nics),
+            bridged=any(nic.kind != "user" for nic in vm.nics),
+            user_netdev=user_netdev_id(vm),
             memory_bytes=vm.memory_bytes,
         )
 

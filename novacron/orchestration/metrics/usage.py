@@ -19,6 +19,7 @@ from novacron.orchestration.containment import contained
 from novacron.orchestration.metrics.history import HOST_SUBJECT, UsageSampleHistory
 from novacron.orchestration.vms.power import VmPower
 from novacron.vm.errors import VmError
+from novacron.vm.networks.drivers import USER_ADDRESS
 from novacron.vm.qemu.guest import HEARTBEAT_TIMEOUT_SECONDS, Guest
 
 log = logging.getLogger("novacron.orchestration")
@@ -201,6 +202,9 @@ class UsageSampler:
         self._record_vm_counter(guest, "received", sum(one.received for one in interfaces))
         self._record_vm_counter(guest, "sent", sum(one.sent for one in interfaces))
         if guest.bridged:
+            if guest.user_netdev is not None:
+                # Nothing but the guest itself can reach its addresses in the user network.
+                interfaces = [one for one in interfaces if USER_ADDRESS not in one.addresses]
             guest.addresses = [address for one in interfaces for address in one.addresses]
 
     def _record_vm_counter(self, guest: Guest, what: str, total: float) -> None:

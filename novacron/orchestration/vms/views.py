@@ -9,7 +9,7 @@ from novacron.orchestration.vms.power import VmPower
 from novacron.vm.qemu.command_line import CONSOLE_LOG, OPERATORS_MONITOR, SCREEN
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.settings import SETTINGS
-from novacron.vm.spec import Vm
+from novacron.vm.spec import Nic, Vm
 
 _STATE_BY_TASK = {
     "vm.create": "creating",
@@ -33,8 +33,9 @@ def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> JsonObject:
         "state": guest.state if guest else _STATE_BY_TASK.get(busy, "stopped"),
         "why": guest.why if guest else power.waiting.get(vm.id, ""),
         "image": vm.image,
-        "addresses": list(guest.addresses) if guest else [],
-        "publish": [port.model_dump() for port in vm.published_ports()],
+        "addresses": _addresses(vm, guest),
+        "publish": [port.model_dump() for nic in vm.nics for port in nic.publish],
+        "networks": list(dict.fromkeys(nic.network for nic in vm.nics if nic.network)),
         "uptime_seconds": None if started is None else max(0.0, time.time() - started),
         "started_at": started,
         "pid": guest.process.pid if guest else None,
@@ -67,7 +68,7 @@ def details(vm: Vm, guest: Guest | None, used: dict[str, int], directory: str) -
             }
             for disk in vm.disks
         ],
-        "nics": [{"kind": nic.kind, "bridge": nic.bridge, "mac": nic.mac} for nic in vm.nics],
+        "nics": [nic_view(nic) for nic in vm.nics],
         "snapshots": [
             {
                 "name": snapshot.name,
@@ -88,6 +89,32 @@ def details(vm: Vm, guest: Guest | None, used: dict[str, int], directory: str) -
             "screen": f"{directory}/{SCREEN}" if guest and vm.display == "vnc" else None,
         },
     }
+
+
+def nic_view(nic: Nic) -> JsonObject:
+    """Return a NIC's fields. Those that its kind of network lacks are null or false."""
+    return {
+        "kind": nic.kind,
+        "bridge": nic.bridge,
+        "mac": nic.mac,
+        "network": nic.network,
+        "addresses": _reserved_addresses(nic),
+        "mtu": nic.mtu,
+        "queues": nic.queues,
+        "anti_spoofing": nic.network is not None and nic.anti_spoofing,
+        "limit_bits_per_second": nic.limit_bits_per_second,
+        "host_loopback": nic.kind == "user" and nic.host_loopback,
+    }
+
+
+def _reserved_addresses(nic: Nic) -> list[str]:
+    return [address for address in (nic.ipv4, nic.ipv6) if address]
+
+
+def _addresses(vm: Vm, guest: Guest | None) -> list[str]:
+    """Return the VM's reserved addresses, then the others that its agent reports."""
+    reserved = [address for nic in vm.nics for address in _reserved_addresses(nic)]
+    return list(dict.fromkeys([*reserved, *(guest.addresses if guest else ())]))
 
 
 def _vm_settings_as_json(vm: Vm, *, listed: bool) -> JsonObject:

@@ -21,6 +21,7 @@ import yaml
 
 from novacron.units import MIB
 from novacron.vm.cloud_init.iso9660 import build_iso
+from novacron.vm.cloud_init.network_config import network_config
 from novacron.vm.cloud_init.ssh_keys import read_ssh_key
 from novacron.vm.cloud_init.text_files import read_text
 from novacron.vm.errors import VmInvalidError
@@ -95,22 +96,8 @@ def seed_files(vm: Vm) -> dict[str, bytes]:
         "meta-data": _encode_json({"instance-id": instance_id(vm), "local-hostname": vm.name}),
         "user-data": _merged_user_data(vm),
     }
-    if len(vm.nics) > 1:
-        # By default cloud-init only brings up the first NIC.
-        files["network-config"] = _encode_json(
-            {
-                "version": 1,
-                "config": [
-                    {
-                        "type": "physical",
-                        "name": f"eth{index}",
-                        "mac_address": nic.mac.lower(),
-                        "subnets": [{"type": "dhcp"}],
-                    }
-                    for index, nic in enumerate(vm.nics)
-                ],
-            }
-        )
+    if (network := network_config(vm)) is not None:
+        files["network-config"] = _encode_json(network)
     return files
 
 
@@ -140,6 +127,9 @@ def _merged_user_data(vm: Vm) -> bytes:
     }
     if vm.ssh_keys:
         ours["ssh_authorized_keys"] = list(vm.ssh_keys)
+    if network_config(vm) is not None:
+        # Otherwise cloud-init configures the network only for a new instance id.
+        ours["updates"] = {"network": {"when": ["boot-new-instance", "boot"]}}
     config = b"#cloud-config\n" + _encode_json(ours)
     theirs = check_user_data(vm.user_data)
     if not theirs:

@@ -10,7 +10,6 @@ from typing import Any
 
 from novacron.record import Record
 from novacron.vm.errors import VmInvalidError
-from novacron.vm.networks.bridges import Bridges
 from novacron.vm.qemu.command_line import Option
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage.pools import Pools
@@ -23,6 +22,8 @@ class LaunchContext(Record):
     accelerator: str  # kvm or tcg
     pools: Pools
     images: Mapping[str, Image]  # by id; at least those that the VM requires
+    vhost_slots: Container[int] = ()
+    """The PCI slots of the NICs whose taps are followed by vhost-net descriptors."""
 
 
 class StateFile(Record):
@@ -64,13 +65,9 @@ class Device(ABC):
     ) -> Sequence[Option]:
         """Return the device's QEMU command-line options.
 
-        Take one number from *descriptors* if :meth:`open_descriptor` opens one. Saved memory and
+        A NIC takes a number from *descriptors* for each that its driver opens. Saved memory and
         migration need identical devices, so a released version's output must never change.
         """
-
-    async def open_descriptor(self, bridges: Bridges) -> int | None:
-        """Open a file descriptor that the sandboxed QEMU cannot open. The caller closes it."""
-        return None
 
     def sandbox_directories(self, vm: Vm, context: LaunchContext) -> Sandbox:
         """Return the host directories that the sandboxed QEMU needs for this device."""

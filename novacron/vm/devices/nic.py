@@ -1,51 +1,113 @@
-"""A virtio NIC, on QEMU's user-mode network or on a bridge of the host."""
+"""A virtio NIC: the device that the guest sees. Its network driver supplies the host's end."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Any
 
 from novacron.vm.devices import pci
 from novacron.vm.devices.device import Device, LaunchContext, check_pattern
-from novacron.vm.networks.bridges import Bridges, check_bridge
+from novacron.vm.errors import VmInvalidError
+from novacron.vm.networks.drivers import driver_of
 from novacron.vm.qemu.command_line import Option
-from novacron.vm.spec import Nic, Vm
+from novacron.vm.spec import Hardware, Nic, Vm
+
+QUEUES = range(1, 9)
+MTUS = range(576, 65536)
+
+_HOST_DEPENDENT_FEATURES = {
+    (7, 2): ("queue_reset",),
+    (8, 2): ("host_uso", "guest_uso4", "guest_uso6"),
+}
+"""By the QEMU that introduced them. It offers them only if the host's vhost-net or tap has them,
+and a guest that has accepted one cannot migrate to a host without it."""
 
 
 class VirtioNic(Device):
-    def __init__(self, index: int, nic: Nic) -> None:
-        self._index = index
-        self._nic = nic
-        self._bridge = (nic.bridge or "") if nic.kind == "bridge" else None
+    def __init__(self, nic: Nic) -> None:
+        self.nic = nic
+        self.driver = driver_of(nic)
+        # From the slot, which stays when another NIC is removed.
+        self.netdev_id = f"net{pci.nic_number(nic)}"
+        self.device_id = f"nic{pci.nic_number(nic)}"
+        self.tap_count = 0 if nic.kind == "user" else nic.queues
 
     def validate_spec(self) -> None:
-        check_pattern("MAC address", self._nic.mac, r"([0-9A-Fa-f]{2}:){5}[0-9A-Fa-f]{2}")
-        if self._bridge is not None:
-            check_pattern("bridge name", self._bridge, r"[^\s/]{1,15}")
-        for port in self._nic.publish:
+        nic = self.nic
+        check_pattern("MAC address", nic.mac, r"([0-9A-Fa-f]{2}:){5}[0-9A-Fa-f]{2}")
+        if nic.kind == "bridge":
+            check_pattern("bridge name", nic.bridge or "", r"[^\s/]{1,15}")
+        for port in nic.publish:
             check_pattern("host address", port.host_address, r"[0-9A-Fa-f.:]*")
-        pci.check_slot(f"the NIC {self._nic.mac}", self._nic.slot, pci.NIC_SLOTS)
+        pci.check_slot(f"the NIC {nic.mac}", nic.slot, pci.NIC_SLOTS)
+        if nic.queues not in (QUEUES if self.driver.managed else QUEUES[:1]):
+            raise VmInvalidError(
+                f"the NIC {nic.mac} cannot have {nic.queues} queues",
+                remedy=f"use 1, or up to {QUEUES[-1]} in a guest network",
+            )
+        if nic.mtu is not None and nic.mtu not in MTUS:
+            raise VmInvalidError(
+                f"the NIC {nic.mac} cannot have MTU {nic.mtu}",
+                remedy=f"use {MTUS[0]} to {MTUS[-1]}",
+            )
+        self.driver.validate_spec()
 
     def check_host_support(self, vm: Vm, allowed_bridges: tuple[str, ...]) -> None:
-        if self._bridge is not None:
-            check_bridge(self._bridge, allowed_bridges)
+        self.driver.check_host_support(allowed_bridges)
 
     def occupied_pci_slots(self) -> Sequence[int]:
-        return [self._nic.slot]
+        return [self.nic.slot]
 
-    async def open_descriptor(self, bridges: Bridges) -> int | None:
-        """Open a TAP device on the NIC's bridge; None for a user-mode NIC."""
-        return None if self._bridge is None else await bridges.open_tap(self._bridge)
+    def qemu_netdev_arguments(self, taps: Sequence[str], vhosts: Sequence[str]) -> dict[str, Any]:
+        """Return the arguments of ``netdev_add``, given QEMU's names for the descriptors."""
+        return {"id": self.netdev_id} | self.driver.netdev_arguments(taps, vhosts)
+
+    def qemu_device_arguments(self, qemu_version: tuple[int, int]) -> dict[str, Any]:
+        """Return the arguments of ``device_add``, which do not depend on vhost-net."""
+        nic = self.nic
+        arguments: dict[str, Any] = {
+            "driver": "virtio-net-pci",
+            "id": self.device_id,
+            "netdev": self.netdev_id,
+            "mac": nic.mac,
+            "bus": "pci.0",
+            "addr": f"{nic.slot:#x}",
+        }
+        if nic.mtu is not None:
+            arguments["host_mtu"] = nic.mtu
+        if nic.queues > 1:
+            # An interrupt for each direction of each queue, for the control queue and for changes.
+            arguments |= {"mq": True, "vectors": 2 * nic.queues + 2}
+        if self.driver.managed:
+            for since, features in _HOST_DEPENDENT_FEATURES.items():
+                if qemu_version >= since:
+                    arguments |= dict.fromkeys(features, False)
+        return arguments
 
     def qemu_options(
         self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
     ) -> Sequence[Option]:
-        nic, netdev = self._nic, f"net{self._index}"
-        if self._bridge is not None:
-            backend = f"tap,id={netdev},fd={next(descriptors)}"
+        taps = [str(next(descriptors)) for _ in range(self.tap_count)]
+        vhosts = [str(next(descriptors)) for _ in taps if self.nic.slot in context.vhost_slots]
+        return [
+            ("netdev", _encode_option(self.qemu_netdev_arguments(taps, vhosts), "type")),
+            ("device", _encode_option(self.qemu_device_arguments(context.qemu_version), "driver")),
+        ]
+
+
+def user_netdev_id(hardware: Hardware) -> str | None:
+    """Return QEMU's id of the VM's user network, if it has one."""
+    return next((VirtioNic(nic).netdev_id for nic in hardware.nics if nic.kind == "user"), None)
+
+
+def _encode_option(arguments: dict[str, Any], first: str) -> str:
+    """Return QMP *arguments* in command-line syntax, which begins with the value of *first*."""
+    parts = [arguments.pop(first)]
+    for key, value in arguments.items():
+        if isinstance(value, list):
+            parts += [f"{key}={item['str']}" for item in value]
+        elif isinstance(value, bool):
+            parts.append(f"{key}={'on' if value else 'off'}")
         else:
-            backend = f"user,id={netdev}" + "".join(
-                f",hostfwd={port.protocol}:{port.host_address}:{port.host_port}-:{port.guest_port}"
-                for port in nic.publish
-            )
-        frontend = f"virtio-net-pci,id=nic{self._index},netdev={netdev},mac={nic.mac}"
-        return [("netdev", backend), ("device", f"{frontend},{pci.address(nic.slot)}")]
+            parts.append(f"{key}={value}")
+    return ",".join(parts)

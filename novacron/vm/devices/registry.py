@@ -33,7 +33,7 @@ def devices_of(hardware: Hardware) -> Iterator[Device]:
     if hardware.display == "vnc":
         yield VncDisplay()
     yield from map(drive_of, hardware.disks)
-    yield from itertools.starmap(VirtioNic, enumerate(hardware.nics))
+    yield from map(VirtioNic, hardware.nics)
     if hardware.kernel is not None:
         yield DirectKernel(hardware.kernel, hardware.initrd, hardware.append)
 

@@ -27,7 +27,7 @@ async def plug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> None
             f"{vm.name} has a CD-ROM drive named {disk.name} until it is restarted",
             remedy="choose another name",
         )
-    if not await _is_disk_attached(guest, disk):
+    if not await is_attached(guest, drive_of(disk).device_id):
         await _delete_blockdev(guest, disk)
         await guest.execute(
             "blockdev-add", hypervisor.blockdev(vm, disk), within=IO_TIMEOUT_SECONDS
@@ -43,16 +43,7 @@ async def unplug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> No
     if any(one.name == disk.name for one in drives):
         await _eject_isos(hypervisor, guest, vm, [one for one in drives if one.id == disk.id])
         return
-    with trio.move_on_after(UNPLUG_TIMEOUT_SECONDS) as waiting:
-        while await _is_disk_attached(guest, disk):
-            # Repeated because a booting guest misses the request; fails while one is pending.
-            with contextlib.suppress(QmpError):
-                await guest.execute("device_del", {"id": drive_of(disk).device_id})
-            for _ in range(round(1 / POLL_SECONDS)):
-                if not await _is_disk_attached(guest, disk):
-                    break
-                await trio.sleep(POLL_SECONDS)
-    if waiting.cancelled_caught:
+    if not await detach(guest, drive_of(disk).device_id):
         raise VmConflictError(
             f"{guest.name} did not release disk {disk.name}",
             why=f"timed out after {UNPLUG_TIMEOUT_SECONDS:g} s: the guest is paused, still booting, or needs the disk",
@@ -76,9 +67,23 @@ async def _eject_isos(hypervisor: Hypervisor, guest: Guest, vm: Vm, drives: list
         await hypervisor.record_drive(vm, drive.id, without_iso(drive, vm.pool))
 
 
-async def _is_disk_attached(guest: Guest, disk: Disk) -> bool:
+async def detach(guest: Guest, device_id: str) -> bool:
+    """Ask the guest to release a PCI device; return whether it is gone before the timeout."""
+    with trio.move_on_after(UNPLUG_TIMEOUT_SECONDS) as waiting:
+        while await is_attached(guest, device_id):
+            # Repeated because a booting guest misses the request; fails while one is pending.
+            with contextlib.suppress(QmpError):
+                await guest.execute("device_del", {"id": device_id})
+            for _ in range(round(1 / POLL_SECONDS)):
+                if not await is_attached(guest, device_id):
+                    break
+                await trio.sleep(POLL_SECONDS)
+    return not waiting.cancelled_caught
+
+
+async def is_attached(guest: Guest, device_id: str) -> bool:
     found = await guest.execute("qom-list", {"path": "/machine/peripheral"})
-    return any(entry["name"] == drive_of(disk).device_id for entry in found)
+    return any(entry["name"] == device_id for entry in found)
 
 
 async def _delete_blockdev(guest: Guest, disk: Disk) -> None:

@@ -285,7 +285,8 @@ async def wait_completed(guest: Guest) -> None:
 async def announce_self(guest: Guest) -> None:
     """Announce the VM's MAC addresses, so that network switches learn its new location."""
     with contextlib.suppress(VmError):
-        rounds = {"initial": 50, "max": 550, "rounds": 5, "step": 100}
+        # The first leaves at once. The repeats, 10 ms later and ever slower, span about a second.
+        rounds = {"initial": 10, "max": 250, "rounds": 10, "step": 25}
         await guest.execute("announce-self", rounds, within=IO_TIMEOUT_SECONDS)
 
 

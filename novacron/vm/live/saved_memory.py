@@ -11,7 +11,7 @@ import trio
 from novacron.record import Record
 from novacron.vm.errors import VmCapacityError, VmError, VmUnavailableError
 from novacron.vm.live import memory_file
-from novacron.vm.live.migration import STALL_SECONDS
+from novacron.vm.live.migration import STALL_SECONDS, announce_self
 from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS, POLL_SECONDS, mark_paused, recover_guest
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.storage.driver import PoolDriver
@@ -121,6 +121,7 @@ async def load(guest: Guest, driver: PoolDriver, name: str, failure: Callable[[]
                 await guest.execute("migrate-incoming", {"uri": f"fd:{FD_NAME}"})
                 await _wait_until_memory_loaded(guest)
         await guest.execute("cont", within=IO_TIMEOUT_SECONDS)
+        await announce_self(guest)
     except VmError as exc:
         with trio.move_on_after(1):
             await guest.settled.wait()

@@ -66,32 +66,36 @@ class GuestConnection(trio.abc.HalfCloseableStream):
         await self._stream.aclose()
 
 
-async def open_port(guest: Guest, port: int, addresses: list[str]) -> GuestConnection:
-    """Connect to a guest's TCP port at *addresses* or via user-mode networking.
+async def open_port(
+    guest: Guest, port: int, addresses: list[str], user_netdev: str | None
+) -> GuestConnection:
+    """Connect to a guest's TCP port via its user network, or without one at *addresses*.
 
     Raises VmUnresponsiveError: the connection failed.
     """
+    if user_netdev is not None:
+        return GuestConnection(guest, await _connect_via_hostfwd(guest, user_netdev, port))
     for address in addresses:
         try:
             with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
                 return GuestConnection(guest, await trio.open_tcp_stream(address, port))
         except (OSError, trio.TooSlowError):
             continue
-    if addresses:
-        raise _guest_port_unreachable_error(guest, port)
-    return GuestConnection(guest, await _connect_via_hostfwd(guest, port))
+    raise _guest_port_unreachable_error(guest, port)
 
 
-async def _connect_via_hostfwd(guest: Guest, port: int) -> trio.SocketStream:
+async def _connect_via_hostfwd(guest: Guest, netdev: str, port: int) -> trio.SocketStream:
     """Connect to a guest port through a temporary host forward on loopback."""
-    entry = await _add_loopback_port_forward(guest, port)
+    entry = await _add_loopback_port_forward(guest, netdev, port)
     try:
         stream = await trio.open_tcp_stream("127.0.0.1", entry)
     except OSError as exc:
         raise _guest_port_unreachable_error(guest, port) from exc
     finally:
         with trio.CancelScope(shield=True):
-            await _run_human_monitor_command(guest, f"hostfwd_remove net0 tcp:127.0.0.1:{entry}")
+            await _run_human_monitor_command(
+                guest, f"hostfwd_remove {netdev} tcp:127.0.0.1:{entry}"
+            )
     try:
         # QEMU accepts the connection before the guest does, so poll its connection table.
         with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
@@ -108,9 +112,9 @@ async def _connect_via_hostfwd(guest: Guest, port: int) -> trio.SocketStream:
     return stream
 
 
-async def _add_loopback_port_forward(guest: Guest, port: int) -> int:
+async def _add_loopback_port_forward(guest: Guest, netdev: str, port: int) -> int:
     before = {line[2] for line in await _usernet_table(guest) if line[0] == "HOST_FORWARD"}
-    await _run_human_monitor_command(guest, f"hostfwd_add net0 tcp:127.0.0.1:0-:{port}")
+    await _run_human_monitor_command(guest, f"hostfwd_add {netdev} tcp:127.0.0.1:0-:{port}")
     for state, _, entry, _, target in await _usernet_table(guest):
         if state == "HOST_FORWARD" and int(target) == port and entry not in before:
             return int(entry)

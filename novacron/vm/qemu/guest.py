@@ -78,6 +78,7 @@ class Guest:
         kill: Callable[[str, int], Awaitable[None]],
         *,
         bridged: bool = False,
+        user_netdev: str | None = None,
         memory_bytes: int = 0,
     ) -> None:
         self.id = id
@@ -95,7 +96,9 @@ class Guest:
         """The name of the disk that is out of space, while that pauses the VM."""
         self.full_since = 0.0
         self.bridged = bridged
-        """Whether the VM is on a host bridge, where :attr:`addresses` are reachable."""
+        """Whether a NIC is on a bridge, where other machines reach the guest's :attr:`addresses`."""
+        self.user_netdev = user_netdev
+        """QEMU's id of the VM's user network, if it has one."""
         self.stopped_at = 0.0  # when the VM last paused, by Trio's clock
         self.resumed_at = 0.0
         self.addresses: list[str] = []
@@ -370,7 +373,7 @@ class Guest:
 
     async def connect_port(self, port: int) -> trio.abc.HalfCloseableStream:
         """Connect to a TCP port of the guest. Raises VmUnresponsiveError."""
-        return await open_port(self, port, self.addresses)
+        return await open_port(self, port, self.addresses, self.user_netdev)
 
     async def pause(self) -> None:
         """Pause the VM's vCPUs."""
