@@ -153,6 +153,8 @@ class Hypervisor:
             )
         for disk in registry.writable_disks(vm):
             await driver_for(self._pools, disk.pool).prepare(disk.file)
+        for device in () if incoming or paused else registry.devices_of(vm):
+            await device.prepare_boot(vm, self._pools)
         await trio.to_thread.run_sync(_prepare_run_directory, directory)
         await self._save_hardware(vm.id, vm.hardware())
         size = command_line.memory_bytes(vm, accelerator, version)

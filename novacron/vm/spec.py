@@ -82,6 +82,10 @@ class Nic(Stored):
     limit_bits_per_second: Annotated[int, Since(3, "a NIC rate limit")] = 0
     """In each direction; 0 for no limit."""
 
+    def number(self) -> int:
+        """Return the number in the names net0 and eth0, which stays when another NIC is removed."""
+        return self.slot - 3
+
 
 class FirewallRule(Stored):
     """A firewall rule. At most one of the three peer fields is set; none means any peer."""

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from novacron.vm.devices.pci import nic_number
-from novacron.vm.networks.drivers import managed_nics
 from novacron.vm.spec import Hardware, Nic, StaticAddressing
 
 
 def network_config(hardware: Hardware) -> dict[str, Any] | None:
     """Return the configuration; None if cloud-init's default, DHCP on the first NIC, is right."""
-    if len(hardware.nics) <= 1 and not managed_nics(hardware):
+    if len(hardware.nics) <= 1 and not any(nic.network for nic in hardware.nics):
         return None
     return {"version": 1, "config": [_interface(nic) for nic in hardware.nics]}
 
@@ -19,7 +17,7 @@ def network_config(hardware: Hardware) -> dict[str, Any] | None:
 def _interface(nic: Nic) -> dict[str, Any]:
     return {
         "type": "physical",
-        "name": f"eth{nic_number(nic)}",
+        "name": f"eth{nic.number()}",
         "mac_address": nic.mac.lower(),
         **({"mtu": nic.mtu} if nic.mtu else {}),
         "subnets": _subnets(nic),

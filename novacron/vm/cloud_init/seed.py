@@ -30,7 +30,14 @@ from novacron.vm.storage.directory.files import creating
 from novacron.vm.storage.pools import Pool
 from novacron.vm.storage.volumes import directory_of
 
-__all__ = ["check_user_data", "read_ssh_key", "seed_files", "seed_image", "write_seed"]
+__all__ = [
+    "check_user_data",
+    "read_ssh_key",
+    "refresh_seed",
+    "seed_files",
+    "seed_image",
+    "write_seed",
+]
 
 LABEL = "cidata"
 MAX_USER_DATA_BYTES = MIB
@@ -108,11 +115,26 @@ def seed_image(vm: Vm) -> bytes:
 
 async def write_seed(pool: Pool, vm: Vm) -> tuple[str, int]:
     """Write the VM's seed ISO; return its path in *pool* and size. Raises as :func:`seed_image`."""
-    file = f"{directory_of(vm.id)}/seed.iso"
+    file = _seed_file(vm)
     image = seed_image(vm)
     async with creating(pool, file, replace=True) as path:
         await trio.to_thread.run_sync(path.write_bytes, image)
     return file, len(image)
+
+
+async def refresh_seed(pool: Pool, vm: Vm) -> None:
+    """Rewrite the VM's seed ISO if it describes other NICs than the VM has."""
+    try:
+        image = await trio.to_thread.run_sync(pool.path_of(_seed_file(vm)).read_bytes)
+    except FileNotFoundError:
+        return  # QEMU reports it
+    network = network_config(vm)
+    if not (_encode_json(network) in image if network else b'"mac_address": ' not in image):
+        await write_seed(pool, vm)
+
+
+def _seed_file(vm: Vm) -> str:
+    return f"{directory_of(vm.id)}/seed.iso"
 
 
 def _merged_user_data(vm: Vm) -> bytes:

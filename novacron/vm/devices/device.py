@@ -88,6 +88,9 @@ class Device(ABC):
     async def create_files(self, vm: Vm, pools: Pools, skip_pools: Collection[str]) -> None:  # noqa: B027
         """Create or replace the files derived from the spec alone, except in *skip_pools*."""
 
+    async def prepare_boot(self, vm: Vm, pools: Pools) -> None:  # noqa: B027
+        """Update the files that a booting guest reads. No QEMU has them open."""
+
 
 def check_pattern(what: str, value: str, pattern: str) -> None:
     """Raise VmInvalidError unless *value* matches; a comma would inject a QEMU option."""

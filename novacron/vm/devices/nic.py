@@ -27,9 +27,8 @@ class VirtioNic(Device):
     def __init__(self, nic: Nic) -> None:
         self.nic = nic
         self.driver = driver_of(nic)
-        # From the slot, which stays when another NIC is removed.
-        self.netdev_id = f"net{pci.nic_number(nic)}"
-        self.device_id = f"nic{pci.nic_number(nic)}"
+        self.netdev_id = f"net{nic.number()}"
+        self.device_id = f"nic{nic.number()}"
         self.tap_count = 0 if nic.kind == "user" else nic.queues
 
     def validate_spec(self) -> None:

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterable
 
 from novacron.vm.errors import VmConflictError, VmInvalidError
-from novacron.vm.spec import Hardware, Nic
+from novacron.vm.spec import Hardware
 
 DISPLAY_SLOT = 2
 NIC_SLOTS = range(3, 7)
@@ -37,11 +37,6 @@ def free_disk_slot(hardware: Hardware) -> int:
         why=f"a VM has PCI slots for {len(DISK_SLOTS)} disks",
         remedy="enlarge an existing disk with `novacron vm disk resize`",
     )
-
-
-def nic_number(nic: Nic) -> int:
-    """Return the number in a NIC's names, such as net0 and eth0."""
-    return nic.slot - NIC_SLOTS[0]
 
 
 def check_slot(device: str, slot: int, allowed: range) -> None:

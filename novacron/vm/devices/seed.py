@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from novacron.vm.cloud_init.seed import write_seed
+from novacron.vm.cloud_init.seed import refresh_seed, write_seed
 from novacron.vm.devices import pci
 from novacron.vm.devices.drive import VirtioDrive
 from novacron.vm.spec import Disk, Vm
@@ -42,3 +42,7 @@ class CloudInitSeed(VirtioDrive):
         """Write the VM's cloud-init seed ISO, unless its pool is skipped."""
         if self.disk.pool not in skip_pools:
             await write_seed(pools.get(self.disk.pool), vm)
+
+    async def prepare_boot(self, vm: Vm, pools: Pools) -> None:
+        # Not when a NIC changes: a running guest would not read it, and restores change NICs too.
+        await refresh_seed(pools.get(self.disk.pool), vm)
