@@ -13,7 +13,7 @@ from novacron.orchestration.failover.forecast import FailoverForecast
 from novacron.orchestration.failover.hosted import HostedVms
 from novacron.orchestration.failover.ownership import VmOwnership
 from novacron.orchestration.failover.recovery import VmRecovery
-from novacron.orchestration.failover.service import FailoverService
+from novacron.orchestration.failover.service import FailoverService, why_no_failover
 from novacron.orchestration.failover.stranded import StrandedVms
 from novacron.orchestration.hosts.calls import HostQuery, HostReport
 from novacron.orchestration.hosts.forwarder import Forwarder
@@ -22,6 +22,7 @@ from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.images.service import ClusterImages
 from novacron.orchestration.images.uses import ImageUses
+from novacron.orchestration.networks.gateways import GatewayOwnership
 from novacron.orchestration.parts import NodeServices
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.replication.replica_store import ReplicaStore
@@ -116,6 +117,14 @@ class ClusterServices:
             self.neighbours,
             self.forwarder,
             settings.fill_to,
+        )
+        self.gateways = GatewayOwnership(
+            parts.network_catalog,
+            parts.host_networks,
+            peers,
+            parts.events,
+            lambda: parts.admission.view([])["cordoned"],
+            why_no_failover,
         )
         self.drains = NodeDrainer(
             parts.inventory,

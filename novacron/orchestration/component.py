@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.images.service import ClusterImages
     from novacron.orchestration.metrics.usage import UsageSampler
     from novacron.orchestration.migration.source import MigrationSource
+    from novacron.orchestration.networks.gateways import GatewayOwnership
     from novacron.orchestration.parts import NodeServices
     from novacron.orchestration.peers import Peers
     from novacron.orchestration.pools.service import PoolService
@@ -95,6 +96,7 @@ class Orchestration(Announcer, ObservableComponent):
     drains: NodeDrainer
     replicas: Replicas
     failover: FailoverService
+    gateways: GatewayOwnership
     doctor: Doctor
 
     def __init__(
@@ -165,6 +167,8 @@ class Orchestration(Announcer, ObservableComponent):
             for name, error in parts.pools.unusable_at_start.items():
                 nursery.start_soon(self._clear_pool_warning, parts, name, str(error))
             nursery.start_soon(self.failover.run)
+            nursery.start_soon(keep_running, "apply the guest networks", parts.host_networks.run)
+            nursery.start_soon(keep_running, "hold gateways", self.gateways.run)
             publish_images = partial(self.cluster_images.run, self._state)
             nursery.start_soon(keep_running, "publish images", publish_images)
             await parts.agent.run(nursery, self.failover.before_task)
@@ -209,6 +213,7 @@ class Orchestration(Announcer, ObservableComponent):
             own.name,
             self._ml,
             self._state,
+            own.id,
         )
         self.predictor = parts.predictor
         cluster = ClusterServices(
@@ -228,7 +233,7 @@ class Orchestration(Announcer, ObservableComponent):
         self.replicas = cluster.replicas
         self.cluster_images = cluster.cluster_images
         self.rebalancer, self.drains = cluster.rebalancer, cluster.drains
-        self.failover = cluster.failover
+        self.failover, self.gateways = cluster.failover, cluster.gateways
         self.doctor = Doctor(
             own,
             self._node,
@@ -268,20 +273,22 @@ class Orchestration(Announcer, ObservableComponent):
         self._ready.set()
 
     async def drain(self) -> None:
-        """Extend the fail-over lease now: a non-voter needs the network, which drains next."""
+        """Extend the leases now: a non-voter needs the network, which drains next."""
         if self._parts is not None:
-            await self.failover.leave()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self.failover.leave)
+                nursery.start_soon(self.gateways.leave)
 
     async def shutdown(self) -> None:
         """Stop the component. VMs keep running, and the node adopts them at its next start."""
         if self._parts is not None:
             # A restart of this component, or a failed boot, has no drain.
-            await self.failover.leave()
+            await self.drain()
             await self._parts.close()
             await self._parts.usage.save()
 
     async def health_check(self, depth: HealthDepth) -> Health:
-        """Report degraded health while the disk is full or a storage pool is unavailable."""
+        """Report degraded health for a full disk, or an unavailable pool, network or gateway."""
         if self._disk_full_error is not None:
             return Health(
                 HealthState.DEGRADED, f"{self._disk_full_error.what}: {self._disk_full_error.why}"
@@ -292,6 +299,8 @@ class Orchestration(Announcer, ObservableComponent):
         pools = self._parts.pools
         if absent := pools.absence_error(pool.name for pool in pools.all()):
             return Health(HealthState.DEGRADED, f"{absent.what}: {absent.why}")
+        if problem := self._parts.host_networks.health_problem or self.gateways.health_problem:
+            return Health(HealthState.DEGRADED, problem)
         return HEALTHY
 
     def statistics(self) -> Mapping[str, Any]:

@@ -25,7 +25,9 @@ from novacron.orchestration.migration.history import VmHistoryTransfer
 from novacron.orchestration.migration.indexer import ImageIndexer
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.networks.catalog import NetworkCatalog
-from novacron.orchestration.peers import Peers
+from novacron.orchestration.networks.host import HostNetworks
+from novacron.orchestration.networks.local_nics import LocalNics
+from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.pools.evidence import NodeEvidence
 from novacron.orchestration.pools.proofs import PoolSharingProofs
 from novacron.orchestration.pools.service import PoolService
@@ -56,6 +58,7 @@ from novacron.orchestration.vms.trash.store import TrashStore
 from novacron.tasks.events import Events
 from novacron.tasks.queue import Tasks
 from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.networks.host_service import NetworkService
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage.pools import Pool, Pools, pools_of
@@ -71,6 +74,7 @@ class NodeServices:
         node_name: str,
         ml: Ml | None = None,
         state: StateComponent | None = None,
+        node_id: str = "",
     ) -> None:
         self.network_catalog = NetworkCatalog(state)
         self.records = HostRecords(data.root / "vm" / "state.db", data)
@@ -113,6 +117,15 @@ class NodeServices:
             self.pools,
             self.fence,
         )
+        self.host_networks = HostNetworks(
+            Node(node_id or node_name, node_name),
+            NetworkService(vm_settings, data),
+            self.network_catalog,
+            self.inventory,
+            LocalNics(self.inventory, self.hypervisor, self.power),
+            peers,
+        )
+        self.hypervisor.ports = self.host_networks
         self.provisioner = VmProvisioner(
             self.inventory,
             self.pools,

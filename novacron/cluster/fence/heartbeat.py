@@ -35,6 +35,7 @@ class Heartbeat:
     Args:
       fenced: Called when this node finds itself fenced, before it gets a new lease. Must stop
         everything that other nodes may have taken over.
+      prefix: Of the key; leases with different prefixes are independent.
     """
 
     def __init__(
@@ -43,21 +44,27 @@ class Heartbeat:
         node: str,
         fenced: Callable[[], None],
         now: Callable[[], float] = boot_time,
+        prefix: str = HEARTBEAT_PREFIX,
     ) -> None:
         self.lease = Lease()
         self._store = store
-        self._key = HEARTBEAT_PREFIX + node
+        self._key = prefix + node
         self._fenced = fenced
         self._now = now
         self._count = 0
         self._last: Revision | None = None
         self._inherited_seconds = LEASE_SECONDS
-        """The lease that a previous run left with the watchdog. It is advertised until the watchdog
+        """The longest lease that the watchdog may hold, e.g. from a previous run.
+        It is advertised until the watchdog
         has a new deadline, since the node may fail between a heartbeat and that update."""
 
     def mark_watchdog_updated(self) -> None:
         """Record that the watchdog now enforces the current :attr:`lease`."""
         self._inherited_seconds = LEASE_SECONDS
+
+    def unchanged(self) -> Expect:
+        """Return a commit condition that the next heartbeat, even of a later run, makes false."""
+        return Expect(self._key, self._last)
 
     async def send(self, lease_seconds: float = LEASE_SECONDS) -> None:
         """Send one heartbeat to renew the lease; on StateError the outcome is unknown."""
@@ -71,19 +78,17 @@ class Heartbeat:
             self._fenced()
         self._last = None if entry is None else entry.revision
         self._inherited_seconds = (
-            LEASE_SECONDS if entry is None else _parse_lease_seconds(entry.value)
+            LEASE_SECONDS if entry is None else parse_lease_seconds(entry.value)
         )
         await self._commit_next_heartbeat(lease_seconds)
 
     async def _commit_next_heartbeat(self, lease_seconds: float) -> bool:
         sent_at = self._now()
         self._count += 1
-        advertised = max(lease_seconds, self._inherited_seconds)
+        advertised = self._inherited_seconds = max(lease_seconds, self._inherited_seconds)
         value = str(self._count) if advertised == LEASE_SECONDS else f"{self._count} {advertised:g}"
         changes = [Put(self._key, value.encode())]
-        revision = await self._store.commit(
-            [Expect(self._key, self._last)], changes, within=HEARTBEAT_SECONDS
-        )
+        revision = await self._store.commit([self.unchanged()], changes, within=HEARTBEAT_SECONDS)
         if revision is None:
             return False
         self._last = revision
@@ -121,7 +126,7 @@ class FailureDetector:
         """Return the seconds until the next poll, shortened if a lease expires before then."""
         now = self._now()
         due = (
-            seen.takeover_time(_parse_lease_seconds(self._beats[key].value)) - now
+            seen.takeover_time(parse_lease_seconds(self._beats[key].value)) - now
             for key, seen in self._monitors.items()
         )
         return min([POLL_INTERVAL_SECONDS, *(seconds for seconds in due if seconds > 0)])
@@ -156,7 +161,7 @@ class FailureDetector:
         return {
             k
             for k, seen in self._monitors.items()
-            if seen.is_expired(now, _parse_lease_seconds(beats[k].value))
+            if seen.is_expired(now, parse_lease_seconds(beats[k].value))
         }
 
     def _suspect_keys(self) -> set[str]:
@@ -165,8 +170,7 @@ class FailureDetector:
         return {
             key
             for key, seen in self._monitors.items()
-            if seen.is_suspect(now)
-            and _parse_lease_seconds(self._beats[key].value) == LEASE_SECONDS
+            if seen.is_suspect(now) and parse_lease_seconds(self._beats[key].value) == LEASE_SECONDS
         }
 
     async def fence(self, node: str, *, confirmed: bool = False) -> Revision | None:
@@ -190,6 +194,7 @@ class FailureDetector:
         return entry.revision if entry is not None and entry.value == FENCED else None
 
 
-def _parse_lease_seconds(value: bytes) -> float:
+def parse_lease_seconds(value: bytes) -> float:
+    """Return the length of the lease that a heartbeat announces."""
     _, space, seconds = value.partition(b" ")
     return float(seconds) if space else LEASE_SECONDS

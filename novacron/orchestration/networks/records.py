@@ -55,6 +55,12 @@ class NodeRecord(SharedRecord):
     """The ids of the networks to which it can attach a NIC."""
     problems: dict[str, str] = Field(default_factory=dict)
     """Why it lacks a network, by the network's name."""
+    gateway_problems: dict[str, str] = Field(default_factory=dict)
+    """Why it fails, or last failed, as the gateway of a network that it has."""
+    other_addresses: tuple[str, ...] = ()
+    """The host's remaining addresses, which guests must not reach either."""
+    cordoned: bool = False
+    shuts_down: bool = False
 
 
 class GatewayRecord(SharedRecord):

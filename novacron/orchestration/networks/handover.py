@@ -1,0 +1,277 @@
+"""Moves a working gateway to another node, with its connections if it has an outside address.
+
+The owner prepares the target, withdraws its gateway, copies the connections, commits the new owner
+and tells it to start. Until the commit the gateway is the old owner's and after it the new one's,
+so after a failure at any step the owner's next renewal starts it, or its lease runs out.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Callable
+from typing import Any, Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.errors import NetworkError, NovaCronError
+from novacron.orchestration.networks import gateway_core
+from novacron.orchestration.networks.catalog import NetworkCatalog
+from novacron.orchestration.networks.gateway_lease import GatewayLease
+from novacron.orchestration.networks.host import HostNetworks
+from novacron.orchestration.networks.records import GATEWAYS, NETWORKS, GuestNetwork
+from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
+from novacron.orchestration.peers import Node, Peers
+from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
+
+log = logging.getLogger("novacron.orchestration")
+
+STEP_TIMEOUT_SECONDS: Final = 20.0
+CONNECTIONS_PER_MESSAGE: Final = 5000
+CONNECTIONS_END: Final = (
+    "connections to and from the outside end, and published ports change their address, "
+    "because the network has no outside address"
+)
+
+
+class _OfGateway(PeerMessage):
+    network: str
+
+
+class _Connections(_OfGateway):
+    connections: list[dict[str, Any]]
+
+
+class _HandOver(_OfGateway):
+    node: str
+    node_name: str
+
+
+PREPARE: Final = PeerCall("gateway.prepare", _OfGateway, Empty)
+IMPORT: Final = PeerCall("gateway.import", _Connections, Empty)
+ACTIVATE: Final = PeerCall("gateway.activate", _OfGateway, Empty)
+HAND_OVER: Final = PeerCall("gateway.hand_over", _HandOver, Empty)
+
+
+class GatewayHandover:
+    """Both ends of a planned hand-over. *wake* makes this node renew its lease soon."""
+
+    def __init__(
+        self, catalog: NetworkCatalog, host: HostNetworks, peers: Peers, wake: Callable[[], None]
+    ) -> None:
+        self._own = host.own
+        self._catalog = catalog
+        self._host = host
+        self._peers = peers
+        self._wake = wake
+        self.lease: GatewayLease | None = None
+        self.shuts_down = False
+        """Whether the host is about to power off, and so takes no gateway."""
+        self._lock = trio.Lock()
+        PREPARE.serve(peers, self._prepare)
+        IMPORT.serve(peers, self._import_connections)
+        ACTIVATE.serve(peers, self._activate)
+        HAND_OVER.serve(peers, self._hand_over_on_request)
+
+    async def request(self, name: str, reference: str) -> None:
+        """Have the owner of network *name*'s gateway hand it to the node *reference*."""
+        network = self._catalog.find(name)
+        if network.kind != "private":
+            raise VmInvalidError(
+                f"network {network.name} has no gateway node",
+                why="it is a lan, whose router is not NovaCron's",
+                remedy="choose a private network; see `novacron network list`",
+            )
+        is_own = reference.lower() in (self._own.id, self._own.name.lower())
+        target = self._own if is_own else await self._peers.find_node(reference)
+        owner, _ = await (await self._catalog.collections()).read(GATEWAYS, network.name)
+        if owner is None:
+            raise VmConflictError(
+                f"network {network.name} has no gateway to hand over",
+                why="no node has become its gateway yet",
+                remedy=f"see which nodes have the network with `novacron network show {name}`",
+            )
+        request = _HandOver(network=network.name, node=target.id, node_name=target.name)
+        if owner.node == self._own.id:
+            await self._hand_over_on_request(self._own.id, request)
+        elif owner.node != target.id:
+            try:
+                await HAND_OVER.call(self._peers, owner.node, request)
+            except NetworkError as exc:
+                raise VmUnavailableError(
+                    f"cannot get the gateway of network {network.name} from {owner.node_name}",
+                    why=str(exc),
+                    remedy=f"start that node; if it is lost for good: novacron node remove {owner.node_name}",
+                ) from exc
+            await (await self._catalog.collections()).read(GATEWAYS, network.name)
+
+    async def _hand_over_on_request(self, caller: str, request: _HandOver) -> Empty:
+        if request.node != self._own.id:
+            network = self._catalog.find(request.network)
+            await self._hand_over(network, Node(request.node, request.node_name))
+        return Empty()
+
+    def own_networks(self) -> list[GuestNetwork]:
+        """Return the networks whose gateway this node owns, by name."""
+        networks, owners = self._catalog.networks, self._catalog.gateways
+        names = sorted(owners.keys() & networks.keys())
+        return [networks[name] for name in names if owners[name].node == self._own.id]
+
+    def plan(self, to: Node | None) -> list[JsonObject]:
+        """Return where a drain would hand each gateway, preferring the node *to*."""
+        moves = []
+        planned: list[str] = []
+        for network in self.own_networks():
+            targets = self._targets(network, to, planned)
+            planned += [one.id for one in targets[:1]]
+            why = "" if network.outside_addresses else CONNECTIONS_END
+            moves.append(
+                _move(network, targets[0], why) if targets else _move(network, None, _NO_TARGET)
+            )
+        return moves
+
+    async def evacuate(self, network: GuestNetwork, to: Node | None) -> JsonObject:
+        """Hand a gateway to the best node that takes it; return the outcome like :meth:`plan`."""
+        refusals = []
+        for target in self._targets(network, to, []):
+            try:
+                return _move(network, target, await self._hand_over(network, target))
+            except NovaCronError as exc:
+                refusals.append(f"{target.name}: {exc}")
+                with contextlib.suppress(NovaCronError):
+                    owner, _ = await (await self._catalog.collections()).read(
+                        GATEWAYS, network.name
+                    )
+                    if owner is not None and owner.node != self._own.id:
+                        return _move(network, Node(owner.node, owner.node_name), str(exc))
+        return _move(network, None, "; ".join(refusals) or _NO_TARGET)
+
+    async def shed(self, name: str) -> None:
+        """Hand a failing gateway to a node that is not known to fail too, if there is one."""
+        network, nodes = self._catalog.find(name), self._host.peer_records()
+        if self._lock.locked():
+            return
+        for target in self._targets(network, None, []):
+            if name not in nodes[target.id].gateway_problems:
+                with contextlib.suppress(NetworkError):
+                    await self._hand_over(network, target)
+                    return
+
+    def _targets(self, network: GuestNetwork, to: Node | None, planned: list[str]) -> list[Node]:
+        nodes, connected = self._host.peer_records(), self._peers.round_trips()
+        owners = [*(one.node for one in self._catalog.gateways.values()), *planned]
+        ranked = gateway_core.rank_candidates(network, nodes, owners)
+        ranked.sort(key=lambda id: (to is None or id != to.id, id not in connected))
+        return [Node(id, nodes[id].name) for id in ranked]
+
+    async def _hand_over(self, network: GuestNetwork, target: Node) -> str:
+        """Hand this node's gateway to *target*; return why connections ended, if they did."""
+        lease, name = self._require_lease(), network.name
+        request = _OfGateway(network=name)
+        async with self._lock:
+            await PREPARE.call(
+                self._peers, target.id, request, timeout_seconds=STEP_TIMEOUT_SECONDS
+            )
+            await lease.renew()
+            if name not in lease.owned:
+                raise _owner_changed_error(name)
+            try:
+                await lease.withdraw(name)
+                loss = await self._copy_connections(network, target)
+                if not await lease.transfer(name, target):
+                    raise _owner_changed_error(name)
+            finally:
+                lease.end_withdrawal(name)
+                self._wake()
+            await ACTIVATE.call(
+                self._peers, target.id, request, timeout_seconds=STEP_TIMEOUT_SECONDS
+            )
+        return loss
+
+    async def _copy_connections(self, network: GuestNetwork, target: Node) -> str:
+        if not network.outside_addresses:
+            return CONNECTIONS_END
+        try:
+            connections = await self._host.service.export_connections(network.id)
+            for start in range(0, len(connections), CONNECTIONS_PER_MESSAGE):
+                batch = connections[start : start + CONNECTIONS_PER_MESSAGE]
+                request = _Connections(
+                    network=network.name, connections=[one.model_dump(mode="json") for one in batch]
+                )
+                await IMPORT.call(
+                    self._peers, target.id, request, timeout_seconds=STEP_TIMEOUT_SECONDS
+                )
+        except VmError as exc:
+            # Most survive without the copy, as after a crash. An unreachable target does abort.
+            log.warning("cannot copy the connections of network %s: %s", network.name, exc)
+            return f"some connections may have ended, because they were not copied: {exc}"
+        return ""
+
+    async def _prepare(self, caller: str, request: _OfGateway) -> Empty:
+        name = request.network
+        # The owner may have just edited the network.
+        await (await self._catalog.collections()).read(NETWORKS, name)
+        await self._host.sync()
+        if self.shuts_down or name not in self._host.ready:
+            raise VmConflictError(
+                f"{self._own.name} cannot be the gateway of network {name}",
+                why="its host is shutting down"
+                if self.shuts_down
+                else self._host.problems.get(name, "it does not have the network"),
+                remedy=f"choose another node; see `novacron network show {name}`",
+            )
+        await self._require_lease().stand_by([name])
+        self._wake()
+        return Empty()
+
+    async def _import_connections(self, caller: str, request: _Connections) -> Empty:
+        from novacron.vm.networks.kernel.conntrack import Connection
+
+        try:
+            connections = [Connection.model_validate(one) for one in request.connections]
+        except ValueError as exc:
+            raise VmUnavailableError(
+                f"{self._own.name} cannot read the connections of network {request.network}",
+                why="the previous gateway runs another release",
+                remedy="run the same release on both nodes; `novacron doctor` compares them",
+            ) from exc
+        network = self._catalog.find(request.network)
+        await self._host.service.import_connections(network.id, connections)
+        return Empty()
+
+    async def _activate(self, caller: str, request: _OfGateway) -> Empty:
+        await self._require_lease().activate()
+        # Only an active gateway shows whether it works.
+        await self._host.sync(refresh=True)
+        if why := self._host.gateway_problems.get(request.network):
+            raise VmUnavailableError(
+                f"the gateway of network {request.network} fails on {self._own.name}",
+                why=why,
+                remedy="fix that host; meanwhile the gateway moves on to a node where it works",
+            )
+        return Empty()
+
+    def _require_lease(self) -> GatewayLease:
+        if self.lease is None:
+            raise VmUnavailableError(
+                f"{self._own.name} cannot hand over or take a gateway yet",
+                why="the node is still starting",
+                remedy="retry in a moment",
+            )
+        return self.lease
+
+
+_NO_TARGET: Final = "no other node has the network"
+
+
+def _move(network: GuestNetwork, node: Node | None, why: str) -> JsonObject:
+    return {"network": network.name, "node": node.name if node else None, "why": why}
+
+
+def _owner_changed_error(network: str) -> VmConflictError:
+    return VmConflictError(
+        f"cannot hand over the gateway of network {network}",
+        why="the gateway has changed nodes meanwhile",
+        remedy=f"see where it is with `novacron network show {network}`",
+    )

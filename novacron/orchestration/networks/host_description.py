@@ -1,0 +1,207 @@
+"""Derives what this host's guest networks should look like from the records and the local NICs.
+
+An invalid record costs only what depends on it: a NIC whose firewall cannot be described is closed.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from ipaddress import ip_address, ip_interface, ip_network
+
+from pydantic import ValidationError
+
+from novacron.orchestration.networks.local_nics import LocalNic
+from novacron.orchestration.networks.records import GuestNetwork, NicRecord, NodeRecord
+from novacron.record import Record
+from novacron.vm.networks.description import (
+    Forward,
+    Gateway,
+    Host,
+    HostDescription,
+    Lan,
+    Peer,
+    Port,
+    PrivateNetwork,
+    Rule,
+)
+from novacron.vm.spec import Firewall, FirewallRule, Nic
+
+
+class Described(Record):
+    description: HostDescription
+    invalid_networks: Mapping[str, str]
+    """Why each network that is left out cannot be described, by name."""
+    faults: Sequence[str]
+    """The other records that were invalid."""
+
+
+def describe_host(
+    networks: Mapping[str, GuestNetwork],
+    reservations: Mapping[str, NicRecord],
+    peers: Iterable[NodeRecord],
+    local_nics: Iterable[LocalNic],
+    gateways: Collection[str],
+    address: str | None,
+) -> Described:
+    """Describe the host at the tunnel *address*, which serves the networks named in *gateways*."""
+    builder = _Builder(networks, reservations)
+    described: dict[str, Lan | PrivateNetwork] = {}
+    invalid = {}
+    for name, network in sorted(networks.items()):
+        try:
+            if any(other.id == network.id for other in described.values()):
+                raise ValueError(f"another network has the id {network.id}")
+            described[name] = builder.network(network, is_gateway=name in gateways)
+        except ValueError as exc:
+            invalid[name] = f"the network's record is invalid: {_first_cause(exc)}"
+    ports = []
+    for local in sorted(local_nics, key=lambda one: one.nic.mac):
+        if local.nic.network in described:
+            with builder.skipping(f"NIC {local.nic.mac}"):
+                ports.append(builder.port(described[local.nic.network].id, local))
+    own = None if address is None else ip_address(address)
+    tunnels = {}
+    for node in sorted(peers, key=lambda one: one.name):
+        if own is not None and node.address is not None:
+            with builder.skipping(f"node {node.name}"):
+                peer = Peer(address=ip_address(node.address), wireguard_key=node.wireguard_key)
+                if peer.address.version == own.version and peer.address != own:
+                    tunnels[peer.address] = peer
+    description = HostDescription(
+        address=own,
+        peers=tuple(tunnels.values()),
+        networks=tuple(described.values()),
+        ports=tuple(ports),
+    )
+    return Described(description, invalid, builder.faults)
+
+
+def describe_lan(network: GuestNetwork) -> Lan:
+    """Raises ValueError if the record is invalid."""
+    return Lan(id=network.id, name=network.name, bridge=network.bridge or "", vlan=network.vlan)
+
+
+class _Builder:
+    def __init__(
+        self, networks: Mapping[str, GuestNetwork], reservations: Mapping[str, NicRecord]
+    ) -> None:
+        self.faults: list[str] = []
+        self._networks = networks
+        self._by_network: dict[str | None, list[tuple[str, NicRecord]]] = defaultdict(list)
+        self._addresses_by_vm: dict[str, list[str]] = defaultdict(list)
+        for mac, record in sorted(reservations.items()):
+            self._by_network[record.network].append((mac, record))
+            self._addresses_by_vm[record.vm_id] += record.addresses
+
+    @contextmanager
+    def skipping(self, subject: str) -> Iterator[None]:
+        try:
+            yield
+        except ValueError as exc:
+            self.faults.append(f"{subject}: {_first_cause(exc)}")
+
+    def network(self, network: GuestNetwork, *, is_gateway: bool) -> Lan | PrivateNetwork:
+        if network.kind == "lan":
+            return describe_lan(network)
+        prefixes = {one.version: one.prefixlen for one in map(ip_network, network.subnets)}
+        routers = [one for one in map(ip_address, network.gateways) if one.version in prefixes]
+        return PrivateNetwork(
+            id=network.id,
+            name=network.name,
+            mtu=network.mtu,
+            encrypted=network.encrypted,
+            routers=tuple(ip_interface((one, prefixes[one.version])) for one in routers),
+            gateway=self._gateway(network) if is_gateway else None,
+        )
+
+    def _gateway(self, network: GuestNetwork) -> Gateway:
+        hosts = []
+        forwards: dict[object, Forward] = {}
+        for mac, record in self._by_network[network.name]:
+            with self.skipping(f"the reservation of NIC {mac}"):
+                host = Host(
+                    name=record.vm_name,
+                    mac=mac,
+                    addresses=tuple(map(ip_address, record.addresses)),
+                    default_route=record.default_route,
+                )
+                hosts.append(host)
+                for port in record.publish:
+                    with self.skipping(f"published port {port.host_port} of {record.vm_name}"):
+                        listen = ip_address(port.host_address)
+                        for target in host.addresses:
+                            if target.version == listen.version:
+                                forwards[port.protocol, listen, port.host_port] = Forward(
+                                    protocol=port.protocol,
+                                    listen=listen,
+                                    port=port.host_port,
+                                    target=target,
+                                    target_port=port.guest_port,
+                                )
+        return Gateway(
+            nat=network.nat,
+            outside_addresses=tuple(map(ip_address, network.outside_addresses)),
+            dns=tuple(map(ip_address, network.dns)),
+            hosts=tuple(hosts),
+            forwards=tuple(forwards.values()),
+        )
+
+    def port(self, network: int, local: LocalNic) -> Port:
+        nic, firewall = local.nic, local.firewall or Firewall()
+        try:
+            rules = tuple(map(self._rule, firewall.rules))
+            if firewall.inbound == "deny":
+                # Last, so that a rule can still keep a client away from a published port.
+                rules += _allow_published_ports(nic)
+        except ValueError as exc:
+            # Without one of its rules the firewall might admit what that rule denies.
+            self.faults.append(f"the firewall of NIC {nic.mac}: {_first_cause(exc)}")
+            firewall, rules = Firewall(inbound="deny", outbound="deny"), ()
+        return Port(
+            network=network,
+            mac=nic.mac.lower(),
+            addresses=tuple(ip_address(one) for one in (nic.ipv4, nic.ipv6) if one),
+            anti_spoofing=nic.anti_spoofing,
+            limit_bits_per_second=nic.limit_bits_per_second,
+            inbound=firewall.inbound,
+            outbound=firewall.outbound,
+            rules=rules,
+        )
+
+    def _rule(self, rule: FirewallRule) -> Rule:
+        peers = self._peers_of(rule)
+        return Rule(
+            action=rule.action,
+            direction=rule.direction,
+            protocol=rule.protocol,
+            ports=rule.ports,
+            peers=None if peers is None else tuple(ip_network(one, strict=False) for one in peers),
+        )
+
+    def _peers_of(self, rule: FirewallRule) -> Sequence[str] | None:
+        """Return the addresses that *rule* matches: none for a deleted VM or network."""
+        if rule.peer_cidr is not None:
+            return [rule.peer_cidr]
+        if rule.peer_vm is not None:
+            return self._addresses_by_vm.get(rule.peer_vm, ())
+        if rule.peer_network is not None:
+            network = self._networks.get(rule.peer_network)
+            return () if network is None else network.subnets
+        return None
+
+
+def _allow_published_ports(nic: Nic) -> tuple[Rule, ...]:
+    published = sorted({(port.protocol, port.guest_port) for port in nic.publish})
+    return tuple(
+        Rule(action="allow", direction="in", protocol=protocol, ports=(port, port))
+        for protocol, port in published
+    )
+
+
+def _first_cause(exc: ValueError) -> str:
+    if not isinstance(exc, ValidationError):
+        return str(exc)
+    first = exc.errors()[0]
+    return f"{'.'.join(map(str, first['loc']))}: {first['msg']}"

@@ -1,0 +1,92 @@
+"""The NICs that need a port on this host: those in specs, in running QEMUs, and being opened."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import VmPower
+from novacron.record import Record
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Firewall, Nic, Vm
+
+OPENING_SECONDS: Final = 120.0
+"""How long a NIC keeps its port without a QEMU that has it; longer than a start may take."""
+
+
+class LocalNic(Record):
+    nic: Nic
+    firewall: Firewall | None
+    in_use: bool = False
+
+
+class _Opening(Record):
+    vm: Vm
+    nic: Nic
+    until: float
+
+
+class _Running(Record):
+    guest: Guest
+    nics: tuple[Nic, ...]
+    firewall: Firewall | None
+
+
+class LocalNics:
+    def __init__(self, inventory: Inventory, hypervisor: Hypervisor, power: VmPower) -> None:
+        self._inventory = inventory
+        self._hypervisor = hypervisor
+        self._power = power
+        self._opening: dict[str, _Opening] = {}
+        self._running: dict[str, _Running] = {}
+
+    def add_opening(self, vm: Vm, nic: Nic) -> None:
+        """List *nic* although no record may have it yet, as when its VM arrives by migration."""
+        self._opening[nic.mac] = _Opening(vm, nic, trio.current_time() + OPENING_SECONDS)
+
+    async def all(self) -> list[LocalNic]:
+        """Return the NICs in lan and private networks, one per MAC."""
+        await self._read_running_hardware()
+        vms, now = self._inventory.vms, trio.current_time()
+        self._opening = {
+            mac: one
+            for mac, one in self._opening.items()
+            if (
+                one.vm.id in self._power.guests or now < one.until
+                if one.vm.id not in vms or one.vm.id not in self._running
+                else now < one.until and one.nic not in self._running[one.vm.id].nics
+            )
+        }
+        found = {nic.mac: LocalNic(nic, vm.firewall) for vm in vms.values() for nic in vm.nics}
+        attached = [
+            *((id, nic, one.firewall) for id, one in self._running.items() for nic in one.nics),
+            *((one.vm.id, one.nic, one.vm.firewall) for one in self._opening.values()),
+        ]
+        for id, nic, firewall in attached:
+            vm = vms.get(id)
+            # The filter follows an edit at once, but a tap stays in its network until QEMU exits.
+            edited = (
+                one
+                for one in (vm.nics if vm else ())
+                if (one.mac, one.network) == (nic.mac, nic.network)
+            )
+            found[nic.mac] = LocalNic(next(edited, nic), vm.firewall if vm else firewall, True)
+        return [one for one in found.values() if one.nic.network is not None]
+
+    async def _read_running_hardware(self) -> None:
+        running = {}
+        opening = {one.vm.id for one in self._opening.values()}
+        for id, guest in list(self._power.guests.items()):
+            vm, known = self._inventory.vms.get(id), self._running.get(id)
+            if vm is None:
+                if known is not None and known.guest is guest:
+                    running[id] = known
+            elif known and known.guest is guest and known.nics == vm.nics and id not in opening:
+                running[id] = known._replace(firewall=vm.firewall)
+            else:
+                nics = (await self._hypervisor.hardware(vm)).nics
+                running[id] = _Running(guest, nics, vm.firewall)
+        self._running = running
