@@ -29,6 +29,7 @@ SUBJECTS = {
     "vm": "VM start time versus bare QEMU, listing many VMs, node restarts with running VMs",
     "create": "CPU time to create a VM in a cluster of 1,000 VMs versus an empty cluster",
     "migrate": "live migration between two nodes, compared with QEMU's built-in methods",
+    "network": "guest networks: throughput against a bare overlay, migrations, a dead gateway",
     "place": "VM placement: hosts needed, compared with first-fit, best-fit and an oracle",
     "acp": "queueing, goodput and fairness at a bottleneck, congestion prevention on and off",
     "pba": "bandwidth prediction on recorded links, versus AR(10), RLS, EWMA and the last value",
@@ -53,6 +54,7 @@ MODULES = {
     "vm": "vm.lifecycle",
     "create": "vm.create",
     "migrate": "vm.migrate",
+    "network": "network.subject",
     "place": "vm.place",
 }
 

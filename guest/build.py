@@ -225,7 +225,7 @@ def _build_initrd(packages: Path) -> bytes:
     archive.add_file("bin/qemu-ga", agent.read_bytes(), executable=True)
     for library in _shared_libraries(agent):
         archive.add_file(f"lib/{library.name}", library.read_bytes(), executable=True)
-    archive.add_file("bin/memory", _compile_static(SOURCES / "memory.c"), executable=True)
+    archive.add_file("bin/memory", compile_static(SOURCES / "memory.c"), executable=True)
     return archive.finish()
 
 
@@ -315,7 +315,7 @@ def _shared_libraries(program: Path) -> Iterator[Path]:
             yield Path(path[1])
 
 
-def _compile_static(source: Path) -> bytes:
+def compile_static(source: Path) -> bytes:
     compiler = os.environ.get("CC", "cc")
     if not shutil.which(compiler):
         raise GuestError(f"C compiler {compiler} not found. Install the package gcc.")

@@ -1,0 +1,115 @@
+"""What guests and their clients notice of migrations and of a dead gateway."""
+
+from __future__ import annotations
+
+import bisect
+import contextlib
+import time
+from collections import Counter
+from statistics import median
+from typing import Any
+
+from bench.harness import BenchError, percentiles, print_progress
+from bench.network.cluster import OUTSIDE_ADDRESS, Cluster, Host, wait_until
+from bench.network.connections import GUEST_PORTS, PEER_PORTS, Connections
+from bench.network.guests import ECHO_PORT, Guest, import_boot_images
+from bench.network.probe import INTERVAL_SECONDS, longest_silence, probing
+
+NETWORK = "backend"
+_SETTLE_SECONDS = 0.5
+"""A silence that begins this long after the guest resumed still counts as the migration's."""
+
+
+def create_guests(cluster: Cluster) -> tuple[Guest, Guest]:
+    """Create a private network with ``web`` and ``db``, whose firewalls deny by default."""
+    first, second, third = cluster.hosts
+    import_boot_images(cluster)
+    network = {"name": NETWORK, "subnets": ["10.20.0.0/24"], "outside_addresses": [OUTSIDE_ADDRESS]}
+    first.request("networks", network)
+    publish = [
+        {"protocol": protocol, "host_address": "0.0.0.0", "host_port": port, "guest_port": port}
+        for protocol, port in (("udp", ECHO_PORT), *(("tcp", port) for port in GUEST_PORTS))
+    ]
+    web = Guest.create(second, "web", nics=[{"network": NETWORK}], publish=publish)
+    db = Guest.create(third, "db", nics=[{"network": NETWORK}])
+    for guest, peer in (web, db), (db, web):
+        rule = {"traffic": "tcp:{}-{}".format(*PEER_PORTS), "peer": peer.name}
+        if first.request(f"vms/{guest.name}/firewall/rules", rule)["inbound"] != "deny":
+            raise BenchError("the firewall does not deny by default")
+        guest.wait_for_address()
+    web.spawn("udp-echo")
+    return web, db
+
+
+def _migrate_probed(cluster: Cluster, web: Guest, to: Host) -> dict[str, float]:
+    """Migrate *web*, and return the client's gap and the downtime in milliseconds."""
+    with probing(cluster.outside, OUTSIDE_ADDRESS, ECHO_PORT) as replies:
+        wait_until(lambda: len(replies) > 100, "replies to the probe", 0.05)
+        began = time.time()
+        result = web.migrate(to)
+        events = [line.split() for line in cluster.vm_events.read_text().splitlines()]
+        stopped, resumed = (
+            max(float(at) for name, at in events if name == wanted) for wanted in ("STOP", "RESUME")
+        )
+        if not began < stopped < resumed:
+            raise BenchError("QEMU reported no STOP and RESUME for the migration")
+        end = resumed + _SETTLE_SECONDS
+        wait_until(lambda: replies[-1] > end, "replies after the migration", 0.05)
+    gap = longest_silence(replies, stopped, end)
+    return {
+        "gap_ms": gap * 1000,
+        "downtime_ms": (resumed - stopped) * 1000,
+        "gap_over_downtime_ms": (gap - (resumed - stopped)) * 1000,
+        "reported_downtime_ms": result["downtime_seconds"] * 1000,
+    }
+
+
+def measure_migrations(cluster: Cluster, web: Guest, db: Guest, count: int) -> dict[str, Any]:
+    """Migrate *web* round the hosts, and check all its connections after each migration."""
+    samples, lost = [], Counter[str]()
+    with contextlib.closing(Connections()) as connections:
+        connections.connect(web, db, cluster.outside, OUTSIDE_ADDRESS)
+        opened = len(connections.open)
+        for number in range(count):
+            following = cluster.hosts[(cluster.hosts.index(web.host) + 1) % len(cluster.hosts)]
+            samples.append(_migrate_probed(cluster, web, following))
+            lost.update(connections.check())
+            print_progress(f"\rmigration {number + 1} of {count}")
+    print_progress("\n")
+    figures = {key: [sample[key] for sample in samples] for key in samples[0]}
+    return {
+        "migrations": count,
+        "connections_lost": lost.total(),
+        "gap_over_downtime_ms": round(median(figures["gap_over_downtime_ms"]), 1),
+        "migration": {
+            "connections": opened,
+            "lost": sorted(lost),
+            "probe_interval_ms": INTERVAL_SECONDS * 1000,
+            **{
+                key: percentiles(values, 1) | {"max": round(max(values), 1)}
+                for key, values in figures.items()
+            },
+        },
+    }
+
+
+def _kill_gateway(cluster: Cluster, web: Guest, db: Guest) -> float:
+    """Cut the power of the gateway's host, and return the seconds until *web* answers again."""
+    dead = cluster.gateway(NETWORK)
+    for guest in web, db:
+        if guest.host is dead:
+            guest.migrate(cluster.without(dead)[0])
+    with probing(cluster.outside, OUTSIDE_ADDRESS, ECHO_PORT, 0.02) as replies:
+        wait_until(lambda: replies, "replies to the probe", 0.05)
+        began = time.time()
+        dead.power_off()
+        off = time.time()
+        wait_until(lambda: replies[-1] > off, "a new gateway")
+    dead.power_on()
+    cluster.wait_for_voters()
+    return replies[bisect.bisect(replies, off)] - began
+
+
+def measure_failovers(cluster: Cluster, web: Guest, db: Guest, count: int) -> dict[str, Any]:
+    seconds = [round(_kill_gateway(cluster, web, db), 2) for _ in range(count)]
+    return {"gateway_failover_s": max(seconds), "gateway_failovers_s": seconds}

@@ -1,0 +1,98 @@
+"""Guest networks: throughput, connections across migrations, and the gateway's fail-over."""
+
+from __future__ import annotations
+
+import argparse
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from bench.harness import BenchError
+from bench.lab.netns import LabError
+
+_HEADLINES = (
+    "ratio_to_bare",
+    "migrations",
+    "connections_lost",
+    "gap_over_downtime_ms",
+    "gateway_failover_s",
+)
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    for name, default, text in (
+        ("vms", 1000, "VMs whose rules each host has loaded"),
+        ("runs", 15, "iperf3 runs on each path; 0 skips them"),
+        ("seconds", 2, "length of an iperf3 run"),
+        ("migrations", 50, "live migrations; 0 skips them"),
+        ("failovers", 3, "times that the gateway's host is killed; 0 skips them"),
+    ):
+        parser.add_argument(
+            f"--{name}", type=int, default=default, help=f"{text} (default: %(default)s)"
+        )
+
+
+def measure(args: argparse.Namespace) -> dict[str, Any]:
+    from bench.network import continuity
+    from bench.network.cluster import open_cluster
+    from bench.network.throughput import measure_throughput
+
+    if not 1 <= args.vms <= 60_000 or args.seconds < 1:
+        raise BenchError("--vms must be from 1 to 60000, and --seconds at least 1")
+    if min(args.runs, args.migrations, args.failovers) < 0:
+        raise BenchError("--runs, --migrations and --failovers cannot be negative")
+    result: dict[str, Any] = dict.fromkeys(_HEADLINES) | {"migrations": 0}
+    try:
+        if args.runs:
+            with tempfile.TemporaryDirectory(prefix="novacron-net-") as directory:
+                result |= measure_throughput(Path(directory), args.vms, args.runs, args.seconds)
+        if args.migrations or args.failovers:
+            with open_cluster(record_vm_events=True) as cluster:
+                web, db = continuity.create_guests(cluster)
+                if args.migrations:
+                    result |= continuity.measure_migrations(cluster, web, db, args.migrations)
+                if args.failovers:
+                    result |= continuity.measure_failovers(cluster, web, db, args.failovers)
+    except (BenchError, LabError) as exc:
+        raise BenchError("\n".join([str(exc), *getattr(exc, "__notes__", ())])) from exc
+    return result
+
+
+def as_text(result: dict[str, Any]) -> str:
+    lines = []
+    if speed := result.get("throughput"):
+        lines.append(
+            f"throughput: {speed['gbps']:.2f} Gbit/s with the rules of {speed['vms_per_host']} VMs, "
+            f"{speed['bare_gbps']:.2f} bare; ratio {result['ratio_to_bare']:.3f}"
+        )
+    if moves := result.get("migration"):
+        lines.append(
+            f"{result['migrations']} migrations: {result['connections_lost']} of "
+            f"{moves['connections']} connections lost"
+        )
+        lines += [f"  lost: {name}" for name in moves["lost"]]
+        for key, label in (
+            ("downtime_ms", "downtime"),
+            ("gap_ms", "client's gap"),
+            ("gap_over_downtime_ms", "gap over downtime"),
+        ):
+            lines.append(f"  {label}: median {moves[key]['p50']} ms, worst {moves[key]['max']} ms")
+    if result["gateway_failover_s"] is not None:
+        lines.append(f"gateway fail-over: at worst {result['gateway_failover_s']:.1f} s")
+    return "\n".join(lines)
+
+
+def plot(result: dict[str, Any], path: Path) -> None:
+    from bench.plotting import save, subplots
+
+    figure, axes = subplots(1, 3, width=11.0, height=2.6)
+    if speed := result.get("throughput"):
+        axes[0].barh(["NovaCron", "bare"], [speed["gbps"], speed["bare_gbps"]], height=0.6)
+    if moves := result.get("migration"):
+        medians = [moves[key]["p50"] for key in ("gap_ms", "downtime_ms")]
+        axes[1].barh(["client's gap", "downtime"], medians, height=0.6)
+    failovers = result.get("gateway_failovers_s", [])
+    axes[2].barh([str(number + 1) for number in range(len(failovers))], failovers, height=0.6)
+    for axis, label in zip(axes, ("Gbit/s", "ms per migration", "s per fail-over"), strict=True):
+        axis.set_xlabel(label)
+    save(figure, path, result["environment"])
