@@ -113,14 +113,18 @@ class Collections:
         if entry is None:
             return None, None
         self._update_replica_if_newer(entry.key, entry.value, entry.revision)
-        try:
-            return collection.decode(entry.value), entry.revision
-        except ValueError as exc:
-            raise StateInvalidError(
-                f"cannot read record {key} in the cluster's {collection.name}",
-                why="the record is corrupt or was written by a newer release",
-                remedy="upgrade this node",
-            ) from exc
+        return _decode(collection, key, entry.value), entry.revision
+
+    async def read_all(
+        self, collection: Collection[T], *, within: float = DEFAULT_TIMEOUT_SECONDS
+    ) -> dict[str, T]:
+        """Read a consistent snapshot of all records, by key. Raises as :meth:`read`."""
+        listing = await self._store.list(collection.prefix, within=within)
+        found = {}
+        for entry in listing.entries:
+            key = entry.key.removeprefix(collection.prefix)
+            found[key] = _decode(collection, key, entry.value)
+        return found
 
     async def commit(
         self,
@@ -327,6 +331,17 @@ class Collections:
                 logger.exception("cannot publish cluster record %s", key)
             if self._publications[key] is update:
                 del self._publications[key]
+
+
+def _decode(collection: Collection[T], key: str, value: bytes) -> T:
+    try:
+        return collection.decode(value)
+    except ValueError as exc:
+        raise StateInvalidError(
+            f"cannot read record {key} in the cluster's {collection.name}",
+            why="the record is corrupt or was written by a newer release",
+            remedy="upgrade this node",
+        ) from exc
 
 
 def _notify(subscriber: Callable[[], None]) -> None:

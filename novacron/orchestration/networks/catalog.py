@@ -6,11 +6,14 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from novacron.cluster.collections.collection import Collection, T
+from novacron.orchestration.catalog.records import VMS, VmRecord
 from novacron.orchestration.networks.records import (
+    CLAIMS,
     GATEWAYS,
     NETWORKS,
     NICS,
     NODES,
+    Claim,
     GatewayRecord,
     GuestNetwork,
     NicRecord,
@@ -51,6 +54,20 @@ class NetworkCatalog:
     @property
     def nics(self) -> Mapping[str, NicRecord]:
         return self._view(NICS)
+
+    @property
+    def claims(self) -> Mapping[str, Claim]:
+        return self._view(CLAIMS)
+
+    @property
+    def vms(self) -> Mapping[str, VmRecord]:
+        return self._view(VMS)
+
+    @property
+    def own_id(self) -> str:
+        """This node's id in the records; empty while the cluster state is not running."""
+        service = self.state.started_service if self.state is not None else None
+        return "" if service is None else service.node_id
 
     @property
     def nodes(self) -> Mapping[str, NodeRecord]:

@@ -28,6 +28,8 @@ class GuestNetwork(SharedRecord):
     nat: bool = False
     outside_addresses: tuple[str, ...] = ()
     encrypted: bool = False
+    encryption_why: str = ""
+    """Why a private network is not encrypted."""
     default: bool = False
 
 
@@ -42,6 +44,21 @@ class NicRecord(SharedRecord):
     publish: tuple[Publish, ...] = ()
     default_route: bool = True
     """False if an earlier NIC of the VM provides the default route."""
+    node: str = ""
+    """The id of the node that maintains this record: the one that has or is creating the VM."""
+    generation: int = 0
+    """The VM's generation on that node; a node with a later one takes the record over."""
+
+
+class Claim(SharedRecord):
+    """Makes an address or a published port unique. The key is NETWORK/ADDRESS or PROTOCOL:PORT."""
+
+    holders: dict[str, str]
+    """MACs by address, or by listen address. One counts only while its NIC's record agrees."""
+
+
+class Guard(SharedRecord):
+    """Rewritten with each change of a set of records, so that a commit can require none."""
 
 
 class NodeRecord(SharedRecord):
@@ -73,5 +90,8 @@ class GatewayRecord(SharedRecord):
 
 NETWORKS: Final = Collection("networks", GuestNetwork)
 NICS: Final = Collection("nics", NicRecord)
+CLAIMS: Final = Collection("nic-claims", Claim)
+GUARDS: Final = Collection("network-guards", Guard)
+"""The key ``networks`` guards the set of networks, and ``nics/NAME`` the NICs in one."""
 NODES: Final = Collection("network-nodes", NodeRecord)
 GATEWAYS: Final = Collection("gateways", GatewayRecord)

@@ -1,0 +1,317 @@
+"""Keeps the reservations in the cluster state true to this node's VMs.
+
+The node that has a VM maintains its NICs' records, and never takes what another VM holds. A record
+is released only on evidence that its NIC is gone: a node that is merely down keeps all of its own.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final
+from weakref import WeakValueDictionary
+
+import trio
+
+from novacron.cluster.members import MEMBERS
+from novacron.cluster.state.errors import StateError
+from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.networks.addresses import why_misfit
+from novacron.orchestration.networks.catalog import NetworkCatalog
+from novacron.orchestration.networks.ledger import (
+    NetworkChangedError,
+    NicLedger,
+    TakenError,
+    taken_error,
+)
+from novacron.orchestration.networks.records import NETWORKS, NICS, NicRecord
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.tasks.queue import Tasks
+from novacron.vm.errors import VmConflictError
+from novacron.vm.spec import Nic, Vm
+
+log = logging.getLogger("novacron.orchestration")
+
+RETRY_SECONDS: Final = 1.0
+SETTLE_SECONDS: Final = 3.0
+"""How long an operation waits for a release before leaving it to the background."""
+CONCURRENT_WRITES: Final = 8
+
+
+class NicPublisher:
+    def __init__(
+        self, catalog: NetworkCatalog, ledger: NicLedger, inventory: Inventory, tasks: Tasks
+    ) -> None:
+        self._catalog = catalog
+        self._ledger = ledger
+        self._inventory = inventory
+        self._tasks = tasks
+        self.local: dict[str, set[str]] = {}
+        """The ids of the local VMs by MAC, in lower case."""
+        self._holds: Counter[str] = Counter()
+        self._promised: dict[str, float] = {}
+        """Until when a NIC that is in no VM yet keeps its reservation, by MAC."""
+        self._destinations: dict[str, str] = {}
+        """The node to which a NIC has migrated, by MAC, until its record says so."""
+        self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
+        self._outdated: set[str] = set()
+        self._deferred: set[str] = set()
+        """MACs to look at again soon: an operation is using them, or there was no quorum."""
+        self._waiting: set[str] = set()
+        """MACs to look at again when another record changes."""
+        self._conflicts: dict[str, str] = {}
+        self._removed_nodes: set[str] = set()
+        self._wakeup = trio.Event()
+        self._running = False
+        inventory.observers.append(self._on_vm_change)
+
+    def lock(self, mac: str) -> trio.Lock:
+        """Return the lock that orders this node's writes of one record."""
+        return self._locks.setdefault(mac, trio.Lock())
+
+    @contextlib.contextmanager
+    def holding(self, mac: str) -> Iterator[None]:
+        """Leave a record alone while an operation has it ahead of the VM."""
+        self._holds[mac] += 1
+        try:
+            yield
+        finally:
+            self._holds -= Counter([mac])
+            self._outdate([mac])
+
+    def promise(self, mac: str, seconds: float) -> None:
+        """Keep a record for *seconds*, or until a VM has the NIC."""
+        self._promised[mac] = trio.current_time() + seconds
+
+    async def release(self, macs: Iterable[str], is_obsolete: Callable[[NicRecord], bool]) -> None:
+        """Delete records now if there is a quorum, and otherwise in the background."""
+        macs = [mac for mac in macs if mac in self._catalog.nics]
+        for mac in macs:
+            self._promised.pop(mac, None)
+        self._outdate(macs)
+        with trio.move_on_after(SETTLE_SECONDS, shield=True), contextlib.suppress(StateError):
+            for mac in macs:
+                async with self.lock(mac):
+                    await self._ledger.write(
+                        mac, lambda old: None if old is None or is_obsolete(old) else old
+                    )
+
+    async def settle(self, macs: Iterable[str] | None = None) -> None:
+        """Bring records up to date now if there is a quorum; by default all that are due."""
+        due = {*self._deferred, *self._outdated} if macs is None else set(macs)
+        if self._running:
+            with trio.move_on_after(SETTLE_SECONDS):
+                await self._update_each(due)
+
+    async def run(self) -> None:
+        """Maintain the records, once something else has started the cluster state."""
+        if self._catalog.state is None:
+            return
+        collections = (await self._catalog.state.wait_started()).collections
+        await collections.synchronized.wait()
+
+        def on_member_change(node: str) -> None:
+            member = collections.view(MEMBERS).get(node)
+            if member is None or not (member.removed and member.by_operator):
+                self._removed_nodes.discard(node)
+            elif node not in self._removed_nodes:
+                self._removed_nodes.add(node)
+                self._outdate(mac for mac, one in self._catalog.nics.items() if one.node == node)
+
+        subscriptions = (
+            (NICS, self._on_record_change),
+            (VMS, self._on_catalog_change),
+            (NETWORKS, self._on_network_change),
+            (MEMBERS, on_member_change),
+        )
+        for collection, callback in subscriptions:
+            collections.subscribe(collection, callback)
+        collections.subscribe_reload(self._outdate_all)
+        self._running = True
+        try:
+            for node in collections.view(MEMBERS):
+                on_member_change(node)
+            self._outdate_all()
+            while True:
+                with trio.move_on_after(RETRY_SECONDS if self._deferred else math.inf):
+                    await self._wakeup.wait()
+                self._wakeup = trio.Event()
+                await self._update_each({*self._outdated, *self._deferred})
+        finally:
+            self._running = False
+            for callback in (*(one for _, one in subscriptions), self._outdate_all):
+                collections.unsubscribe(callback)
+
+    def _outdate(self, macs: Iterable[str]) -> None:
+        if self._running and (macs := set(macs)):
+            self._outdated |= macs
+            self._wakeup.set()
+
+    def _outdate_all(self) -> None:
+        self._outdate(mac for vm in self._inventory.vms.values() for mac in reserved_macs(vm))
+        self._outdate(mac for mac, one in self._catalog.nics.items() if self._maintains(one))
+
+    def _maintains(self, record: NicRecord) -> bool:
+        return record.node == self._catalog.own_id or record.node in self._removed_nodes
+
+    def _on_vm_change(self, before: Vm | None, after: Vm | None) -> None:
+        if before is not None:
+            for mac in {nic.mac.lower() for nic in before.nics}:
+                self.local[mac].discard(before.id)
+                if not self.local[mac]:
+                    del self.local[mac]
+            if after is None and before.move is not None and before.move.state == "leaving":
+                moved = (nic.mac.lower() for nic in before.nics if nic.network)
+                self._destinations |= dict.fromkeys(moved, before.move.node)
+        if after is not None:
+            for mac in {nic.mac.lower() for nic in after.nics}:
+                self.local.setdefault(mac, set()).add(after.id)
+                self._promised.pop(mac, None)
+                self._destinations.pop(mac, None)
+        self._outdate([*reserved_macs(before), *reserved_macs(after)])
+
+    def _on_record_change(self, mac: str) -> None:
+        record = self._catalog.nics.get(mac)
+        self._outdate(self._waiting)
+        if mac in self.local or (record is not None and self._maintains(record)):
+            self._outdate([mac])
+
+    def _on_catalog_change(self, vm_id: str) -> None:
+        self._outdate(self._waiting)
+        if vm_id not in self._catalog.vms:
+            self._outdate(mac for mac, one in self._catalog.nics.items() if one.vm_id == vm_id)
+
+    def _on_network_change(self, name: str) -> None:
+        for vm in self._inventory.vms.values():
+            if any(nic.network == name for nic in vm.nics):
+                self._outdate(reserved_macs(vm))
+
+    async def _update_each(self, macs: set[str]) -> None:
+        async def update_remaining() -> None:
+            while macs:
+                mac, done = macs.pop(), False
+                self._outdated.discard(mac)
+                self._waiting.discard(mac)
+                try:
+                    done = await self._update(mac)
+                except (StateError, NetworkChangedError) as exc:
+                    log.debug("cannot update the reservation of NIC %s, will retry: %s", mac, exc)
+                finally:
+                    if done:
+                        self._deferred.discard(mac)
+                    elif mac not in self._deferred:
+                        self._deferred.add(mac)
+                        self._wakeup.set()
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(min(len(macs), CONCURRENT_WRITES)):
+                nursery.start_soon(update_remaining)
+
+    async def _update(self, mac: str) -> bool:
+        """Publish or release one record; return False if that must be tried again."""
+        if mac in self._holds:
+            return True  # The end of the hold outdates it.
+        async with self.lock(mac):
+            if mac in self._holds:
+                return True
+            record = self._catalog.nics.get(mac)
+            owners = [self._inventory.vms[id] for id in sorted(self.local.get(mac, ()))]
+            owners = [vm for vm in owners if mac in reserved_macs(vm)]
+            vm = next((vm for vm in owners if record and record.vm_id == vm.id), None)
+            if vm is None and record is not None:
+                if not await self._release_if_gone(mac, record):
+                    return False
+            elif record is None:
+                self._promised.pop(mac, None)
+                self._destinations.pop(mac, None)
+            vm = vm or next(iter(owners), None)
+            if vm is None:
+                self._conflicts.pop(mac, None)
+            elif vm.move is None or vm.move.state != "arriving":
+                await self._publish(vm, next(nic for nic in vm.nics if nic.mac.lower() == mac))
+            return True
+
+    async def _publish(self, vm: Vm, nic: Nic) -> None:
+        mac, wanted = nic.mac.lower(), self._ledger.record_of(vm, nic)
+        if self._ledger.is_written(mac, wanted):
+            return
+
+        def unless_owned_elsewhere(old: NicRecord | None) -> NicRecord | None:
+            if old is None:
+                return wanted
+            if old.vm_id != vm.id:
+                raise taken_error(vm.name, mac, "MAC address", old.vm_name)
+            listed = self._catalog.vms.get(vm.id)
+            listed_here = listed is not None and listed.node == wanted.node
+            if old.node != wanted.node and (wanted.generation, listed_here) <= (
+                old.generation,
+                False,
+            ):
+                self._waiting.add(mac)
+                return old
+            return old.model_copy(update=dict(wanted))
+
+        try:
+            revision = None
+            if nic.network is not None:
+                collections = await self._catalog.collections()
+                network, revision = await collections.read(NETWORKS, nic.network)
+                why = why_misfit(nic, network) if network else f"network {nic.network} is missing"
+                if why:
+                    raise VmConflictError(f"cannot reserve the NIC {mac} of {vm.name}", why=why)
+            try:
+                await self._ledger.write(mac, unless_owned_elsewhere, revision)
+            except TakenError:
+                # A port that another VM has by now must not cost this one its address.
+                wanted = wanted.model_copy(update={"publish": ()})
+                if not self._ledger.is_written(mac, wanted):
+                    await self._ledger.write(mac, unless_owned_elsewhere, revision)
+                raise
+        except NetworkChangedError:
+            raise
+        except VmConflictError as exc:
+            self._waiting.add(mac)
+            if self._conflicts.get(mac) != exc.why:
+                log.warning("%s: %s", exc.what, exc.why, extra={"vm": vm.name})
+            self._conflicts[mac] = exc.why
+        else:
+            self._conflicts.pop(mac, None)
+
+    async def _release_if_gone(self, mac: str, record: NicRecord) -> bool:
+        """Release a record that no local VM has; return False while an operation may need it."""
+        if not self._maintains(record):
+            self._destinations.pop(mac, None)
+            return True
+        id = record.vm_id
+        if self._promised.get(mac, 0) > trio.current_time() or any(
+            id in task.holds for task in self._tasks.unfinished()
+        ):
+            return False
+        if any(one.id == id for one in self._inventory.unreadable):
+            return True
+        successor = None
+        if (destination := self._destinations.get(mac)) is not None:
+            successor = record.model_copy(update={"node": destination})
+        elif id not in self._inventory.vms or record.node != self._catalog.own_id:
+            listed = self._catalog.vms.get(id)
+            if listed is None:
+                listed, _ = await (await self._catalog.collections()).read(VMS, id)
+            if listed is not None and (
+                listed.generation <= record.generation
+                or any(nic["mac"].lower() == mac for nic in listed.spec.get("nics", ()))
+            ):
+                self._waiting.add(mac)
+                return True
+        await self._ledger.write(mac, lambda old: successor if old == record else old)
+        self._promised.pop(mac, None)
+        # Another NIC of the VM may have lent this one its address.
+        self._outdate(reserved_macs(self._inventory.vms.get(id)))
+        return True
+
+
+def reserved_macs(vm: Vm | None) -> list[str]:
+    """Return the MACs of a VM's NICs that share a network with others."""
+    return [nic.mac.lower() for nic in vm.nics if nic.kind != "user"] if vm else []

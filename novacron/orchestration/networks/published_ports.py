@@ -1,0 +1,124 @@
+"""Checks the ports that a private network's gateway publishes. Any node may become that gateway."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Collection, Sequence
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from novacron.address import join_address
+from novacron.orchestration.networks.addresses import parse_address
+from novacron.orchestration.networks.catalog import NetworkCatalog
+from novacron.orchestration.networks.ledger import WILDCARDS, listen_addresses_overlap, port_key
+from novacron.orchestration.networks.records import GuestNetwork
+from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.spec import Nic, Publish, Vm
+
+NODE_PORTS: Final = range(7400, 7406)
+"""The defaults. Configured ports are found among those in use on this host."""
+_DHCP_PORTS: Final = (67, 547)
+_LISTENING_STATE: Final = {"tcp": "0A", "udp": "07"}
+
+
+def with_published_ports(nics: Sequence[Nic], ports: Sequence[Publish]) -> tuple[Nic, ...]:
+    """Return *nics* with *ports* on the first private NIC, or else on the user network's."""
+    target = min(nics, key=lambda nic: {"private": 0, "user": 1}.get(nic.kind, 2), default=None)
+    return tuple(
+        nic.model_copy(update={"publish": tuple(ports) if nic is target else ()}) for nic in nics
+    )
+
+
+async def checked_ports(
+    vm: Vm, nic: Nic, network: GuestNetwork, catalog: NetworkCatalog, held: Collection[Publish] = ()
+) -> tuple[Publish, ...]:
+    """Return the ports of a private NIC, normalised; *held* ones were checked earlier.
+
+    Raises VmInvalidError or VmConflictError. The ledger finds the ports of other private NICs.
+    """
+    found: list[Publish] = []
+    for given in nic.publish:
+        what = f"cannot publish {join_address(given.host_address, given.host_port)} for {vm.name}"
+        text = "127.0.0.1" if given.host_address.lower() == "localhost" else given.host_address
+        port = given.model_copy(update={"host_address": str(parse_address(text, what))})
+        if any(_ports_overlap(port, other) for other in found):
+            raise VmInvalidError(
+                what,
+                why="the host port is listed twice",
+                remedy="map each host port to only one guest port",
+            )
+        found.append(port)
+        _check_listen_address(port, network, what)
+        if any(port == one.model_copy(update={"guest_port": port.guest_port}) for one in held):
+            continue
+        if user := await _user_of_port(port, vm, catalog):
+            remedy = "choose another port"
+            if port.host_address in WILDCARDS:
+                remedy += f", or publish it on an outside address of network {network.name}"
+            raise VmConflictError(what, why=f"the port is in use by {user}", remedy=remedy)
+    return tuple(found)
+
+
+def _ports_overlap(one: Publish, other: Publish) -> bool:
+    return port_key(one) == port_key(other) and listen_addresses_overlap(
+        one.host_address, other.host_address
+    )
+
+
+def _check_listen_address(port: Publish, network: GuestNetwork, what: str) -> None:
+    address = ip_address(port.host_address)
+    wildcards = [WILDCARDS[":" in subnet] for subnet in network.subnets]
+    usable = [*wildcards, *network.outside_addresses]
+    if port.host_address in usable:
+        return
+    if address.is_loopback:
+        why = f"the gateway of network {network.name} publishes the port, and cannot do so on a loopback address"
+    elif address.is_unspecified:
+        why = f"network {network.name} has no IPv{address.version} subnet"
+    else:
+        why = f"{address} is not an outside address of network {network.name}, whose gateway may be on any node"
+    examples = (f"{join_address(one, port.host_port)}:{port.guest_port}" for one in usable)
+    raise VmInvalidError(what, why=why, remedy=f"use --publish {' or '.join(examples)}")
+
+
+async def _user_of_port(port: Publish, vm: Vm, catalog: NetworkCatalog) -> str:
+    """Return what publishing *port* would cut off from its clients, or an empty string."""
+    from novacron.vm.networks.description import VXLAN_PORT, WIREGUARD_PORT
+
+    tunnels = (VXLAN_PORT, WIREGUARD_PORT, *_DHCP_PORTS) if port.protocol == "udp" else ()
+    if port.host_port in (*NODE_PORTS, *tunnels):
+        return "the nodes themselves"
+    if port.host_address not in WILDCARDS:
+        return ""
+    for id, record in catalog.vms.items():
+        for nic in record.spec.get("nics", ()) if id != vm.id else ():
+            for theirs in map(Publish.model_validate, nic["publish"]):
+                forwarded = nic["kind"] == "user" and not theirs.host_address.startswith("127.")
+                if forwarded and _ports_overlap(port, theirs):
+                    return f"{record.name} on {record.node_name}"
+    # The VM's own QEMU forwards these until its next start.
+    stored = catalog.vms.get(vm.id)
+    own = stored.vm().published_ports() if stored else []
+    if any(_ports_overlap(port, one) for one in own):
+        return ""
+    return "a process on this host" if await trio.to_thread.run_sync(_is_listening, port) else ""
+
+
+def _is_listening(port: Publish) -> bool:
+    """Return whether this host serves *port* to others. A trial bind would need privileges."""
+    for table in (port.protocol, f"{port.protocol}6"):
+        with contextlib.suppress(FileNotFoundError):  # a kernel without IPv6
+            for line in Path("/proc/thread-self/net", table).read_text().splitlines()[1:]:
+                _, local, _, state, *_ = line.split()
+                digits, _, number = local.partition(":")
+                if state != _LISTENING_STATE[port.protocol] or int(number, 16) != port.host_port:
+                    continue
+                words = (int(digits[at : at + 8], 16) for at in range(0, len(digits), 8))
+                packed = b"".join(word.to_bytes(4, sys.byteorder) for word in words)
+                if not ip_address(packed).is_loopback:
+                    return True
+    return False

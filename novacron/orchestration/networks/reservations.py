@@ -1,0 +1,432 @@
+"""Gives NICs their MACs, addresses and published ports, unique in the cluster.
+
+A NIC in a guest network needs a quorum to be reserved, but none to be used. A NIC on a host bridge
+is checked against the replica and published later. A reservation that no VM has yet lasts while a
+task holds the VM's id.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+from collections.abc import AsyncIterator, Sequence
+from ipaddress import ip_address, ip_network
+from typing import Final
+
+import trio
+
+from novacron.cluster.state.errors import StateUnavailableError
+from novacron.cluster.state.store import Revision
+from novacron.orchestration.networks.addresses import (
+    USER_NETWORK,
+    addresses_of,
+    first_free,
+    parse_mac,
+    parse_one_per_version,
+    static_addressing,
+    why_misfit,
+    why_unusable,
+)
+from novacron.orchestration.networks.catalog import NetworkCatalog
+from novacron.orchestration.networks.ledger import (
+    NetworkChangedError,
+    NicLedger,
+    TakenError,
+    address_key,
+    has_default_route,
+    taken_error,
+)
+from novacron.orchestration.networks.nic_publisher import NicPublisher
+from novacron.orchestration.networks.published_ports import checked_ports, with_published_ports
+from novacron.orchestration.networks.records import NETWORKS, GuestNetwork, NicRecord
+from novacron.orchestration.requests import CreateVm, NewNic
+from novacron.orchestration.vms.blueprint import new_mac
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.record import Record
+from novacron.stored import new_id
+from novacron.tasks.queue import Tasks
+from novacron.vm.devices.pci import NIC_SLOTS
+from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError, VmNotFoundError
+from novacron.vm.spec import Nic, Publish, Vm
+
+LOAD_SECONDS: Final = 3.0
+"""How long a VM that may need no guest network waits for the saved replica."""
+PROMISE_SECONDS: Final = 60.0
+"""How long a new NIC stays reserved without a VM or a task."""
+MAX_ATTEMPTS: Final = 50
+
+
+class _Draft(Record):
+    """A NIC to reserve. Its MAC and addresses are replaced if they are taken, unless fixed."""
+
+    nic: Nic
+    fixed_mac: bool = False
+    fixed_addresses: bool = False
+
+
+class NicReservations:
+    """The NIC reservations of this node's VMs."""
+
+    def __init__(self, catalog: NetworkCatalog, inventory: Inventory, tasks: Tasks) -> None:
+        self._catalog = catalog
+        self._inventory = inventory
+        self.ledger = NicLedger(catalog)
+        self.publisher = NicPublisher(catalog, self.ledger, inventory, tasks)
+        self._in_flight: set[str] = set()
+        """The keys of the addresses that this node is committing."""
+        self._next_offset: dict[tuple[int, int], int] = {}
+        """By network id and IP version, so that a search need not pass all used addresses."""
+
+    async def with_default_network(self, request: CreateVm) -> CreateVm:
+        """Return *request* with a NIC in the default network, if it asks for no other."""
+        with trio.move_on_after(LOAD_SECONDS):
+            await self._catalog.load()
+        defaults = [one for one in self._catalog.networks.values() if one.default]
+        if request.nics or request.bridge or not defaults:
+            return request
+        # Restoring a backup may bring an earlier default back.
+        newest = max(defaults, key=lambda one: one.created_at)
+        return request.model_copy(update={"nics": (NewNic(network=newest.name),)})
+
+    async def plan(self, vm: Vm, request: CreateVm) -> Vm:
+        """Return a new VM with the NICs that *request* asks for; reserve nothing. Raises VmError."""
+        if not request.nics:
+            return vm
+        ports = [port.to_stored_port() for port in request.publish]
+        vm = vm.model_copy(update={"nics": vm.nics if request.bridge else ()})
+        for wanted in request.nics:
+            nic = await self._draft_nic(vm, wanted)
+            if nic.kind == "user":
+                nic = nic.model_copy(update={"host_loopback": request.host_loopback})
+            vm = vm.model_copy(update={"nics": (*vm.nics, nic)})
+        vm = vm.model_copy(update={"nics": with_published_ports(vm.nics, ports)})
+        for nic in vm.nics:
+            if nic.kind == "private":
+                await checked_ports(vm, nic, self._catalog.find(nic.network or ""), self._catalog)
+        return vm
+
+    @contextlib.asynccontextmanager
+    async def creating(self, vm: Vm, request: CreateVm) -> AsyncIterator[Vm]:
+        """Reserve the NICs of a planned VM for the block, which must queue its task."""
+        fixed = {one.network.lower() for one in request.nics if one.mac}
+        drafts = [
+            _Draft(nic, (nic.network or nic.kind) in fixed, fixed_addresses=True)
+            for nic in vm.nics
+            if nic.kind != "user"
+        ]
+        async with self._reserving(vm, drafts) as reserved:
+            yield reserved
+
+    async def new_nic(self, vm: Vm, request: NewNic) -> Nic:
+        """Validate and reserve another NIC for *vm*. Raises VmError or StateError."""
+        nic = await self._draft_nic(vm, request)
+        if nic.kind == "user":
+            return nic
+        extended = vm.model_copy(update={"nics": (*vm.nics, nic)})
+        draft = _Draft(nic, fixed_mac=bool(request.mac), fixed_addresses=True)
+        async with self._reserving(extended, [draft]) as reserved:
+            self.publisher.promise(reserved.nics[-1].mac, PROMISE_SECONDS)
+            return reserved.nics[-1]
+
+    async def adopt(self, vm: Vm, *, exactly: bool = False) -> Vm:
+        """Reserve those NICs of *vm* that it does not have on this node yet. Call it in a task.
+
+        Each keeps its MAC and addresses if they are free; otherwise it gets new ones, or with
+        *exactly* TakenError is raised. Raises VmError or StateError.
+        """
+        with trio.move_on_after(LOAD_SECONDS):
+            await self._catalog.load()
+        current = self._inventory.vms.get(vm.id)
+        has = {_identity(nic) for nic in current.nics} if current else set()
+        drafts = [
+            _Draft(nic, fixed_mac=exactly, fixed_addresses=exactly)
+            for nic in vm.nics
+            if nic.kind != "user" and _identity(nic) not in has
+        ]
+        async with self._reserving(vm, drafts) as reserved:
+            return reserved
+
+    @contextlib.asynccontextmanager
+    async def editing(self, before: Vm, after: Vm) -> AsyncIterator[Vm]:
+        """Reserve the ports that an edit adds while the block saves it; then release the rest."""
+        held = {nic.id: nic.publish for nic in before.nics}
+        changed = [
+            nic for nic in after.nics if nic.kind == "private" and nic.publish != held.get(nic.id)
+        ]
+        try:
+            with contextlib.ExitStack() as holds:
+                for nic in changed:
+                    if nic.publish:
+                        holds.enter_context(self.publisher.holding(nic.mac))
+                        after = _with_nic(after, nic, await self._add_ports(before, nic))
+                yield after
+        finally:
+            if changed or before.name != after.name:
+                await self.publisher.settle(nic.mac for nic in after.nics if nic.network)
+
+    async def release(self, nic: Nic) -> None:
+        """Release a NIC that was removed from its VM, or never added. Needs no quorum."""
+        mac = nic.mac.lower()
+
+        def is_obsolete(record: NicRecord) -> bool:
+            own = record.node == self._catalog.own_id or record.vm_id in self._inventory.vms
+            return own and record.vm_id not in self.publisher.local.get(mac, ())
+
+        await self.publisher.release([mac] if nic.kind != "user" else [], is_obsolete)
+
+    async def release_deleted(self, vm: Vm) -> None:
+        """Release the NICs of a VM that was deleted here, unless it lives on elsewhere."""
+        if vm.move is not None and vm.move.state != "arrived":
+            return
+        own_id, generation = self._catalog.own_id, vm.current_generation()
+        await self.publisher.release(
+            [nic.mac.lower() for nic in vm.nics if nic.network],
+            lambda old: old.vm_id == vm.id and (old.node == own_id or old.generation < generation),
+        )
+
+    async def release_forgotten(self, vm_id: str) -> None:
+        """Release the NICs of a VM that an operator has declared lost."""
+        macs = [mac for mac, one in self._catalog.nics.items() if one.vm_id == vm_id]
+        await self.publisher.release(macs, lambda old: old.vm_id == vm_id)
+
+    async def find_network(self, name: str) -> GuestNetwork:
+        """Return a network, even one that has not reached the replica. Raises VmNotFoundError."""
+        await self._catalog.load()
+        if name.lower() not in self._catalog.networks and self._catalog.own_id:
+            with contextlib.suppress(StateUnavailableError):
+                collections = await self._catalog.collections()
+                await collections.read(NETWORKS, name.lower(), within=LOAD_SECONDS)
+        return self._catalog.find(name)
+
+    async def _draft_nic(self, vm: Vm, request: NewNic) -> Nic:
+        """Validate a request for another NIC, and build it without assigned addresses."""
+        name = request.network.lower()
+        what = f"cannot connect {vm.name} to network {name}"
+        slot = next((one for one in NIC_SLOTS if all(nic.slot != one for nic in vm.nics)), None)
+        if slot is None:
+            raise VmConflictError(
+                what, why=f"a VM can have at most {len(NIC_SLOTS)} NICs", remedy="use fewer NICs"
+            )
+        if any((nic.network or nic.kind) == name and nic.kind != "bridge" for nic in vm.nics):
+            raise VmConflictError(
+                what, why="the VM already has a NIC in that network", remedy="use each network once"
+            )
+        mac = parse_mac(request.mac, what) if request.mac else new_mac()
+        if any(nic.mac.lower() == mac for nic in vm.nics):
+            raise taken_error(vm.name, mac, "MAC address", "another of its NICs")
+        if name == USER_NETWORK:
+            if request.ips or request.limit_bits_per_second or not request.anti_spoofing:
+                raise VmInvalidError(
+                    what,
+                    why="the user network has no fixed addresses, rate limits or anti-spoofing",
+                    remedy="omit these options, or use a network from `novacron network list`",
+                )
+            return Nic(mac=mac, slot=slot, host_loopback=False)
+        network = await self.find_network(name)
+        addresses = {one.version: str(one) for one in parse_one_per_version(request.ips, what)}
+        for address in addresses.values():
+            if why := self._why_unusable(address, network):
+                remedy = f"choose a free address in {' or '.join(network.subnets)}, or omit --ip"
+                if not network.subnets:
+                    remedy = "omit --ip to use the LAN's DHCP, or create the network with --subnet"
+                raise VmInvalidError(what, why=why, remedy=remedy)
+        return Nic(
+            kind=network.kind,
+            network=network.name,
+            mac=mac,
+            slot=slot,
+            ipv4=addresses.get(4),
+            ipv6=addresses.get(6),
+            mtu=network.mtu,
+            queues=self._queues(vm, network),
+            anti_spoofing=request.anti_spoofing,
+            limit_bits_per_second=request.limit_bits_per_second,
+        )
+
+    def _why_unusable(self, address: str, network: GuestNetwork) -> str:
+        for other in self._catalog.networks.values():
+            if address in other.outside_addresses:
+                return f"{address} is the outside address of network {other.name}"
+        for node in self._catalog.nodes.values():
+            if address == node.address:
+                return f"{address} is the address of node {node.name}"
+        return why_unusable(ip_address(address), network)
+
+    def _queues(self, vm: Vm, network: GuestNetwork) -> int:
+        """Return a NIC's number of queues; without vhost-net one thread would serve them all."""
+        from novacron.vm.networks.description import MAX_QUEUES
+
+        nodes = [one for one in self._catalog.nodes.values() if network.id in one.ready]
+        return min(vm.cpus, MAX_QUEUES) if nodes and all(one.vhost_net for one in nodes) else 1
+
+    @contextlib.asynccontextmanager
+    async def _reserving(self, vm: Vm, drafts: Sequence[_Draft]) -> AsyncIterator[Vm]:
+        """Reserve all of *drafts* or none, and release them if the block fails."""
+        if any(draft.nic.network for draft in drafts):
+            await self.publisher.settle()
+        reserved: list[Nic] = []
+        with contextlib.ExitStack() as holds:
+            try:
+                for draft in drafts:
+                    reserved.append(await self._reserve(vm, draft, holds))
+                    vm = _with_nic(vm, draft.nic, reserved[-1])
+                yield vm
+            except Exception:
+                for nic in reserved:
+                    if nic.network:
+                        await self.release(nic)
+                raise
+
+    async def _reserve(self, vm: Vm, draft: _Draft, holds: contextlib.ExitStack) -> Nic:
+        lost: set[str] = set()
+        """The MACs and addresses that others turned out to have."""
+        for _ in range(MAX_ATTEMPTS):
+            try:
+                if draft.nic.network is None:
+                    return self._with_free_mac(vm, draft, lost)
+                network, revision = await self._read_network(vm, draft.nic.network)
+                ports = await checked_ports(vm, draft.nic, network, self._catalog)
+                nic = self._with_free_mac(vm, draft, lost).model_copy(update={"publish": ports})
+                nic = self._with_free_addresses(vm, draft._replace(nic=nic), network, lost)
+                holds.enter_context(self.publisher.holding(nic.mac))
+                await self._commit(vm, nic, network, revision)
+            except NetworkChangedError:
+                continue
+            except TakenError as exc:
+                fixed = [draft.nic.mac.lower()] if draft.fixed_mac else []
+                fixed += addresses_of(draft.nic) if draft.fixed_addresses else ()
+                if exc.taken in fixed or "/" in exc.taken:  # or a port, which is always fixed
+                    raise
+                lost.add(exc.taken)
+            else:
+                # Snapshots must not mistake it for the NIC that they recorded.
+                renumbered = vm.id in self._inventory.vms and _identity(nic) != _identity(draft.nic)
+                return nic.model_copy(update={"id": new_id()}) if renumbered else nic
+        raise StateUnavailableError(
+            f"cannot reserve an address for {vm.name}",
+            why="too many concurrent reservations from other nodes",
+            remedy="try again",
+        )
+
+    async def _read_network(self, vm: Vm, name: str) -> tuple[GuestNetwork, Revision | None]:
+        await self.find_network(name)
+        try:
+            network, revision = await (await self._catalog.collections()).read(NETWORKS, name)
+        except StateUnavailableError as exc:
+            raise StateUnavailableError(
+                f"cannot make a reservation for {vm.name} in network {name}",
+                why=f"that needs a quorum: {exc.why or exc.what}",
+                remedy="see `novacron cluster status`",
+            ) from exc
+        if network is None:
+            raise VmNotFoundError(f"network {name} does not exist", why="it has just been deleted")
+        return network, revision
+
+    def _with_free_mac(self, vm: Vm, draft: _Draft, lost: set[str]) -> Nic:
+        mac = draft.nic.mac.lower()
+        while mac in lost or (holder := self._holder_of_mac(mac, vm)):
+            if draft.fixed_mac:
+                raise taken_error(vm.name, mac, "MAC address", holder)
+            mac = new_mac()
+        return draft.nic.model_copy(update={"mac": mac})
+
+    def _holder_of_mac(self, mac: str, vm: Vm) -> str:
+        """Return the name of the VM that is known to have *mac*, or an empty string."""
+        for id in self.publisher.local.get(mac, ()):
+            return self._inventory.vms[id].name
+        record = self._catalog.nics.get(mac)
+        return record.vm_name if record and record.vm_id != vm.id else ""
+
+    def _with_free_addresses(
+        self, vm: Vm, draft: _Draft, network: GuestNetwork, lost: set[str]
+    ) -> Nic:
+        """Fit a NIC to *network*. Nothing may be awaited between this and :meth:`_commit`."""
+        nic = draft.nic
+        if (why := why_misfit(nic, network)) and draft.fixed_addresses:
+            raise VmConflictError(f"cannot connect {vm.name} to network {network.name}", why=why)
+        addresses = {
+            ip_address(one).version: str(ip_address(one))
+            for one in addresses_of(nic)
+            if draft.fixed_addresses or not (one in lost or self._why_unusable(one, network))
+        }
+        for subnet in map(ip_network, network.subnets if network.kind == "private" else ()):
+            if subnet.version in addresses:
+                continue
+
+            def is_taken(address: str) -> bool:
+                key = address_key(network.name, address)
+                if key in self._in_flight or address in lost or address in network.gateways:
+                    return True
+                claim = self._catalog.claims.get(key)
+                return claim is not None and claim.holders.get(address) in self._catalog.nics
+
+            start = self._next_offset.get((network.id, subnet.version), 0)
+            # After losing to another node, which searches the same way, get out of its path.
+            start += secrets.randbelow(4 ** min(len(lost), 8)) if len(lost) > 1 else 0
+            if (free := first_free(subnet, start, is_taken)) is None:
+                raise VmCapacityError(
+                    f"cannot connect {vm.name} to network {network.name}",
+                    why=f"the subnet {subnet} has no free address left",
+                    remedy=f"delete a VM or remove a NIC; `novacron network show {network.name}` lists them",
+                )
+            addresses[subnet.version] = free
+            offset = int(ip_address(free)) - int(subnet.network_address)
+            self._next_offset[network.id, subnet.version] = offset - 1
+        changes = {"kind": network.kind, "ipv4": addresses.get(4), "ipv6": addresses.get(6)}
+        fitted = nic.model_copy(update=changes)
+        if draft.fixed_addresses and (nic.mtu or 0) > network.mtu:
+            raise VmConflictError(
+                f"cannot connect {vm.name} to network {network.name}",
+                why=f"the NIC has the MTU {nic.mtu}, but the network only {network.mtu}",
+            )
+        earlier = vm.nics[: [one.id for one in vm.nics].index(nic.id)]
+        routes = not has_default_route(earlier, self._catalog.networks)
+        static = static_addressing(fitted, network, default_route=routes)
+        mtu = nic.mtu if draft.fixed_addresses else network.mtu
+        return fitted.model_copy(update={"static": static, "mtu": mtu})
+
+    async def _commit(
+        self, vm: Vm, nic: Nic, network: GuestNetwork, revision: Revision | None
+    ) -> None:
+        def unless_taken(old: NicRecord | None) -> NicRecord:
+            if old is not None and old.vm_id != vm.id:
+                raise taken_error(vm.name, nic.mac, "MAC address", old.vm_name)
+            return self.ledger.record_of(vm, nic)
+
+        keys = {address_key(network.name, one) for one in addresses_of(nic)} - self._in_flight
+        self._in_flight |= keys
+        try:
+            async with self.publisher.lock(nic.mac):
+                await self.ledger.write(nic.mac, unless_taken, revision)
+        finally:
+            self._in_flight -= keys
+
+    async def _add_ports(self, vm: Vm, nic: Nic) -> Nic:
+        """Reserve the ports of *nic* in addition to those that it has in *vm*."""
+        held = next(one for one in vm.nics if one.id == nic.id).publish
+        network, revision = await self._read_network(vm, nic.network or "")
+        ports = await checked_ports(vm, nic, network, self._catalog, held)
+
+        def with_both(old: NicRecord | None) -> NicRecord:
+            if old is not None and old.vm_id != vm.id:
+                raise taken_error(vm.name, nic.mac, "MAC address", old.vm_name)
+            has = old.publish if old else ()
+            added = [one for one in ports if not any(_same_listener(one, other) for other in has)]
+            return self.ledger.record_of(vm, nic.model_copy(update={"publish": (*has, *added)}))
+
+        async with self.publisher.lock(nic.mac):
+            await self.ledger.write(nic.mac, with_both, revision)
+        return nic.model_copy(update={"publish": ports})
+
+
+def _same_listener(one: Publish, other: Publish) -> bool:
+    return one == other.model_copy(update={"guest_port": one.guest_port})
+
+
+def _identity(nic: Nic) -> tuple[str | None, ...]:
+    return nic.mac.lower(), nic.network, nic.ipv4, nic.ipv6
+
+
+def _with_nic(vm: Vm, old: Nic, new: Nic) -> Vm:
+    nics = tuple(new if nic.id == old.id else nic for nic in vm.nics)
+    return vm.model_copy(update={"nics": nics})
