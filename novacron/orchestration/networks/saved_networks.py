@@ -1,0 +1,111 @@
+"""Saves the networks that this node's VMs use, and restores them to a state that lacks them.
+
+That happens when a standalone node joins a cluster, and when the cluster state was lost.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Final
+
+import trio
+
+from novacron.cluster.state.errors import StateError
+from novacron.database.host_records import HostRecords, Put, Remove
+from novacron.orchestration.networks.availability import networks_of
+from novacron.orchestration.networks.catalog import NetworkCatalog
+from novacron.orchestration.networks.records import NETWORKS, GuestNetwork, NicRecord
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.vm.errors import VmConflictError
+from novacron.vm.spec import Vm
+
+log = logging.getLogger("novacron.orchestration")
+
+RETRY_SECONDS: Final = 1.0
+_KIND: Final = "network"
+
+
+class SavedNetworks:
+    def __init__(self, catalog: NetworkCatalog, inventory: Inventory, records: HostRecords) -> None:
+        self._catalog = catalog
+        self._inventory = inventory
+        self._records = records
+        self._saved: dict[str, GuestNetwork] = {}
+        self._wakeup = trio.Event()
+        inventory.observers.append(self._on_vm_change)
+
+    async def run(self) -> None:
+        """Do nothing until a local VM has a guest network."""
+        while not self._needed():
+            self._wakeup = trio.Event()
+            await self._wakeup.wait()
+        for body in await self._records.load(_KIND):
+            try:
+                network = NETWORKS.decode(body.encode(errors="replace"))
+            except ValueError as exc:
+                log.warning("ignoring an unreadable saved network: %s", exc)
+            else:
+                self._saved[network.name] = network
+        collections = await self._catalog.collections()
+        collections.subscribe(NETWORKS, self._wake)
+        collections.subscribe_reload(self._wake)
+        try:
+            while True:
+                self._wakeup, delay_seconds = trio.Event(), math.inf
+                await self._save()
+                try:
+                    if collections.synchronized.is_set():
+                        await self._restore_missing()
+                except StateError as exc:
+                    log.debug("cannot restore a network, will retry: %s", exc)
+                    delay_seconds = RETRY_SECONDS
+                with trio.move_on_after(delay_seconds):
+                    await self._wakeup.wait()
+        finally:
+            collections.unsubscribe(self._wake)
+
+    def _wake(self, name: str = "") -> None:
+        self._wakeup.set()
+
+    def _on_vm_change(self, before: Vm | None, after: Vm | None) -> None:
+        old, new = (networks_of(vm) if vm else frozenset() for vm in (before, after))
+        if old != new:
+            self._wake()
+
+    def _needed(self) -> set[str]:
+        return {name for vm in self._inventory.vms.values() for name in networks_of(vm)}
+
+    async def _save(self) -> None:
+        known = {**self._saved, **self._catalog.networks}
+        wanted = {name: known[name] for name in self._needed() if name in known}
+        if wanted != self._saved:
+            await self._records.apply(
+                *(Remove(_KIND, name) for name in self._saved.keys() - wanted.keys()),
+                *(Put(_KIND, name, None, one.model_dump_json()) for name, one in wanted.items()),
+            )
+            self._saved = wanted
+
+    async def _restore_missing(self) -> None:
+        for name in sorted(self._saved.keys() - self._catalog.networks.keys()):
+            from novacron.orchestration.networks.network_store import change_network
+
+            try:
+                await change_network(self._catalog, name, partial(self._restored, name))
+            except VmConflictError as exc:
+                log.error("%s: %s", exc.what, exc.why)
+
+    def _restored(
+        self, name: str, networks: Mapping[str, GuestNetwork], nics: Sequence[NicRecord]
+    ) -> GuestNetwork | None:
+        from novacron.orchestration.networks.definition import check_new, new_id
+
+        if name in networks or name not in self._needed():
+            return networks.get(name)
+        network, others = self._saved[name], networks.values()
+        check_new(network, others, f"cannot restore network {name}, which VMs on this node use")
+        id = new_id(others) if any(one.id == network.id for one in others) else network.id
+        # One node's default must not redirect the new VMs of the cluster that it joins.
+        return network.model_copy(update={"id": id, "default": False})

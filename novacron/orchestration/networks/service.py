@@ -1,0 +1,270 @@
+"""Creates, shows, changes and deletes guest networks."""
+
+from __future__ import annotations
+
+import contextlib
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final, Protocol
+
+import trio
+
+from novacron.address import host_of
+from novacron.cluster.members import MEMBERS
+from novacron.cluster.state.errors import StateUnavailableError
+from novacron.component import JsonObject
+from novacron.orchestration.networks import definition, host_fit
+from novacron.orchestration.networks.catalog import NetworkCatalog
+from novacron.orchestration.networks.ledger import address_key
+from novacron.orchestration.networks.network_store import change_network
+from novacron.orchestration.networks.records import NETWORKS, GuestNetwork, NicRecord
+from novacron.orchestration.networks.reservations import NicReservations
+from novacron.orchestration.peers import Node, Peers
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.vm.errors import VmConflictError, VmNotFoundError
+from novacron.vm.networks.description import DNS_SUFFIX
+
+if TYPE_CHECKING:
+    from novacron.orchestration.network_requests import CreateNetwork, EditNetwork
+
+MAX_NAMED_VMS: Final = 10
+READ_SECONDS: Final = 2.0
+
+
+class Hosts(Protocol):
+    """The nodes' shares of the networks."""
+
+    async def survey(self, candidate: GuestNetwork) -> Sequence[host_fit.Survey]: ...
+
+    async def wait_applied(self, name: str) -> None: ...
+
+
+class Gateways(Protocol):
+    async def hand_over(self, network: str, node: str) -> object: ...
+
+
+class NetworkAdministration:
+    """The operations on networks. Changes need a quorum; views use this node's replica."""
+
+    def __init__(
+        self,
+        own: Node,
+        catalog: NetworkCatalog,
+        inventory: Inventory,
+        reservations: NicReservations,
+        peers: Peers,
+        hosts: Hosts,
+        gateways: Gateways,
+    ) -> None:
+        self._own = own
+        self._catalog = catalog
+        self._inventory = inventory
+        self._reservations = reservations
+        self._peers = peers
+        self._hosts = hosts
+        self._gateways = gateways
+
+    async def create(self, request: CreateNetwork) -> JsonObject:
+        """Create a network on all nodes that can have it. A refusal changes nothing."""
+        draft = definition.define(request)
+        what = f"cannot create network {draft.name}"
+        # First, because the hosts would report another network's subnet as a mere route.
+        definition.check_new(draft, await self._current_networks(), what)
+        await self._check_outside_addresses(draft.outside_addresses, what)
+        network = host_fit.fitted(draft, request, await self._hosts.survey(draft))
+
+        def add(networks: Mapping[str, GuestNetwork], nics: Sequence[NicRecord]) -> GuestNetwork:
+            definition.check_new(network, networks.values(), what)
+            return network.model_copy(update={"id": definition.new_id(networks.values())})
+
+        await change_network(self._catalog, network.name, add)
+        await self._hosts.wait_applied(network.name)
+        return await self.view(network.name)
+
+    async def edit(self, request: EditNetwork) -> JsonObject:
+        """Change a network's settings, and then its gateway node."""
+        before = await self._reservations.find_network(request.network)
+        name, what = before.name, f"cannot change network {before.name}"
+        after = definition.edited(before, request)
+        definition.check_outside_addresses(after, _others(self._catalog.networks, name), what)
+        added = [one for one in after.outside_addresses if one not in before.outside_addresses]
+        await self._check_outside_addresses(added, what)
+        node = self._gateway_candidate(before, request.gateway_node, what)
+
+        def apply(networks: Mapping[str, GuestNetwork], nics: Sequence[NicRecord]) -> GuestNetwork:
+            old = _existing(networks, name)
+            new = definition.edited(old, request)
+            definition.check_outside_addresses(new, _others(networks, name), what)
+            for address in set(old.outside_addresses) - set(new.outside_addresses):
+                if users := [
+                    nic.vm_name
+                    for nic in nics
+                    if any(port.host_address == address for port in nic.publish)
+                ]:
+                    raise VmConflictError(
+                        what,
+                        why=f"the outside address {address} has published ports of {_listed(users)}",
+                        remedy="change those first with `novacron vm edit --publish`",
+                    )
+            return new
+
+        with_nics = request.outside_addresses is not None
+        await change_network(self._catalog, name, apply, with_nics=with_nics)
+        if node is not None:
+            await self._gateways.hand_over(name, node.name)
+        await self._hosts.wait_applied(name)
+        return await self.view(name)
+
+    async def delete(self, name: str) -> JsonObject:
+        """Delete a network that no NIC and no firewall rule uses."""
+        name = (await self._reservations.find_network(name)).name
+        what = f"cannot delete network {name}"
+        await self._reservations.publisher.settle()
+
+        def remove(networks: Mapping[str, GuestNetwork], nics: Sequence[NicRecord]) -> None:
+            _existing(networks, name)
+            # A local VM may lack its reservation, as when another VM has its address.
+            users = [nic.vm_name for nic in nics] + [
+                vm.name
+                for vm in self._inventory.vms.values()
+                if any(nic.network == name for nic in vm.nics)
+            ]
+            if users:
+                raise VmConflictError(
+                    what,
+                    why=f"the network is in use by {_listed(users)}",
+                    remedy=f"delete those VMs, or remove their NICs: novacron vm nic remove {min(users)} {name}",
+                )
+            if users := self._vms_with_rules_for(name):
+                raise VmConflictError(
+                    what,
+                    why=f"the network is in use by firewall rules of {_listed(users)}",
+                    remedy=f"remove those rules; `novacron vm firewall {min(users)}` lists them",
+                )
+
+        await change_network(self._catalog, name, remove, with_nics=True)
+        return {"name": name}
+
+    async def view(self, name: str) -> JsonObject:
+        network = await self._reservations.find_network(name)
+        nics = [
+            {
+                "vm": nic.vm_name,
+                "mac": mac,
+                "addresses": [*nic.addresses],
+                "publish": [port.model_dump() for port in nic.publish],
+            }
+            for mac, nic in sorted(self._catalog.nics.items(), key=lambda one: one[1].vm_name)
+            if nic.network == network.name
+        ]
+        return self._describe(network, len(nics)) | {"nics": nics}
+
+    async def list(self) -> JsonObject:
+        await self._catalog.load()
+        counts = Counter(nic.network for nic in self._catalog.nics.values())
+        networks = sorted(self._catalog.networks.items())
+        return {"networks": [self._describe(one, counts[name]) for name, one in networks]}
+
+    def _describe(self, network: GuestNetwork, nic_count: int) -> JsonObject:
+        private = network.kind == "private"
+        gateway = self._catalog.gateways.get(network.name) if private else None
+        nodes = [(node.name, self._why_lacking(network, node)) for node in self._nodes()]
+        return network.model_dump(mode="json", include=set(GuestNetwork.model_fields)) | {
+            "domain": f"{network.name}.{DNS_SUFFIX}" if private else None,
+            "gateway_node": gateway.node_name if gateway else None,
+            "encryption_why": network.encryption_why
+            if private
+            else "a lan's traffic crosses the LAN as it is",
+            "nic_count": nic_count,
+            "nics": [],
+            "nodes": [{"name": name, "ready": not why, "why": why} for name, why in sorted(nodes)],
+        }
+
+    def _nodes(self) -> Sequence[Node]:
+        return [self._own, *self._peers.all_nodes()]
+
+    def _why_lacking(self, network: GuestNetwork, node: Node) -> str:
+        record = self._catalog.nodes.get(node.id)
+        if node != self._own and node.id not in self._peers.round_trips():
+            return "node is unreachable"
+        if record is None:
+            return "node has not reported its networks; its release may be too old"
+        if network.id in record.ready:
+            return ""
+        return record.problems.get(network.name) or "node has not set the network up yet"
+
+    def _gateway_candidate(
+        self, network: GuestNetwork, reference: str | None, what: str
+    ) -> Node | None:
+        if reference is None:
+            return None
+        given = reference.strip().lower()
+        found = [one for one in self._nodes() if given in (one.name.lower(), one.id)]
+        found = found or [one for one in self._nodes() if given[3:] and one.id.startswith(given)]
+        if len(found) != 1:
+            raise VmNotFoundError(
+                what, why=f"node {reference} not found", remedy="see `novacron node list`"
+            )
+        if why := self._why_lacking(network, found[0]):
+            raise VmConflictError(
+                what,
+                why=f"{found[0].name} cannot be the gateway: {why}",
+                remedy=f"choose another node; `novacron network show {network.name}` lists them",
+            )
+        return found[0]
+
+    async def _current_networks(self) -> Collection[GuestNetwork]:
+        """Return all networks without starting the cluster state, which a refusal must not do."""
+        await self._catalog.load()
+        if self._catalog.own_id:
+            with contextlib.suppress(StateUnavailableError):
+                collections = await self._catalog.collections()
+                return (await collections.read_all(NETWORKS, within=READ_SECONDS)).values()
+        return [*self._catalog.networks.values()]
+
+    async def _check_outside_addresses(self, addresses: Sequence[str], what: str) -> None:
+        if not addresses:
+            return
+        own = await trio.to_thread.run_sync(host_fit.host_addresses)
+        users = {one.address or "": f"node {one.name}" for one in self._catalog.nodes.values()}
+        if self._catalog.own_id:
+            members = (await self._catalog.collections()).view(MEMBERS).values()
+            users |= {host_of(one.address): f"node {one.name}" for one in members if not one.removed}
+        for address in addresses:
+            for name, network in self._catalog.networks.items():
+                if holder := self._reservations.ledger.holder(address_key(name, address), address):
+                    users[address] = holder.vm_name
+                elif address in network.outside_addresses:
+                    users[address] = f"network {name}"
+            host_fit.check_outside_address(address, own, users, what)
+
+    def _vms_with_rules_for(self, name: str) -> Sequence[str]:
+        local = self._inventory.vms
+        found = [
+            vm.name
+            for vm in local.values()
+            if vm.firewall and any(rule.peer_network == name for rule in vm.firewall.rules)
+        ]
+        for id, record in self._catalog.vms.items():
+            rules = (record.spec.get("firewall") or {}).get("rules", ())
+            if record.node != self._own.id and id not in local:
+                found += [record.name for rule in rules if rule.get("peer_network") == name]
+        return found
+
+
+def _existing(networks: Mapping[str, GuestNetwork], name: str) -> GuestNetwork:
+    if name not in networks:
+        raise VmNotFoundError(
+            f"network {name} does not exist", remedy="see `novacron network list`"
+        )
+    return networks[name]
+
+
+def _others(networks: Mapping[str, GuestNetwork], name: str) -> list[GuestNetwork]:
+    return [one for key, one in networks.items() if key != name]
+
+
+def _listed(names: Iterable[str]) -> str:
+    found = sorted(set(names))
+    more = f" and {len(found) - MAX_NAMED_VMS} more" if found[MAX_NAMED_VMS:] else ""
+    return ", ".join(found[:MAX_NAMED_VMS]) + more
