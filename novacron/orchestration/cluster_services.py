@@ -169,6 +169,7 @@ class ClusterServices:
             parts.provisioner,
             parts.admission,
             replica_store,
+            parts.reservations,
         )
         self.catalog = VmCatalog(
             own,
@@ -220,6 +221,7 @@ class ClusterServices:
             ownership,
             self.neighbours,
             replica_store,
+            parts.reservations,
         )
         forecast = FailoverForecast(
             self.catalog,

@@ -184,6 +184,8 @@ class Orchestration(Announcer, ObservableComponent):
                 ("monitor the other nodes", self.neighbours.run),
                 ("publish VM names to the cluster", self._share_names),
                 ("update references to renamed VMs", self._follow_renames),
+                ("maintain the reservations of NICs", parts.reservations.publisher.run),
+                ("save the networks of VMs", parts.saved_networks.run),
                 ("exchange host reports", self._gossip),
                 ("rebalance VMs", rebalance),
             ):

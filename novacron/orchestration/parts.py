@@ -24,9 +24,12 @@ from novacron.orchestration.migration.destination import MigrationDestination
 from novacron.orchestration.migration.history import VmHistoryTransfer
 from novacron.orchestration.migration.indexer import ImageIndexer
 from novacron.orchestration.migration.source import MigrationSource
+from novacron.orchestration.networks.availability import NetworkAvailability
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.local_nics import LocalNics
+from novacron.orchestration.networks.reservations import NicReservations
+from novacron.orchestration.networks.saved_networks import SavedNetworks
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.pools.evidence import NodeEvidence
 from novacron.orchestration.pools.proofs import PoolSharingProofs
@@ -81,6 +84,8 @@ class NodeServices:
         self.events = Events()
         self.inventory = Inventory(self.records, self.events.publish)
         self.tasks = Tasks(self.records, self.events, settings)
+        self.reservations = NicReservations(self.network_catalog, self.inventory, self.tasks)
+        self.saved_networks = SavedNetworks(self.network_catalog, self.inventory, self.records)
         self.pools = Pools(
             vm_settings,
             data,
@@ -106,6 +111,7 @@ class NodeServices:
             self.pools,
             self.hypervisor,
             self._running_vms,
+            NetworkAvailability(self.network_catalog),
         )
         self.power = VmPower(
             self.inventory,
@@ -134,6 +140,7 @@ class NodeServices:
             self.tasks,
             self.admission,
             self.trash_store,
+            self.reservations,
         )
         self.overlays = Overlays(
             self.inventory, self.pools, self.hypervisor, self.power, self.tasks
@@ -147,6 +154,7 @@ class NodeServices:
             self.tasks,
             self.overlays,
             self.trash_store,
+            self.reservations,
         )
         self.snapshots = Snapshots(
             self.inventory,
@@ -177,7 +185,13 @@ class NodeServices:
             restores,
             self.disks,
             FolderRecovery(
-                self.inventory, self.pools, self.admission, self.tasks, restores, self.trash_store
+                self.inventory,
+                self.pools,
+                self.admission,
+                self.tasks,
+                restores,
+                self.trash_store,
+                self.reservations,
             ),
             node_name,
             lambda pool: self.pool_service.may_be_shared(pool),
@@ -191,12 +205,19 @@ class NodeServices:
             self.tasks,
             self.overlays,
             self.snapshots,
+            self.reservations,
         )
         self.exports = VmExports(self.inventory, self.pools, self.tasks, self.overlays)
         self.image_catalog = ImageCatalog(self.inventory, self.pools, peers)
         image_names = ClusterImageNames(self.inventory, self.image_catalog)
         self.imports = VmImports(
-            self.inventory, self.pools, self.power, self.admission, self.tasks, image_names
+            self.inventory,
+            self.pools,
+            self.power,
+            self.admission,
+            self.tasks,
+            image_names,
+            self.reservations,
         )
         self.vms: VmService = VmService(
             self.inventory,
@@ -215,6 +236,7 @@ class NodeServices:
             GuestAccess(self.inventory, self.hypervisor, self.power),
             node_name,
             self.fence,
+            self.reservations,
         )
         self.images = Images(
             self.inventory,

@@ -40,6 +40,7 @@ class Host(Record):
     links: Mapping[str, float] = {}  # round-trip seconds to other hosts, by id
     link_bps: float = inf  # bits per second
     spec_version: int = 1  # the newest VM spec version that the node supports
+    networks: Set[str] = frozenset()  # the guest networks to which it can attach a NIC
 
 
 class Demands(Record):
@@ -49,6 +50,7 @@ class Demands(Record):
     features: frozenset[str] = frozenset()
     labels: frozenset[tuple[str, str]] = frozenset()
     spec_version: int = 1
+    networks: frozenset[str] = frozenset()
 
 
 ANYWHERE = Demands()

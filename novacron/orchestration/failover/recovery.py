@@ -28,6 +28,7 @@ from novacron.orchestration.failover.fence import ClusterFence
 from novacron.orchestration.failover.hosted import Description, HostedVms
 from novacron.orchestration.failover.ownership import VmOwnership
 from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
+from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.replication.replica_store import ReplicaStore
 from novacron.orchestration.requests import RecoverVm
 from novacron.orchestration.vms.inventory import Inventory
@@ -87,7 +88,9 @@ class VmRecovery:
         ownership: VmOwnership,
         neighbours: Neighbours,
         replica_store: ReplicaStore,
+        reservations: NicReservations,
     ) -> None:
+        self._reservations = reservations
         self._catalog = catalog
         self._inventory = inventory
         self._pools = pools
@@ -362,6 +365,7 @@ class VmRecovery:
         changes = [VMS.delete(id), Delete(OWNER_PREFIX + id), Delete(SPEC_PREFIX + id)]
         if await (await self._cluster_collections()).commit(expected, changes) is None:
             raise _concurrent_takeover_error(record.name)
+        await self._reservations.release_forgotten(id)
         await context.commit(result={"id": id, "name": record.name})
 
     def node_removed(self, node: str) -> list[JsonObject]:

@@ -137,6 +137,7 @@ class OwnHost:
             else (),
             spec_version=SPEC_VERSION,
             reserves_names=True,
+            networks=self._admission.networks.ready_networks(),
             has_qemu=not self._hypervisor.qemu_missing,
             network_bps=self._network_bits_per_second,
             labels=self._labels,

@@ -70,6 +70,8 @@ class HostStatus(Record):
     spec_version: int = FIRST_SPEC_VERSION
     reserves_names: bool = False
     """Whether its VMs are in the collection ``vm-names``."""
+    networks: Sequence[str] = ()
+    """The guest networks to which it can attach a NIC."""
 
     def to_wire(self) -> JsonObject:
         return self._asdict() | {

@@ -69,7 +69,7 @@ class MigrationPreflight:
             "processor": self._check_cpu_compatible,
             "memory": self._check_memory_size,
             "disks": partial(self._check_disk_space, files_received=files_received),
-            "network": self._describe_published_ports,
+            "network": self._describe_network,
         }
         refusals = await self._admission.dry_run(
             vm, Purpose.MIGRATE, runs=offer.runs_on_destination, saved_memory=offer.running
@@ -180,10 +180,14 @@ class MigrationPreflight:
             if await transfer.has_files(self._pools, pool, vm.id):
                 raise transfer.vm_files_already_exist_error(pool, vm)
 
-    async def _describe_published_ports(
-        self, offer: Offer, adaptation: StorageMapping, vm: Vm
-    ) -> str:
-        ports = [port for nic in vm.nics for port in nic.publish]
+    async def _describe_network(self, offer: Offer, adaptation: StorageMapping, vm: Vm) -> str:
+        found = [f"network {nic.network}: ready" for nic in vm.nics if nic.network]
+        if vm.published_ports() or not found:
+            found.append(self._describe_published_ports(offer, vm))
+        return "; ".join(found)
+
+    def _describe_published_ports(self, offer: Offer, vm: Vm) -> str:
+        ports = vm.published_ports()
         named = ", ".join(join_address(port.host_address, port.host_port) for port in ports)
         if not ports:
             return "no published ports"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from typing import Final
 
 import trio
@@ -42,11 +41,11 @@ class NetworkAvailability:
             return
         with trio.move_on_after(REPORT_SECONDS):
             collections = await self._catalog.collections()
-            while not names <= self._catalog.networks.keys():
-                if collections.synchronized.is_set():
+            if not names <= self._catalog.networks.keys():
+                await collections.synchronized.wait()
+            while True:
+                if not (arriving and any(map(self._is_being_set_up, names))):
                     break
-                await trio.sleep(POLL_SECONDS)
-            while arriving and any(map(self._is_being_set_up, names)):
                 await trio.sleep(POLL_SECONDS)
         self.check_now(vm, what, arriving=arriving)
 
@@ -82,14 +81,13 @@ class NetworkAvailability:
     def check_host_ports(self, vm: Vm, ports: list[Publish]) -> None:
         """Raise VmConflictError if a gateway would intercept a port that QEMU is to forward."""
         for port in ports:
-            with contextlib.suppress(KeyError):
-                holder = self._ledger.holder(port_key(port), port.host_address, vm.id)
-                if holder is not None and not port.host_address.startswith("127."):
-                    raise VmConflictError(
-                        f"cannot publish {join_address(port.host_address, port.host_port)} for {vm.name}",
-                        why=f"the port is in use by {holder.vm_name} in network {holder.network}",
-                        remedy="choose another port",
-                    )
+            holder = self._ledger.holder(port_key(port), port.host_address, vm.id)
+            if holder is not None and not port.host_address.startswith("127."):
+                raise VmConflictError(
+                    f"cannot publish {join_address(port.host_address, port.host_port)} for {vm.name}",
+                    why=f"the port is in use by {holder.vm_name} in network {holder.network}",
+                    remedy="choose another port",
+                )
 
     def _why_unusable(self, vm: Vm, nic: Nic) -> str:
         record = self._catalog.nics.get(nic.mac.lower())

@@ -39,7 +39,9 @@ class Survey(Protocol):
     def overlap(self) -> str: ...
 
 
-def fitted(network: GuestNetwork, request: CreateNetwork, surveys: Sequence[Survey]) -> GuestNetwork:
+def fitted(
+    network: GuestNetwork, request: CreateNetwork, surveys: Sequence[Survey]
+) -> GuestNetwork:
     """Return *network* with an MTU and encryption that all nodes which can have it support."""
     what = f"cannot create network {network.name}"
     able = [one for one in surveys if one.reachable and not one.problem]

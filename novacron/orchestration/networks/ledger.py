@@ -152,6 +152,7 @@ class NicLedger:
         raise StateUnavailableError(
             f"cannot update the reservation of NIC {mac}",
             why="too many concurrent updates from other nodes",
+            remedy="try again",
         )
 
     async def _adjust_claims(

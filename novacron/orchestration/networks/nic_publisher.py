@@ -261,7 +261,11 @@ class NicPublisher:
                 network, revision = await collections.read(NETWORKS, nic.network)
                 why = why_misfit(nic, network) if network else f"network {nic.network} is missing"
                 if why:
-                    raise VmConflictError(f"cannot reserve the NIC {mac} of {vm.name}", why=why)
+                    raise VmConflictError(
+                        f"cannot reserve the NIC {mac} of {vm.name}",
+                        why=why,
+                        remedy="replace the NIC with `novacron vm nic remove` and `add`",
+                    )
             try:
                 await self._ledger.write(mac, unless_owned_elsewhere, revision)
             except TakenError:

@@ -19,8 +19,9 @@ from novacron.orchestration.networks.records import GuestNetwork
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Nic, Publish, Vm
 
-NODE_PORTS: Final = range(7400, 7406)
+NODE_PORTS: Final = range(7400, 7405)
 """The defaults. Configured ports are found among those in use on this host."""
+SSH_PORT: Final = 22
 _DHCP_PORTS: Final = (67, 547)
 _LISTENING_STATE: Final = {"tcp": "0A", "udp": "07"}
 
@@ -94,6 +95,8 @@ async def _user_of_port(port: Publish, vm: Vm, catalog: NetworkCatalog) -> str:
         return "the nodes themselves"
     if port.host_address not in WILDCARDS:
         return ""
+    if (port.protocol, port.host_port) == ("tcp", SSH_PORT):
+        return "SSH on the hosts"
     for id, record in catalog.vms.items():
         for nic in record.spec.get("nics", ()) if id != vm.id else ():
             for theirs in map(Publish.model_validate, nic["publish"]):

@@ -81,12 +81,19 @@ class NicReservations:
         """Return *request* with a NIC in the default network, if it asks for no other."""
         with trio.move_on_after(LOAD_SECONDS):
             await self._catalog.load()
+        for wanted in request.nics:
+            if wanted.network.lower() != USER_NETWORK:
+                await self.find_network(wanted.network)
         defaults = [one for one in self._catalog.networks.values() if one.default]
         if request.nics or request.bridge or not defaults:
             return request
         # Restoring a backup may bring an earlier default back.
         newest = max(defaults, key=lambda one: one.created_at)
         return request.model_copy(update={"nics": (NewNic(network=newest.name),)})
+
+    def has_private_network(self, request: CreateVm) -> bool:
+        networks = (self._catalog.networks.get(one.network.lower()) for one in request.nics)
+        return any(one is not None and one.kind == "private" for one in networks)
 
     async def plan(self, vm: Vm, request: CreateVm) -> Vm:
         """Return a new VM with the NICs that *request* asks for; reserve nothing. Raises VmError."""
@@ -319,7 +326,9 @@ class NicReservations:
                 remedy="see `novacron cluster status`",
             ) from exc
         if network is None:
-            raise VmNotFoundError(f"network {name} does not exist", why="it has just been deleted")
+            raise VmNotFoundError(
+                f"network {name} does not exist", remedy="see `novacron network list`"
+            )
         return network, revision
 
     def _with_free_mac(self, vm: Vm, draft: _Draft, lost: set[str]) -> Nic:
@@ -343,7 +352,11 @@ class NicReservations:
         """Fit a NIC to *network*. Nothing may be awaited between this and :meth:`_commit`."""
         nic = draft.nic
         if (why := why_misfit(nic, network)) and draft.fixed_addresses:
-            raise VmConflictError(f"cannot connect {vm.name} to network {network.name}", why=why)
+            raise VmConflictError(
+                f"cannot connect {vm.name} to network {network.name}",
+                why=why,
+                remedy=f"see `novacron network show {network.name}`",
+            )
         addresses = {
             ip_address(one).version: str(ip_address(one))
             for one in addresses_of(nic)
@@ -378,6 +391,7 @@ class NicReservations:
             raise VmConflictError(
                 f"cannot connect {vm.name} to network {network.name}",
                 why=f"the NIC has the MTU {nic.mtu}, but the network only {network.mtu}",
+                remedy=f"see `novacron network show {network.name}`",
             )
         earlier = vm.nics[: [one.id for one in vm.nics].index(nic.id)]
         routes = not has_default_route(earlier, self._catalog.networks)

@@ -229,7 +229,9 @@ class NetworkAdministration:
         users = {one.address or "": f"node {one.name}" for one in self._catalog.nodes.values()}
         if self._catalog.own_id:
             members = (await self._catalog.collections()).view(MEMBERS).values()
-            users |= {host_of(one.address): f"node {one.name}" for one in members if not one.removed}
+            users |= {
+                host_of(one.address): f"node {one.name}" for one in members if not one.removed
+            }
         for address in addresses:
             for name, network in self._catalog.networks.items():
                 if holder := self._reservations.ledger.holder(address_key(name, address), address):

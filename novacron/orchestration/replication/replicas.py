@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from pydantic import Field
+
 from novacron.component import JsonObject
+from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.replication.replica_index import Round
 from novacron.orchestration.replication.replica_store import ReplicaStore
 from novacron.orchestration.requests import CloneReplica
@@ -10,6 +13,7 @@ from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.clones import clone_record
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.provisioner import VmProvisioner
+from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import find
@@ -25,6 +29,7 @@ class CloneReplicaTask(TaskArguments):
     KIND = "replica.clone"
     id: str
     """Id of the replicated VM. The clone's name is the task's subject."""
+    clone_id: str = Field(default_factory=new_id)
 
 
 class RemoveCloneFiles(UndoStep):
@@ -41,7 +46,9 @@ class Replicas:
         provisioner: VmProvisioner,
         admission: VmAdmission,
         replica_store: ReplicaStore,
+        reservations: NicReservations,
     ) -> None:
+        self._reservations = reservations
         self._pools = pools
         self._inventory = inventory
         self._tasks = tasks
@@ -79,15 +86,18 @@ class Replicas:
         arguments = CloneReplicaTask(id=self._find_replica(request.replica).machine.id)
         self._admission.check_new(request.name)
         await self._admission.names.check(request.name)
-        return await self._tasks.enqueue(arguments, request.name, caller=caller)
+        holds = [arguments.clone_id]
+        return await self._tasks.enqueue(arguments, request.name, caller=caller, holds=holds)
 
     async def _run_clone_task(self, task: TaskContext, arguments: CloneReplicaTask) -> None:
         inventory, pools = self._inventory, self._pools
         original = self._find_replica(arguments.id).machine
         async with self._replica_store.open_replica(original) as (original, round):
             alone = {"replicate_seconds": 0, "on_node_loss": "wait", "move": None}
-            clone = clone_record(original, task.task.subject).model_copy(update=alone)
+            clone = clone_record(original, task.task.subject, arguments.clone_id)
+            clone = clone.model_copy(update=alone)
             await self._admission.admit(clone, Purpose.CLONE)
+            clone = await self._reservations.adopt(clone)
             await task.record_undo(RemoveCloneFiles(machine=clone))
             await self._replica_store.create_support_files(clone, round)
             for disk, copy in zip(data_disks(original), data_disks(clone), strict=True):

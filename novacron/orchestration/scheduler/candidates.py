@@ -14,6 +14,8 @@ from novacron.component import JsonObject
 from novacron.orchestration.hosts.neighbours import Neighbour
 from novacron.orchestration.hosts.status import HostStatus
 from novacron.orchestration.hosts.vm_list import RUNNING_STATES
+from novacron.orchestration.networks.addresses import USER_NETWORK
+from novacron.orchestration.networks.availability import networks_of
 from novacron.orchestration.scheduler.baseline import possible_features
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk
 from novacron.placement.processors import features
@@ -71,6 +73,7 @@ def host_of(status: HostStatus, vms: Iterable[JsonObject], barred: str = "") -> 
         links={id: seconds for id, seconds in status.sees.items() if seconds is not None},
         link_bps=speed,
         spec_version=status.spec_version,
+        networks=frozenset(status.networks),
     )
 
 
@@ -101,6 +104,7 @@ def need_of(vm: Vm, own: HostStatus, *, runs: bool) -> Need:
             features=features(vm.cpu_model),
             labels=frozenset(vm.where.items()),
             spec_version=required_version(vm),
+            networks=networks_of(vm),
         ),
         near=frozenset(vm.near),
         away=frozenset(vm.away_from),
@@ -115,7 +119,9 @@ def need_of_listed(vm: JsonObject) -> Need:
         {CPUS: vm["cpus"], MEMORY: vm["memory_bytes"], NETWORK: vm.get("network_bps", 0)},
         # An older release omits these fields.
         Demands(
-            labels=frozenset(vm.get("where", {}).items()), spec_version=version_of_settings(vm)
+            labels=frozenset(vm.get("where", {}).items()),
+            spec_version=version_of_settings(vm),
+            networks=frozenset(vm.get("networks", ())) - {USER_NETWORK},
         ),
         near=frozenset(vm.get("near", ())),
         away=frozenset(vm.get("away_from", ())),

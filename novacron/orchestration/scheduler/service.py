@@ -16,6 +16,7 @@ from novacron.orchestration.hosts.forwarder import Forwarder
 from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.hosts.status import HeldImage
+from novacron.orchestration.networks.addresses import USER_NETWORK
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import CreateVm, EditVm, OfVm
 from novacron.orchestration.scheduler.baseline import common_model, common_type
@@ -57,6 +58,8 @@ log = logging.getLogger("novacron.orchestration")
 MAX_CANDIDATES: Final = 5
 """Hosts to try in turn, since their reported capacity may be slightly stale."""
 ANY_ADDRESS: Final = "0.0.0.0"
+NICS_SPEC_VERSION: Final = 3
+"""That of the first release that accepts ``nics`` in a request."""
 
 
 class _SourceNode(Stored):
@@ -149,6 +152,7 @@ class Scheduler:
         """Normalise a create request for all nodes, and rank the hosts for it."""
         neighbours = await self._neighbours.query_changes()
         await self._vms.check_name(request.name)
+        request = await self._vms.with_default_network(request)
         model = await self._resolve_cpu_model(request.cpu_model, neighbours)
         own = await self._own.status()
         request = self._resolve_affinity(request, neighbours)
@@ -173,7 +177,10 @@ class Scheduler:
                 on=self._neighbours.own.id if here else self._required_node(request, neighbours),
                 features=features(model),
                 labels=frozenset(request.where.items()),
-                spec_version=version_of_settings(dict(request)),
+                spec_version=max(
+                    version_of_settings(dict(request)), NICS_SPEC_VERSION if request.nics else 0
+                ),
+                networks=frozenset(one.network.lower() for one in request.nics) - {USER_NETWORK},
             ),
             near=frozenset(request.near),
             away=frozenset(request.away_from),
@@ -234,7 +241,8 @@ class Scheduler:
 
     def _required_node(self, request: CreateVm, neighbours: Sequence[Neighbour]) -> str:
         """Return the id of the node that a request is tied to, or an empty string."""
-        if any(port.host_address != ANY_ADDRESS for port in request.publish):
+        on_host = not self._vms.publishes_on_gateway(request)
+        if on_host and any(port.host_address != ANY_ADDRESS for port in request.publish):
             # An address belongs to one host, and 127.0.0.1 means the caller's.
             return self._neighbours.own.id
         for name in request.after:

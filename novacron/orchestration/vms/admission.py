@@ -14,6 +14,7 @@ from novacron.component import JsonObject
 from novacron.config.schema import VmSettings
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.errors import NovaCronError
+from novacron.orchestration.networks.availability import NetworkAvailability
 from novacron.orchestration.vms.failover_checks import check_can_fail_over, failover_blocker
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.names import VmNameGuard
@@ -107,7 +108,9 @@ class VmAdmission:
         pools: Pools,
         hypervisor: Hypervisor,
         running: Callable[[], Sequence[Vm]],
+        networks: NetworkAvailability,
     ) -> None:
+        self.networks = networks
         self._settings = settings
         self._records = records
         self._inventory = inventory
@@ -181,6 +184,7 @@ class VmAdmission:
         """Raise VmError if this host could not run *vm* even with no other VMs."""
         check_receiver(vm, SPEC_VERSION, f"cannot run {vm.name}", "this node")
         check_host(vm, self._settings.bridges)
+        self.networks.check_now(vm, f"cannot run {vm.name}", arriving=True)
         self.check_size(vm)
 
     def check_new(self, name: str) -> None:
@@ -201,6 +205,7 @@ class VmAdmission:
             ("disks", self._check_pools_usable),
             ("node", self._check_device_support),
             ("processor", self._check_saved_memory),
+            ("network", self._check_networks),
             ("network", self._check_published_ports),
             ("memory", self._check_memory_and_vcpus),
         )
@@ -303,18 +308,35 @@ class VmAdmission:
             why = f"QEMU {facts.qemu.text} rejects the CPU model {vm.cpu_model}: {exc.why}"
             raise VmUnavailableError(what, why=why, remedy=remedy) from exc
 
+    async def _check_networks(self, request: _AdmissionRequest) -> None:
+        if request.purpose is Purpose.EDIT:
+            return
+        vm, what = request.vm, request.error_summary
+        await self.networks.check(vm, what, arriving=request.adds_vm)
+        # The other operations reserve what they need.
+        if request.runs and request.purpose in (Purpose.START, Purpose.MIGRATE, Purpose.FAIL_OVER):
+            self.networks.check_addresses(vm, what)
+
     async def _check_published_ports(self, request: _AdmissionRequest) -> None:
         vm = request.vm
         if not request.changes(lambda vm: vm.nics):
             return
         if request.purpose in (Purpose.CREATE, Purpose.EDIT):
             for nic in vm.nics:
-                if nic.publish and nic.kind != "user":
+                if nic.publish and nic.kind == "lan":
+                    raise VmInvalidError(
+                        f"cannot publish ports for {vm.name}",
+                        why=f"network {nic.network} is a lan, where the guest has its own address and the host forwards no ports",
+                        remedy="omit --publish and connect to the guest's address, or add a private network",
+                    )
+                if nic.publish and nic.kind == "bridge":
                     raise VmInvalidError(
                         f"cannot publish ports for {vm.name}",
                         why=f"the NIC is on bridge {nic.bridge}, where the guest has its own address and the host forwards no ports",
                         remedy="omit --publish and connect to the guest's address, or omit --bridge",
                     )
+            held = request.before.published_ports() if request.before else []
+            self.networks.check_host_ports(vm, [p for p in vm.published_ports() if p not in held])
         if request.runs or request.purpose is Purpose.EDIT:
             running = self._running()
             await check_ports(vm, running, next((one for one in running if one.id == vm.id), None))

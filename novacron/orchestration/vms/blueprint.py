@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 from typing import Any
 
+from novacron.orchestration.networks.published_ports import with_published_ports
 from novacron.orchestration.requests import CreateVm, EditVm
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.stored import new_id
@@ -83,7 +84,7 @@ def apply_edit(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
         changes["name"] = request.name
     if request.publish is not None and vm.nics:
         ports = tuple(port.to_stored_port() for port in request.publish)
-        changes["nics"] = (vm.nics[0].model_copy(update={"publish": ports}), *vm.nics[1:])
+        changes["nics"] = with_published_ports(vm.nics, ports)
     if request.eject:
         changes["disks"] = tuple(disk for disk in vm.disks if disk not in cdrom_drives(vm))
     # A name given in this request refers to the VM that currently has it.
@@ -94,11 +95,17 @@ def apply_edit(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
 
 def needs_restart(before: Vm, after: Vm) -> bool:
     """Return whether part of an edit takes effect only after the VM restarts."""
-    return before.nics != after.nics or any(
+    return [*map(_as_launched, before.nics)] != [*map(_as_launched, after.nics)] or any(
         one.needs_restart(getattr(after, name))
         for name, one in SETTINGS.items()
         if getattr(before, name) != getattr(after, name)
     )
+
+
+def _as_launched(nic: Nic) -> Nic:
+    """Return *nic* without the settings that the host or the gateway applies at once."""
+    live = {"anti_spoofing": True, "limit_bits_per_second": 0}
+    return nic.model_copy(update=live | {"publish": () if nic.kind == "private" else nic.publish})
 
 
 def _requested_settings(request: CreateVm | EditVm, inventory: Inventory) -> dict[str, Any]:

@@ -9,6 +9,7 @@ from functools import partial
 
 from pydantic import Field
 
+from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.requests import CloneVm
 from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.blueprint import new_mac
@@ -54,7 +55,9 @@ class Clones:
         tasks: Tasks,
         overlays: Overlays,
         snapshots: Snapshots,
+        reservations: NicReservations,
     ) -> None:
+        self._reservations = reservations
         self._inventory = inventory
         self._pools = pools
         self._hypervisor = hypervisor
@@ -98,6 +101,7 @@ class Clones:
             source = vm_at_snapshot(source, snapshot)
         clone = clone_record(source, arguments.machine.name, arguments.machine.id)
         await self._admission.admit(clone, Purpose.CLONE, runs=arguments.start)
+        clone = await self._reservations.adopt(clone)
         async with self._admission.names.reserving(clone.name, clone.id):
             await task.record_undo(UndoCreate(id=clone.id), self._inventory.to_record(clone))
             self._inventory.cache(clone)
@@ -136,11 +140,15 @@ def clone_record(vm: Vm, name: str, id: str = "") -> Vm:
         "instance_id": None,
         "protect": False,
         "disks": [disk.model_copy(update={"id": new_id()}) for disk in drives if disk is not None],
-        "nics": [
-            Nic(kind=nic.kind, bridge=nic.bridge, mac=new_mac(), slot=nic.slot) for nic in vm.nics
-        ],
+        "nics": [_nic_of_clone(nic) for nic in vm.nics],
     }
     return Vm.model_validate(vm.model_dump(include=set(VmSpec.model_fields)) | own)
+
+
+def _nic_of_clone(nic: Nic) -> Nic:
+    """Return a NIC with the same network and settings, whose addresses are yet to be reserved."""
+    unassigned = {"ipv4": None, "ipv6": None, "static": None, "publish": ()}
+    return nic.model_copy(update={"id": new_id(), "mac": new_mac(), **unassigned})
 
 
 def _find_snapshot_to_clone(vm: Vm, arguments: CreateClone) -> Snapshot:

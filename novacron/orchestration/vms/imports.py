@@ -6,6 +6,7 @@ from collections.abc import AsyncIterable
 from contextlib import AsyncExitStack
 from functools import partial
 
+from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.images import ImageNames
@@ -48,7 +49,9 @@ class VmImports:
         admission: VmAdmission,
         tasks: Tasks,
         names: ImageNames,
+        reservations: NicReservations,
     ) -> None:
+        self._reservations = reservations
         self._inventory = inventory
         self._pools = pools
         self._power = power
@@ -122,7 +125,7 @@ class VmImports:
             self._inventory.cache(vm)
 
     async def _assign_identity(self, name: str, vm: Vm) -> Vm:
-        """Give an imported VM its name, unique MACs and, if it is a copy, a new instance id."""
+        """Give an imported VM its name, unique addresses and, if it is a copy, a new instance id."""
         others = self._inventory.vms.values()
         original_is_here = any(instance_id(other) == vm.instance_id for other in others)
         replaces = name.lower() in ("", vm.name.lower()) and not original_is_here
@@ -136,7 +139,7 @@ class VmImports:
         instance = vm.instance_id if replaces else None
         vm = vm.model_copy(update={"name": name or vm.name, "nics": nics, "instance_id": instance})
         await self._admission.admit(vm, Purpose.IMPORT)
-        return vm
+        return await self._reservations.adopt(vm)
 
     def _find_identical_image(self, image: Image, pool: Pool) -> Image | None:
         """Return an existing image with the same content. A VM in a shared pool needs it there."""

@@ -44,7 +44,7 @@ async def check_ports(vm: Vm, others: Iterable[Vm], before: Vm | None = None) ->
 
 def check_forwarding(vm: Vm, qemu_error: str) -> None:
     """Raise VmConflictError if QEMU failed because its user may not bind a privileged port."""
-    low = [port for nic in vm.nics for port in nic.publish if port.host_port < 1024]
+    low = [port for port in vm.published_ports() if port.host_port < 1024]
     if low and "host forwarding rule" in qemu_error:
         raise VmConflictError(
             f"cannot publish {_format_port(low[0])} for {vm.name}",

@@ -9,6 +9,7 @@ from functools import partial
 
 import trio
 
+from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.lifetimes import lifetime_record
@@ -60,7 +61,9 @@ class VmProvisioner:
         tasks: Tasks,
         admission: VmAdmission,
         trash_store: TrashStore,
+        reservations: NicReservations,
     ) -> None:
+        self._reservations = reservations
         self._trash = trash_store
         self._admission = admission
         self._inventory = inventory
@@ -126,6 +129,7 @@ class VmProvisioner:
             trashed = await self._trash.add_vm(vm, "rollback")
         await self.remove_files(vm)
         await self._inventory.drop(vm.id)
+        await self._reservations.release_deleted(vm)
         return [entry.summary() for entry in trashed]
 
     async def create_vm_files(self, vm: Vm, skip_pools: Collection[str] = ()) -> None:
@@ -164,6 +168,7 @@ class VmProvisioner:
             trashed = await self._trash.add_entries_of(vm) if trash_entries_of_vm(vm) else []
             await self.remove_files(vm)
             await self._inventory.drop(vm.id)
+            await self._reservations.release_deleted(vm)
             await self._inventory.forget_dependency(vm.id)
             result = {"id": vm.id, "name": vm.name, "trash": [entry.summary() for entry in trashed]}
             await context.commit(lifetime_record(vm), result=result)

@@ -9,6 +9,7 @@ from typing import Final
 
 import trio
 
+from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.overlays import MergeOverlays, Overlays
@@ -30,7 +31,7 @@ from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmCapacityError, VmError, VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import saved_memory
-from novacron.vm.spec import Hardware, Snapshot, Vm
+from novacron.vm.spec import Hardware, Nic, Snapshot, Vm
 from novacron.vm.storage import trash
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
@@ -72,7 +73,9 @@ class VmRestores:
         tasks: Tasks,
         overlays: Overlays,
         trash_store: TrashStore,
+        reservations: NicReservations,
     ) -> None:
+        self._reservations = reservations
         self._inventory = inventory
         self._pools = pools
         self._hypervisor = hypervisor
@@ -119,10 +122,13 @@ class VmRestores:
     async def run(self, context: TaskContext, vm: Vm, target: Snapshot) -> None:
         """Restore *vm* to *target* and commit the task. A restored trash entry is consumed."""
         await self.check(vm, target)
-        lower = vm_at_snapshot(vm, target).disks
+        # A guest that resumes from memory would go on using the addresses that it had.
+        exactly = target.memory is not None
+        earlier = await self._reservations.adopt(vm_at_snapshot(vm, target), exactly=exactly)
+        lower = earlier.disks
         context.progress("preparing disks")
         upper = await self._overlays.name_overlays(vm, lower)
-        restored = vm_at_snapshot(vm, target).model_copy(update={"disks": tuple(upper)})
+        restored = earlier.model_copy(update={"disks": tuple(upper)})
         undo = UndoRestore(
             id=vm.id,
             hardware=vm.hardware(),
@@ -287,20 +293,27 @@ class VmRestores:
 
 
 def vm_at_snapshot(vm: Vm, snapshot: Snapshot) -> Vm:
-    """Return *vm* with the hardware and read-only disks of *snapshot*, and its current ports."""
+    """Return *vm* with the hardware and read-only disks of *snapshot*, and its NIC settings."""
     hardware = snapshot.hardware or vm.hardware()
-    ports = {nic.id: nic.publish for nic in vm.nics}
+    current = {nic.id: nic for nic in vm.nics}
     writable = {disk.id for disk in writable_disks(hardware)}
     disks = [
         disk.model_copy(update={"file": snapshot.disks[disk.id]}) if disk.id in writable else disk
         for disk in hardware.disks
         if disk.id not in writable or disk.id in snapshot.disks
     ]
-    nics = [
-        nic.model_copy(update={"publish": ports.get(nic.id, nic.publish)}) for nic in hardware.nics
-    ]
+    nics = [_with_current_settings(nic, current.get(nic.id)) for nic in hardware.nics]
     changes = {"disks": tuple(disks), "nics": tuple(nics), "current": snapshot.id}
     return vm.with_hardware(hardware).model_copy(update=changes)
+
+
+def _with_current_settings(nic: Nic, current: Nic | None) -> Nic:
+    """Return a snapshot's NIC with the host-side settings that the NIC has now."""
+    if current is None:
+        # Its ports were released with it, and may be published on another NIC by now.
+        return nic.model_copy(update={"publish": ()})
+    kept = ("publish", "anti_spoofing", "limit_bits_per_second", "host_loopback")
+    return nic.model_copy(update={name: getattr(current, name) for name in kept})
 
 
 def _writable_volumes(hardware: Hardware) -> list[tuple[str, str]]:

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 
 from novacron.component import JsonObject
+from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, OfVm
 from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.blueprint import apply_edit, build_vm, needs_restart
@@ -60,7 +61,9 @@ class VmService:
         access: GuestAccess,
         node_name: str,
         fence: Fence,
+        reservations: NicReservations,
     ) -> None:
+        self._reservations = reservations
         self._node = {"node": node_name}
         self._fence = fence
         self._inventory = inventory
@@ -147,9 +150,20 @@ class VmService:
         if request.cpu_model is not None:
             model = await checked_cpu_model(self._hypervisor, request.cpu_model)
             request = request.model_copy(update={"cpu_model": model})
+        request = await self.with_default_network(request)
         vm = build_vm(request, self._inventory, machine_type or facts.qemu.machine_type)
+        vm = await self._reservations.plan(vm, request)
         await self._admission.admit(vm, Purpose.CREATE, runs=request.start)
-        return await self._provisioner.create(vm, start=request.start, caller=caller)
+        async with self._reservations.creating(vm, request) as vm:
+            return await self._provisioner.create(vm, start=request.start, caller=caller)
+
+    async def with_default_network(self, request: CreateVm) -> CreateVm:
+        """Return *request* with the default network, if any. VmNotFoundError for a missing one."""
+        return await self._reservations.with_default_network(request)
+
+    def publishes_on_gateway(self, request: CreateVm) -> bool:
+        """Return whether a private network's gateway, not the VM's host, publishes its ports."""
+        return self._reservations.has_private_network(request)
 
     async def check_name(self, name: str) -> None:
         """Raise VmConflictError if a VM on any node has this name."""
@@ -184,7 +198,10 @@ class VmService:
                 await guest.wait_connected(START_TIMEOUT_SECONDS)
                 await hot_plug.eject(self._hypervisor, guest, before)
             with contextlib.suppress(_ConcurrentEditError):
-                async with self._admission.names.reserving(after.name, id):
+                async with (
+                    self._admission.names.reserving(after.name, id),
+                    self._reservations.editing(before, after) as after,
+                ):
                     await self._inventory.modify(
                         id, partial(self._apply_if_unchanged, before, after)
                     )

@@ -6,6 +6,8 @@ import pytest
 
 from novacron.config.schema import VmSettings
 from novacron.database.host_records import HostRecords
+from novacron.orchestration.networks.availability import NetworkAvailability
+from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.vms.admission import VmAdmission
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.vm.errors import VmConflictError
@@ -21,7 +23,13 @@ async def test_a_cordon_outlives_the_node_and_ends_when_it_is_told_to(data_direc
         pools = Pools(settings, data_directory)
         hypervisor = Hypervisor(settings, data_directory, pools, print)
         admission = VmAdmission(
-            settings, records, Inventory(records, print), pools, hypervisor, list
+            settings,
+            records,
+            Inventory(records, print),
+            pools,
+            hypervisor,
+            list,
+            NetworkAvailability(NetworkCatalog(None)),
         )
         await admission.open()
         return records, admission

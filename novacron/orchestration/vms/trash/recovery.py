@@ -7,6 +7,7 @@ from typing import TypeVar
 import trio
 
 from novacron.database.host_records import Remove
+from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.inventory import Inventory
@@ -39,7 +40,9 @@ class FolderRecovery:
         tasks: Tasks,
         restores: VmRestores,
         store: TrashStore,
+        reservations: NicReservations,
     ) -> None:
+        self._reservations = reservations
         self._inventory = inventory
         self._pools = pools
         self._admission = admission
@@ -67,7 +70,7 @@ class FolderRecovery:
         assert folder is not None
         assert entry.snapshot is not None
         pools = await self._store.require_pools(folder.directories)
-        vm = await self.check(entry, vm_id, name)
+        vm = await self._reservations.adopt(await self.check(entry, vm_id, name))
         await context.record_undo(UndoRevival(folder=folder.id, id=vm.id))
         home = volumes.directory_of(vm.id)
         for pool in pools:
