@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.metrics.usage import UsageSampler
     from novacron.orchestration.migration.source import MigrationSource
     from novacron.orchestration.networks.gateways import GatewayOwnership
+    from novacron.orchestration.networks.service import NetworkAdministration
     from novacron.orchestration.parts import NodeServices
     from novacron.orchestration.peers import Peers
     from novacron.orchestration.pools.service import PoolService
@@ -361,6 +362,22 @@ class Orchestration(Announcer, ObservableComponent):
         """The service that migrates VMs away from this node."""
         assert self._parts is not None
         return self._parts.migration
+
+    @property
+    def networks(self) -> NetworkAdministration:
+        """The operations on guest networks, imported on first use."""
+        from novacron.orchestration.networks.service import NetworkAdministration
+
+        assert self._parts is not None
+        return NetworkAdministration(
+            self.neighbours.own,
+            self._parts.network_catalog,
+            self._parts.inventory,
+            self._parts.reservations,
+            self.peers,
+            self._parts.host_networks,
+            self.gateways,
+        )
 
     async def cordon(self, reason: str, until: float | None = None) -> JsonObject:
         """Stop accepting new VMs, optionally *until* a time in seconds since the epoch."""

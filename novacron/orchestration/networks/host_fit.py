@@ -88,7 +88,7 @@ def _with_encryption(
         raise VmUnavailableError(
             what,
             why=why,
-            remedy="use a kernel with WireGuard and install wireguard-tools, or omit --encryption on",
+            remedy="use a kernel with WireGuard and IPv6, or omit --encryption on",
         )
     if request.encryption == "off":
         why = "it was turned off when the network was created"
