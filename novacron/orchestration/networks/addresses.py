@@ -15,7 +15,6 @@ from novacron.vm.spec import Nic, StaticAddressing
 IpAddress = IPv4Address | IPv6Address
 IpSubnet = IPv4Network | IPv6Network
 
-USER_NETWORK: Final = "user"
 _GATEWAY_MAC_PREFIX: Final = "02:4e:43:"
 
 

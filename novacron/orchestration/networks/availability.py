@@ -10,16 +10,13 @@ from novacron.address import join_address
 from novacron.orchestration.networks.addresses import addresses_of, why_misfit
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import NicLedger, address_key, port_key
+from novacron.orchestration.vms.guest_networks import networks_of
 from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Nic, Publish, Vm
 
 REPORT_SECONDS: Final = 10.0
 """How long to wait for the replica of a node that has just booted, or a new network's setup."""
 POLL_SECONDS: Final = 0.1
-
-
-def networks_of(vm: Vm) -> frozenset[str]:
-    return frozenset(nic.network for nic in vm.nics if nic.network)
 
 
 class NetworkAvailability:

@@ -9,7 +9,6 @@ from ipaddress import ip_address, ip_interface, ip_network
 from typing import TYPE_CHECKING, Final
 
 from novacron.orchestration.networks.addresses import (
-    USER_NETWORK,
     IpAddress,
     IpSubnet,
     parse_address,
@@ -19,6 +18,7 @@ from novacron.orchestration.networks.addresses import (
 )
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.networks.drivers import USER_NETWORK
 
 if TYPE_CHECKING:
     from novacron.orchestration.network_requests import CreateNetwork, EditNetwork

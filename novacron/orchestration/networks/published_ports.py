@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
@@ -24,14 +24,6 @@ NODE_PORTS: Final = range(7400, 7405)
 SSH_PORT: Final = 22
 _DHCP_PORTS: Final = (67, 547)
 _LISTENING_STATE: Final = {"tcp": "0A", "udp": "07"}
-
-
-def with_published_ports(nics: Sequence[Nic], ports: Sequence[Publish]) -> tuple[Nic, ...]:
-    """Return *nics* with *ports* on the first private NIC, or else on the user network's."""
-    target = min(nics, key=lambda nic: {"private": 0, "user": 1}.get(nic.kind, 2), default=None)
-    return tuple(
-        nic.model_copy(update={"publish": tuple(ports) if nic is target else ()}) for nic in nics
-    )
 
 
 async def checked_ports(

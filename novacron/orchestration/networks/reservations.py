@@ -18,7 +18,6 @@ import trio
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.store import Revision
 from novacron.orchestration.networks.addresses import (
-    USER_NETWORK,
     addresses_of,
     first_free,
     parse_mac,
@@ -37,16 +36,17 @@ from novacron.orchestration.networks.ledger import (
     taken_error,
 )
 from novacron.orchestration.networks.nic_publisher import NicPublisher
-from novacron.orchestration.networks.published_ports import checked_ports, with_published_ports
+from novacron.orchestration.networks.published_ports import checked_ports
 from novacron.orchestration.networks.records import NETWORKS, GuestNetwork, NicRecord
 from novacron.orchestration.requests import CreateVm, NewNic
-from novacron.orchestration.vms.blueprint import new_mac
+from novacron.orchestration.vms.blueprint import new_mac, with_published_ports
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.record import Record
 from novacron.stored import new_id
 from novacron.tasks.queue import Tasks
 from novacron.vm.devices.pci import NIC_SLOTS
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError, VmNotFoundError
+from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.spec import Nic, Publish, Vm
 
 LOAD_SECONDS: Final = 3.0

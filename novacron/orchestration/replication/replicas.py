@@ -5,12 +5,12 @@ from __future__ import annotations
 from pydantic import Field
 
 from novacron.component import JsonObject
-from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.replication.replica_index import Round
 from novacron.orchestration.replication.replica_store import ReplicaStore
 from novacron.orchestration.requests import CloneReplica
 from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.clones import clone_record
+from novacron.orchestration.vms.guest_networks import Reservations
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.stored import new_id
@@ -46,7 +46,7 @@ class Replicas:
         provisioner: VmProvisioner,
         admission: VmAdmission,
         replica_store: ReplicaStore,
-        reservations: NicReservations,
+        reservations: Reservations,
     ) -> None:
         self._reservations = reservations
         self._pools = pools

@@ -14,9 +14,8 @@ from novacron.component import JsonObject
 from novacron.orchestration.hosts.neighbours import Neighbour
 from novacron.orchestration.hosts.status import HostStatus
 from novacron.orchestration.hosts.vm_list import RUNNING_STATES
-from novacron.orchestration.networks.addresses import USER_NETWORK
-from novacron.orchestration.networks.availability import networks_of
 from novacron.orchestration.scheduler.baseline import possible_features
+from novacron.orchestration.vms.guest_networks import networks_of
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk
 from novacron.placement.processors import features
 from novacron.vm.settings import version_of_settings
@@ -121,7 +120,7 @@ def need_of_listed(vm: JsonObject) -> Need:
         Demands(
             labels=frozenset(vm.get("where", {}).items()),
             spec_version=version_of_settings(vm),
-            networks=frozenset(vm.get("networks", ())) - {USER_NETWORK},
+            networks=frozenset(vm.get("networks", ())),
         ),
         near=frozenset(vm.get("near", ())),
         away=frozenset(vm.get("away_from", ())),

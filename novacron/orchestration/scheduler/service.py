@@ -16,7 +16,6 @@ from novacron.orchestration.hosts.forwarder import Forwarder
 from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.hosts.status import HeldImage
-from novacron.orchestration.networks.addresses import USER_NETWORK
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import CreateVm, EditVm, OfVm
 from novacron.orchestration.scheduler.baseline import common_model, common_type
@@ -46,6 +45,7 @@ from novacron.vm.errors import (
     VmUnresponsiveError,
 )
 from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.qemu.cpu_models import invalid_cpu_model_error, normalize_model
 from novacron.vm.settings import MAX_CPU_MODEL_CHARACTERS, version_of_settings
 

@@ -14,8 +14,8 @@ from novacron.component import JsonObject
 from novacron.config.schema import VmSettings
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.errors import NovaCronError
-from novacron.orchestration.networks.availability import NetworkAvailability
 from novacron.orchestration.vms.failover_checks import check_can_fail_over, failover_blocker
+from novacron.orchestration.vms.guest_networks import Availability
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.names import VmNameGuard
 from novacron.orchestration.vms.ports import check_ports
@@ -108,7 +108,7 @@ class VmAdmission:
         pools: Pools,
         hypervisor: Hypervisor,
         running: Callable[[], Sequence[Vm]],
-        networks: NetworkAvailability,
+        networks: Availability,
     ) -> None:
         self.networks = networks
         self._settings = settings

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import Sequence
 from typing import Any
 
-from novacron.orchestration.networks.published_ports import with_published_ports
 from novacron.orchestration.requests import CreateVm, EditVm
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.stored import new_id
@@ -19,7 +19,7 @@ from novacron.vm.devices.seed import cloud_init_seed_disk
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.settings import SETTINGS
-from novacron.vm.spec import Disk, Image, Nic, Vm
+from novacron.vm.spec import Disk, Image, Nic, Publish, Vm
 from novacron.vm.storage.volumes import new_name
 
 
@@ -91,6 +91,14 @@ def apply_edit(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
     named = {name for key in ("after", "near", "away_from") for name in changes.get(key, ())}
     changes["related_ids"] = {name: id for name, id in vm.related_ids.items() if name not in named}
     return inventory.with_current_names(vm.model_copy(update=changes))
+
+
+def with_published_ports(nics: Sequence[Nic], ports: Sequence[Publish]) -> tuple[Nic, ...]:
+    """Return *nics* with *ports* on the first private NIC, or else on the user network's."""
+    target = min(nics, key=lambda nic: {"private": 0, "user": 1}.get(nic.kind, 2), default=None)
+    return tuple(
+        nic.model_copy(update={"publish": tuple(ports) if nic is target else ()}) for nic in nics
+    )
 
 
 def needs_restart(before: Vm, after: Vm) -> bool:

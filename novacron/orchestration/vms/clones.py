@@ -9,11 +9,11 @@ from functools import partial
 
 from pydantic import Field
 
-from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.requests import CloneVm
 from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.capture import Capture, capture
+from novacron.orchestration.vms.guest_networks import Reservations
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.power import VmPower
@@ -55,7 +55,7 @@ class Clones:
         tasks: Tasks,
         overlays: Overlays,
         snapshots: Snapshots,
-        reservations: NicReservations,
+        reservations: Reservations,
     ) -> None:
         self._reservations = reservations
         self._inventory = inventory

@@ -6,9 +6,9 @@ from collections.abc import AsyncIterable
 from contextlib import AsyncExitStack
 from functools import partial
 
-from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.blueprint import new_mac
+from novacron.orchestration.vms.guest_networks import Reservations
 from novacron.orchestration.vms.images import ImageNames
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import VmPower
@@ -49,7 +49,7 @@ class VmImports:
         admission: VmAdmission,
         tasks: Tasks,
         names: ImageNames,
-        reservations: NicReservations,
+        reservations: Reservations,
     ) -> None:
         self._reservations = reservations
         self._inventory = inventory

@@ -9,8 +9,8 @@ from functools import partial
 
 import trio
 
-from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.vms.admission import Purpose, VmAdmission
+from novacron.orchestration.vms.guest_networks import Reservations
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.lifetimes import lifetime_record
 from novacron.orchestration.vms.power import VmPower
@@ -61,7 +61,7 @@ class VmProvisioner:
         tasks: Tasks,
         admission: VmAdmission,
         trash_store: TrashStore,
-        reservations: NicReservations,
+        reservations: Reservations,
     ) -> None:
         self._reservations = reservations
         self._trash = trash_store

@@ -9,8 +9,8 @@ from typing import Final
 
 import trio
 
-from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.vms.admission import Purpose, VmAdmission
+from novacron.orchestration.vms.guest_networks import Reservations
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.overlays import MergeOverlays, Overlays
 from novacron.orchestration.vms.power import VmPower
@@ -73,7 +73,7 @@ class VmRestores:
         tasks: Tasks,
         overlays: Overlays,
         trash_store: TrashStore,
-        reservations: NicReservations,
+        reservations: Reservations,
     ) -> None:
         self._reservations = reservations
         self._inventory = inventory

@@ -8,7 +8,6 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 
 from novacron.component import JsonObject
-from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, OfVm
 from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.blueprint import apply_edit, build_vm, needs_restart
@@ -18,6 +17,7 @@ from novacron.orchestration.vms.disks import Disks
 from novacron.orchestration.vms.exports import VmExports
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.guest_access import GuestAccess
+from novacron.orchestration.vms.guest_networks import Reservations
 from novacron.orchestration.vms.imports import VmImports
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import VmPower
@@ -61,7 +61,7 @@ class VmService:
         access: GuestAccess,
         node_name: str,
         fence: Fence,
-        reservations: NicReservations,
+        reservations: Reservations,
     ) -> None:
         self._reservations = reservations
         self._node = {"node": node_name}

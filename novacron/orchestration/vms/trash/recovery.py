@@ -7,9 +7,9 @@ from typing import TypeVar
 import trio
 
 from novacron.database.host_records import Remove
-from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.blueprint import new_mac
+from novacron.orchestration.vms.guest_networks import Reservations
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.restores import VmRestores, vm_at_snapshot
 from novacron.orchestration.vms.trash.entries import Folder, TrashEntry, without_snapshot
@@ -40,7 +40,7 @@ class FolderRecovery:
         tasks: Tasks,
         restores: VmRestores,
         store: TrashStore,
-        reservations: NicReservations,
+        reservations: Reservations,
     ) -> None:
         self._reservations = reservations
         self._inventory = inventory
