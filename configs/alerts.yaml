@@ -280,6 +280,15 @@ groups:
           description: This node cannot place new VMs on them. `novacron nodes` lists them.
           runbook: docs/runbook/alerts.md#nodes-are-missing
 
+      - alert: NovaCronGatewayMissing
+        expr: novacron_guest_network_gateway_missing == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} knows of no working gateway for network {{ $labels.network }}"
+          description: Its guests have no DHCP, DNS, NAT or published ports. `novacron doctor` shows the cause.
+          runbook: docs/runbook/alerts.md#a-network-has-no-gateway
+
       - alert: NovaCronDatabaseAway
         expr: novacron_database_away == 1
         for: 2m

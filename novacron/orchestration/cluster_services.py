@@ -137,6 +137,7 @@ class ClusterServices:
             self.neighbours,
             peers,
             settings,
+            self.gateways.handover,
         )
         replica_store = ReplicaStore(
             parts.records,

@@ -176,6 +176,7 @@ class Orchestration(Announcer, ObservableComponent):
             rebalance = partial(self.rebalancer.run, self._settings.rebalance_after)
             for action, loop in (
                 ("bring VMs back after a host shutdown", self.drains.after_start),
+                ("relay connections to guests", partial(self._relay_to_guests, parts)),
                 ("sample usage", parts.usage.run),
                 ("update the metrics of VMs and pools", parts.faults.run),
                 ("clean up after exports", parts.exports.sweep),
@@ -195,6 +196,10 @@ class Orchestration(Announcer, ObservableComponent):
                 # A node without QEMU is healthy; VM requests report the error.
                 await parts.hypervisor.probe_host()
 
+    async def _relay_to_guests(self, parts: NodeServices) -> None:
+        await parts.host_networks.wait_in_use()
+        await parts.guest_ports.serve()
+
     async def _clear_pool_warning(self, parts: NodeServices, pool: str, warning: str) -> None:
         with contained("wait for a pool"):
             await parts.pools.wait_usable(pool)
@@ -202,6 +207,7 @@ class Orchestration(Announcer, ObservableComponent):
 
     def _construct_services(self) -> NodeServices:
         from novacron.orchestration.cluster_services import ClusterServices
+        from novacron.orchestration.doctor.networks import GuestNetworkChecks
         from novacron.orchestration.doctor.service import Doctor
         from novacron.orchestration.parts import NodeServices
         from novacron.orchestration.peers import Node, NodePeers
@@ -246,6 +252,9 @@ class Orchestration(Announcer, ObservableComponent):
             parts.pools,
             self.peers,
             self._state,
+            GuestNetworkChecks(
+                parts.network_catalog, parts.host_networks, cluster.gateways, self.peers
+            ).applicable,
         )
         return parts
 

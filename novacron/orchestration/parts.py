@@ -26,6 +26,7 @@ from novacron.orchestration.migration.indexer import ImageIndexer
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.networks.availability import NetworkAvailability
 from novacron.orchestration.networks.catalog import NetworkCatalog
+from novacron.orchestration.networks.guest_ports import GuestPorts
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.local_nics import LocalNics
 from novacron.orchestration.networks.reservations import NicReservations
@@ -132,6 +133,10 @@ class NodeServices:
             peers,
         )
         self.hypervisor.ports = self.host_networks
+        self.guest_ports = GuestPorts(
+            self.host_networks.own, self.network_catalog, self.hypervisor, peers
+        )
+        self.power.connect_port = self.guest_ports.connect
         self.provisioner = VmProvisioner(
             self.inventory,
             self.pools,

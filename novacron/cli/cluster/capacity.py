@@ -80,7 +80,7 @@ def register(subparsers: Subparsers) -> None:
         "drain",
         drain_node,
         "Migrate all VMs to other nodes",
-        "Cordon a node and migrate each of its VMs to the best other node. Running VMs are migrated\nlive. VMs that cannot be migrated stay and are listed.",
+        "Cordon a node and migrate each of its VMs to the best other node. Running VMs are migrated\nlive. VMs that cannot be migrated stay and are listed. Gateways of private networks are handed\nto other nodes first.",
         [
             ("novacron node drain --dry-run", "show each VM's destination"),
             ("novacron node drain --reason 'new memory'", "before host maintenance"),
@@ -168,15 +168,27 @@ def drain_node(args: argparse.Namespace) -> int:
         if args.json:
             print(as_json(plan))
         else:
-            print(_format_drain_plan(plan["moves"]))
-        return 0 if all(move["node"] for move in plan["moves"]) else EXIT_FAILED
+            print(_format_drain_plan(plan["moves"]) + _format_gateways(plan, "goes to"))
+        moves = (*plan["moves"], *plan.get("gateways", ()))
+        return 0 if all(move["node"] for move in moves) else EXIT_FAILED
     with TaskRunner(args) as runner:
         return runner.run(
             [lambda client: client.post(_node_path(args, "node/drain"), body)],
             lambda task: (
                 f"{_node_display_name(args)} is drained: {_format_migrated_vms(task['result']['moved'])}"
+                + _format_gateways(task["result"], "is now on")
             ),
         )
+
+
+def _format_gateways(drain: Mapping[str, Any], verb: str) -> str:
+    """Format the gateways in a drain's plan or result, each on a new line."""
+    return "".join(
+        f"\nthe gateway of {cell(one['network'])} "
+        + (f"{verb} {cell(one['node'])}" if one["node"] else "stays")
+        + (f": {cell(one['why'])}" if one["why"] else "")
+        for one in drain.get("gateways", ())
+    )
 
 
 def _format_drain_plan(migrations: Sequence[Mapping[str, Any]]) -> str:

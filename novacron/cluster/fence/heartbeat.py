@@ -54,9 +54,8 @@ class Heartbeat:
         self._count = 0
         self._last: Revision | None = None
         self._inherited_seconds = LEASE_SECONDS
-        """The longest lease that the watchdog may hold, e.g. from a previous run.
-        It is advertised until the watchdog
-        has a new deadline, since the node may fail between a heartbeat and that update."""
+        """The longest lease that the watchdog may hold, as from a previous run. It is advertised until
+        the watchdog has a new deadline, since the node may fail between a heartbeat and that update."""
 
     def mark_watchdog_updated(self) -> None:
         """Record that the watchdog now enforces the current :attr:`lease`."""

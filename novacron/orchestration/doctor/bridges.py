@@ -33,13 +33,17 @@ async def check_network_service(service: NetworkServiceClient) -> Finding:
     except VmError as exc:
         return from_error("network_service.unusable", exc, "restart the network service", restart)
     if status.version != __version__:
-        return warning(
-            "network_service.outdated",
-            f"the network service runs NovaCron {status.version}, but the node runs {__version__}",
-            "restart the network service; VMs keep running",
-            restart,
-        )
+        return outdated_service(status.version)
     return ok(f"allows {', '.join(status.bridges) or 'no bridge'}")
+
+
+def outdated_service(version: str) -> Finding:
+    return warning(
+        "network_service.outdated",
+        f"the network service runs NovaCron {version}, but the node runs {__version__}",
+        "restart the network service; VMs keep running",
+        f"systemctl restart {NETWORK_UNIT}",
+    )
 
 
 async def check_bridge_usable(bridges: Bridges, name: str) -> Finding:

@@ -7,6 +7,7 @@ import logging
 import platform
 import re
 import time
+from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -59,7 +60,9 @@ class Doctor:
         storage: Pools,
         peers: Peers,
         state: StateComponent | None,
+        network_checks: Callable[[], Mapping[str, Check]] = dict,
     ) -> None:
+        self._network_checks = network_checks
         self._own = own
         self._node = node
         self._settings = settings
@@ -125,7 +128,7 @@ class Doctor:
             checks["network-service"] = partial(bridges.check_network_service, service)
         for name in settings.bridges:
             checks[f"bridge {name}"] = partial(bridges.check_bridge_usable, Bridges(settings), name)
-        return checks
+        return {**checks, **self._network_checks()}
 
     async def _check_node_health(self) -> Finding:
         installed = await trio.to_thread.run_sync(

@@ -108,7 +108,8 @@ class GatewayOwnership:
         lease = GatewayLease(
             state, self._catalog, self._host, lambda: self._lease_seconds(state), self._now
         )
-        self._lease = self.handover.lease = lease
+        self._lease = lease
+        self.handover.start(lease)
         self._quorum_at = self._now()
         state.collections.subscribe(GATEWAYS, self._publish_event)
         for collection in (NETWORKS, NODES, GATEWAYS):

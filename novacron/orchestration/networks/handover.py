@@ -65,7 +65,8 @@ class GatewayHandover:
         self._host = host
         self._peers = peers
         self._wake = wake
-        self.lease: GatewayLease | None = None
+        self._lease: GatewayLease | None = None
+        self._started = trio.Event()
         self.shuts_down = False
         """Whether the host is about to power off, and so takes no gateway."""
         self._lock = trio.Lock()
@@ -73,6 +74,10 @@ class GatewayHandover:
         IMPORT.serve(peers, self._import_connections)
         ACTIVATE.serve(peers, self._activate)
         HAND_OVER.serve(peers, self._hand_over_on_request)
+
+    def start(self, lease: GatewayLease) -> None:
+        self._lease = lease
+        self._started.set()
 
     async def request(self, name: str, reference: str) -> None:
         """Have the owner of network *name*'s gateway hand it to the node *reference*."""
@@ -112,17 +117,20 @@ class GatewayHandover:
             await self._hand_over(network, Node(request.node, request.node_name))
         return Empty()
 
-    def own_networks(self) -> list[GuestNetwork]:
-        """Return the networks whose gateway this node owns, by name."""
+    async def own_networks(self) -> list[GuestNetwork]:
+        """Return the networks whose gateway this node owns and could share with a peer, by name."""
+        if not self._peers.all_nodes():
+            return []
+        await self._host.load_records()
         networks, owners = self._catalog.networks, self._catalog.gateways
         names = sorted(owners.keys() & networks.keys())
         return [networks[name] for name in names if owners[name].node == self._own.id]
 
-    def plan(self, to: Node | None) -> list[JsonObject]:
+    async def plan(self, to: Node | None) -> list[JsonObject]:
         """Return where a drain would hand each gateway, preferring the node *to*."""
         moves = []
         planned: list[str] = []
-        for network in self.own_networks():
+        for network in await self.own_networks():
             targets = self._targets(network, to, planned)
             planned += [one.id for one in targets[:1]]
             why = "" if network.outside_addresses else CONNECTIONS_END
@@ -167,7 +175,7 @@ class GatewayHandover:
 
     async def _hand_over(self, network: GuestNetwork, target: Node) -> str:
         """Hand this node's gateway to *target*; return why connections ended, if they did."""
-        lease, name = self._require_lease(), network.name
+        lease, name = await self._wait_for_lease(), network.name
         request = _OfGateway(network=name)
         async with self._lock:
             await PREPARE.call(
@@ -221,7 +229,7 @@ class GatewayHandover:
                 else self._host.problems.get(name, "it does not have the network"),
                 remedy=f"choose another node; see `novacron network show {name}`",
             )
-        await self._require_lease().stand_by([name])
+        await (await self._wait_for_lease()).stand_by([name])
         self._wake()
         return Empty()
 
@@ -241,7 +249,7 @@ class GatewayHandover:
         return Empty()
 
     async def _activate(self, caller: str, request: _OfGateway) -> Empty:
-        await self._require_lease().activate()
+        await (await self._wait_for_lease()).activate()
         # Only an active gateway shows whether it works.
         await self._host.sync(refresh=True)
         if why := self._host.gateway_problems.get(request.network):
@@ -252,14 +260,16 @@ class GatewayHandover:
             )
         return Empty()
 
-    def _require_lease(self) -> GatewayLease:
-        if self.lease is None:
+    async def _wait_for_lease(self) -> GatewayLease:
+        with trio.move_on_after(STEP_TIMEOUT_SECONDS / 2):
+            await self._started.wait()
+        if self._lease is None:
             raise VmUnavailableError(
                 f"{self._own.name} cannot hand over or take a gateway yet",
                 why="the node is still starting",
                 remedy="retry in a moment",
             )
-        return self.lease
+        return self._lease
 
 
 _NO_TARGET: Final = "no other node has the network"

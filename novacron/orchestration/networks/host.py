@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.cluster.state.errors import StateError
-from novacron.errors import NovaCronError
 from novacron.observe import Gauge
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.local_nics import LocalNic, LocalNics
@@ -41,6 +40,7 @@ COALESCE_SECONDS: Final = 0.05
 REFRESH_SECONDS: Final = 10.0
 """No event tells of a new bridge, a changed address, or a service that has lost its description."""
 RETRY_SECONDS: Final = 2.0
+LOAD_SECONDS: Final = 30.0
 LOOKUP_SECONDS: Final = 5.0
 APPLIED_WAIT_SECONDS: Final = 30.0
 POLL_SECONDS: Final = 0.05
@@ -88,6 +88,7 @@ class HostNetworks:
         self._has_tried = False
         self._published: NodeRecord | None = None
         self._is_stale = True
+        self._refreshed_at = float("-inf")
         self._wakeup = trio.Event()
         self._in_use = trio.Event()
         self._lock = trio.Lock()
@@ -121,19 +122,22 @@ class HostNetworks:
             state.collections.unsubscribe(self._note_reload)
 
     async def _apply_next_change(self) -> None:
-        is_due, self._wakeup = not self._wakeup.is_set(), trio.Event()
+        self._wakeup = trio.Event()
         if not self._has_work():
             await self._wakeup.wait()
             return
         self._in_use.set()
         # The failure is in the problems, which are logged.
         with contextlib.suppress(VmError):
-            await self._apply(refresh=is_due)
+            await self._apply(refresh=trio.current_time() >= self._refresh_time())
         self._forget_removed_nodes()
-        fails = self._applied is None or self.gateway_problems.keys() & self._own_gateways()
-        with trio.move_on_after(RETRY_SECONDS if fails and self._status else REFRESH_SECONDS):
+        with trio.move_on_at(self._refresh_time()):
             await self._wakeup.wait()
             await trio.sleep(COALESCE_SECONDS)
+
+    def _refresh_time(self) -> float:
+        fails = self._applied is None or self.gateway_problems.keys() & self._own_gateways()
+        return self._refreshed_at + (RETRY_SECONDS if fails else REFRESH_SECONDS)
 
     def _has_work(self) -> bool:
         """Return whether there is a network, or one was deleted and may still be on the host."""
@@ -144,7 +148,7 @@ class HostNetworks:
         members = state.network.members
         while True:
             await members.wait_changed(members.version)
-            self._underlay = None
+            self._refreshed_at = float("-inf")
             self._note_change()
 
     def _note_change(self, key: str = "") -> None:
@@ -160,12 +164,17 @@ class HostNetworks:
         if old != new and any(nic.network for nic in (*old[0], *new[0])):
             self._note_change()
 
+    async def load_records(self) -> None:
+        """Wait for the saved replica; a state component that has failed never loads it."""
+        with trio.move_on_after(LOAD_SECONDS):
+            await self._catalog.load()
+
     async def sync(self, *, refresh: bool = False) -> None:
         """Apply the current records and local VMs now. Raises VmError.
 
         With *refresh*, examine the host again and apply them even if they are unchanged.
         """
-        await self._catalog.load()
+        await self.load_records()
         if self._has_work():
             await self._apply(refresh=refresh)
 
@@ -191,7 +200,7 @@ class HostNetworks:
         return await self.service.open_port(nic.mac, nic.queues)
 
     async def _find_network(self, name: str) -> GuestNetwork:
-        await self._catalog.load()
+        await self.load_records()
         state = self._state
         if name not in self._catalog.networks and state is not None:
             try:
@@ -264,7 +273,7 @@ class HostNetworks:
     async def _find_underlay(self) -> Underlay:
         from novacron.orchestration.networks import underlay
 
-        await self._catalog.load()
+        await self.load_records()
         if self._state is None:
             return underlay.Underlay()
         members = self._state.network.members
@@ -288,6 +297,9 @@ class HostNetworks:
             except BaseException:
                 self._applied = None
                 raise
+            finally:
+                if refresh:
+                    self._refreshed_at = trio.current_time()
 
     def _require_records(self, nics: Collection[LocalNic]) -> None:
         """Refuse to mistake a replica that is missing or behind for deleted networks."""
@@ -316,7 +328,8 @@ class HostNetworks:
         description, problems, faults = describe_host(
             networks,
             self._catalog.nics,
-            self.peer_records().values(),
+            self.peer_records(),
+            self._catalog.gateways,
             nics,
             gateways,
             underlay.source if networks else None,
@@ -396,13 +409,18 @@ class HostNetworks:
         state, networks, status = self._state, self._catalog.networks, self._status
         if state is None or not self._has_tried:
             return
-        record = None
+        record, stored, underlay = None, self._catalog.nodes.get(self.own.id), self._underlay
         # The record outlives the last network until that is off the host, also across a restart.
         if networks or self._applied is None or self._applied.networks:
+            # What cannot be examined now stays as published, since the tunnels still work.
+            last = stored or NodeRecord(name=self.own.name)
             record = NodeRecord(
                 name=self.own.name,
-                address=self._underlay.address if self._underlay else self._recorded("address"),
-                wireguard_key=status.wireguard_key if status else self._recorded("wireguard_key"),
+                address=underlay.address if underlay else last.address,
+                other_addresses=_other_addresses(underlay, networks)
+                if underlay
+                else last.other_addresses,
+                wireguard_key=status.wireguard_key if status else last.wireguard_key,
                 vhost_net=status is not None and status.vhost_net,
                 ready=tuple(sorted(networks[name].id for name in self.ready if name in networks)),
                 problems=self.problems,
@@ -410,15 +428,10 @@ class HostNetworks:
                 cordoned=self._availability["cordoned"],
                 shuts_down=self._availability["shuts_down"],
             )
-        stored = self._catalog.nodes.get(self.own.id)
         # A write that is still pending must be replaced even by what is stored already.
         if record != stored or self._published not in (None, record):
             self._published = record
             state.collections.publish(NODES, self.own.id, lambda _: record)
-
-    def _recorded(self, field: str) -> str | None:
-        """Return a published value that cannot be examined now; the tunnels still work."""
-        return getattr(self._catalog.nodes.get(self.own.id), field, None)
 
     def _forget_removed_nodes(self) -> None:
         state = self._state
@@ -432,7 +445,12 @@ class HostNetworks:
                 state.collections.publish(NODES, id, unless_back)
 
 
-def _records_missing_error() -> NovaCronError:
+def _other_addresses(underlay: Underlay, networks: Mapping[str, GuestNetwork]) -> tuple[str, ...]:
+    outside = {address for network in networks.values() for address in network.outside_addresses}
+    return tuple(sorted({*underlay.host_addresses} - outside - {underlay.address}))
+
+
+def _records_missing_error() -> VmError:
     return VmUnavailableError(
         "this node does not have the records of the guest networks",
         why="its replica of the cluster state lacks them, and it has not reached a quorum yet",

@@ -13,7 +13,12 @@ from ipaddress import ip_address, ip_interface, ip_network
 from pydantic import ValidationError
 
 from novacron.orchestration.networks.local_nics import LocalNic
-from novacron.orchestration.networks.records import GuestNetwork, NicRecord, NodeRecord
+from novacron.orchestration.networks.records import (
+    GatewayRecord,
+    GuestNetwork,
+    NicRecord,
+    NodeRecord,
+)
 from novacron.record import Record
 from novacron.vm.networks.description import (
     Forward,
@@ -21,6 +26,7 @@ from novacron.vm.networks.description import (
     Host,
     HostDescription,
     Lan,
+    Listener,
     Peer,
     Port,
     PrivateNetwork,
@@ -40,7 +46,8 @@ class Described(Record):
 def describe_host(
     networks: Mapping[str, GuestNetwork],
     reservations: Mapping[str, NicRecord],
-    peers: Iterable[NodeRecord],
+    peers: Mapping[str, NodeRecord],
+    owners: Mapping[str, GatewayRecord],
     local_nics: Iterable[LocalNic],
     gateways: Collection[str],
     address: str | None,
@@ -63,10 +70,11 @@ def describe_host(
                 ports.append(builder.port(described[local.nic.network].id, local))
     own = None if address is None else ip_address(address)
     tunnels = {}
-    for node in sorted(peers, key=lambda one: one.name):
+    for id, node in sorted(peers.items()):
         if own is not None and node.address is not None:
             with builder.skipping(f"node {node.name}"):
-                peer = Peer(address=ip_address(node.address), wireguard_key=node.wireguard_key)
+                served = [name for name in described if name in owners and owners[name].node == id]
+                peer = builder.peer(node, served)
                 if peer.address.version == own.version and peer.address != own:
                     tunnels[peer.address] = peer
     description = HostDescription(
@@ -91,6 +99,8 @@ class _Builder:
         self._networks = networks
         self._by_network: dict[str | None, list[tuple[str, NicRecord]]] = defaultdict(list)
         self._addresses_by_vm: dict[str, list[str]] = defaultdict(list)
+        self._reservations = reservations
+        self._outside = {one for net in networks.values() for one in net.outside_addresses}
         for mac, record in sorted(reservations.items()):
             self._by_network[record.network].append((mac, record))
             self._addresses_by_vm[record.vm_id] += record.addresses
@@ -148,6 +158,24 @@ class _Builder:
             forwards=tuple(forwards.values()),
         )
 
+    def peer(self, node: NodeRecord, gateways: Iterable[str]) -> Peer:
+        published = []
+        for name in gateways:
+            for mac, record in self._by_network[name]:
+                for port in record.publish:
+                    with self.skipping(f"the reservation of NIC {mac}"):
+                        listen = ip_address(port.host_address)
+                        published.append(
+                            Listener(protocol=port.protocol, listen=listen, port=port.host_port)
+                        )
+        others = (one for one in node.other_addresses if one not in self._outside)
+        return Peer(
+            address=ip_address(node.address or ""),
+            wireguard_key=node.wireguard_key,
+            other_addresses=tuple(map(ip_address, others)),
+            published=tuple(published),
+        )
+
     def port(self, network: int, local: LocalNic) -> Port:
         nic, firewall = local.nic, local.firewall or Firewall()
         try:
@@ -159,10 +187,12 @@ class _Builder:
             # Without one of its rules the firewall might admit what that rule denies.
             self.faults.append(f"the firewall of NIC {nic.mac}: {_first_cause(exc)}")
             firewall, rules = Firewall(inbound="deny", outbound="deny"), ()
+        reservation = self._reservations.get(nic.mac)
         return Port(
             network=network,
             mac=nic.mac.lower(),
             addresses=tuple(ip_address(one) for one in (nic.ipv4, nic.ipv6) if one),
+            default_route=reservation is None or reservation.default_route,
             anti_spoofing=nic.anti_spoofing,
             limit_bits_per_second=nic.limit_bits_per_second,
             inbound=firewall.inbound,

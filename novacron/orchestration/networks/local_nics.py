@@ -47,19 +47,14 @@ class LocalNics:
         """List *nic* although no record may have it yet, as when its VM arrives by migration."""
         self._opening[nic.mac] = _Opening(vm, nic, trio.current_time() + OPENING_SECONDS)
 
+    def drop_opening(self, nic: Nic) -> None:
+        self._opening.pop(nic.mac, None)
+
     async def all(self) -> list[LocalNic]:
         """Return the NICs in lan and private networks, one per MAC."""
         await self._read_running_hardware()
-        vms, now = self._inventory.vms, trio.current_time()
-        self._opening = {
-            mac: one
-            for mac, one in self._opening.items()
-            if (
-                one.vm.id in self._power.guests or now < one.until
-                if one.vm.id not in vms or one.vm.id not in self._running
-                else now < one.until and one.nic not in self._running[one.vm.id].nics
-            )
-        }
+        vms = self._inventory.vms
+        self._opening = {mac: one for mac, one in self._opening.items() if self._is_opening(one)}
         found = {nic.mac: LocalNic(nic, vm.firewall) for vm in vms.values() for nic in vm.nics}
         attached = [
             *((id, nic, one.firewall) for id, one in self._running.items() for nic in one.nics),
@@ -75,6 +70,13 @@ class LocalNics:
             )
             found[nic.mac] = LocalNic(next(edited, nic), vm.firewall if vm else firewall, True)
         return [one for one in found.values() if one.nic.network is not None]
+
+    def _is_opening(self, opening: _Opening) -> bool:
+        in_time = trio.current_time() < opening.until
+        if running := self._running.get(opening.vm.id):
+            return in_time and opening.nic not in running.nics
+        # A VM that is arriving has a QEMU, but no record until its migration ends.
+        return in_time or opening.vm.id in self._power.guests
 
     async def _read_running_hardware(self) -> None:
         running = {}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 import socket
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
@@ -17,6 +18,7 @@ from novacron.vm.networks.kernel import commands
 
 DEFAULT_MTU: Final = 1500
 """Assumed while there is no peer, so that a network still fits when one joins."""
+MAX_HOST_ADDRESSES: Final = 256
 _IP_MTU: Final = 14
 _IPV6_MTU: Final = 24
 _REMEDY: Final = "set network.advertise_address to an address that the other nodes reach"
@@ -31,6 +33,8 @@ class Underlay(Record):
     """The host's own address for the tunnels; differs from :attr:`address` behind 1:1 NAT."""
     mtu: int = DEFAULT_MTU
     problem: str = ""
+    host_addresses: tuple[str, ...] = ()
+    """All that the host has, except on loopback and in guest networks."""
 
     @property
     def is_ipv6(self) -> bool:
@@ -65,7 +69,23 @@ def find_underlay(advertised: str, peers: Sequence[str]) -> Underlay:
     if not _is_local(source):
         return Underlay(problem=f"this host does not have the node's address {address}; {_REMEDY}")
     mtus = [mtu for one, mtu in routes if one.version == address.version]
-    return Underlay(str(address), str(source), min(mtus, default=DEFAULT_MTU))
+    mtu = min(mtus, default=DEFAULT_MTU)
+    return Underlay(str(address), str(source), mtu, host_addresses=_host_addresses())
+
+
+def _host_addresses() -> tuple[str, ...]:
+    found = {
+        address["local"]
+        for link in json.loads(commands.run("ip", "-json", "address", "show", "scope", "global"))
+        if not _is_own_interface(link.get("ifname", ""))
+        for address in link.get("addr_info", ())
+        if "local" in address
+    }
+    return tuple(sorted(found)[:MAX_HOST_ADDRESSES])
+
+
+def _is_own_interface(name: str) -> bool:
+    return name == WIREGUARD_DEVICE or bool(re.fullmatch(rf"{BRIDGE_PREFIX}\d+", name))
 
 
 def why_versions_clash(address: str, peers: Mapping[str, str]) -> str:
@@ -98,8 +118,11 @@ def overlapping_route(subnet: str, routes: Iterable[Mapping[str, Any]]) -> str:
     wanted = ip_network(subnet)
     for route in routes:
         device, kind = route.get("dev", ""), route.get("type", "unicast")
-        is_own = device == WIREGUARD_DEVICE or device.removeprefix(BRIDGE_PREFIX).isdigit()
-        if is_own or kind not in ("unicast", "local") or route["dst"] == "default":
+        if (
+            _is_own_interface(device)
+            or kind not in ("unicast", "local")
+            or route["dst"] == "default"
+        ):
             continue
         target = ip_network(route["dst"], strict=False)
         # A VPN replaces the default route with its two halves.

@@ -1,4 +1,4 @@
-"""Drains a node by migrating its VMs away, and migrates them back afterwards."""
+"""Drains a node by handing over its gateways and migrating its VMs, which return afterwards."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.hosts.restarts import read_with_retry
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.migration.timetable import DrainTimeEstimator, slow_link_nodes
+from novacron.orchestration.networks.handover import GatewayHandover
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import DrainNode, MigrateVm
@@ -95,7 +96,9 @@ class NodeDrainer:
         neighbours: Neighbours,
         peers: Peers,
         settings: OrchestrationSettings,
+        gateways: GatewayHandover,
     ) -> None:
+        self._gateways = gateways
         self._own = own
         self._inventory = inventory
         self._learner = learner
@@ -118,6 +121,7 @@ class NodeDrainer:
         if request.to is not None:
             await self._peers.find_node(request.to)
         self._shuts_down |= request.for_shutdown
+        self._gateways.shuts_down |= request.for_shutdown
         for task in self._tasks.list("active"):
             if request.for_shutdown and task["kind"] in (Drain.KIND, Undrain.KIND):
                 # A host that shuts down cannot be asked to try again later.
@@ -164,10 +168,11 @@ class NodeDrainer:
                 with contextlib.suppress(VmConflictError):
                     await self._tasks.cancel(task["id"])
         await self._admission.uncordon()
+        self._gateways.shuts_down = False
         return await self._tasks.enqueue(Undrain(), "", caller=caller)
 
     async def plan(self, request: DrainNode) -> JsonObject:
-        """Return where a drain would migrate each VM, without migrating any."""
+        """Return where a drain would migrate each VM and hand each gateway, changing nothing."""
         moves = []
         times = DrainTimeEstimator(self._peers, self._migration)
         others = await self._build_destination_fleet(request.to)
@@ -175,10 +180,13 @@ class NodeDrainer:
             node, why, _ = await self._choose_destination(vm, others)
             moves.append({"vm": vm.name, "node": node.name if node else None, "why": why})
             moves[-1] |= await times.estimate_vm_migration(vm.id, node)
-        return {"moves": moves}
+        gateways = await self._gateways.plan(await self._find_destination(request.to))
+        return {"moves": moves} | ({"gateways": gateways} if gateways else {})
 
     async def _run_drain_task(self, context: TaskContext, arguments: Drain) -> None:
         for_shutdown = arguments.for_shutdown
+        # First, because it is quick, and a shutdown may not wait for all migrations.
+        gateways = await self._hand_over_gateways(context, arguments.to)
         pending = self._vms_to_drain(for_shutdown=for_shutdown)
         total = len(pending)
         moved: list[str] = []
@@ -208,15 +216,42 @@ class NodeDrainer:
             await trio.sleep(pause_seconds)
             pause_seconds = min(MAX_RETRY_SECONDS, 2 * pause_seconds)
             pending = [one for one in self._vms_to_drain(for_shutdown=True) if one.id in again]
+        # Again, for one that no node took, or that came here meanwhile.
+        gateways |= await self._hand_over_gateways(context, arguments.to)
+        kept = {
+            f"gateway of {name}": one["why"] for name, one in gateways.items() if not one["node"]
+        }
         if stayed:
             raise VmError(
                 f"{len(stayed)} of {total} VMs are still on this node",
-                why=_format_why_vms_stayed(stayed),
+                why=_format_why_vms_stayed(stayed | kept),
                 remedy="no action is needed: the VMs stop and restart with the host"
                 if for_shutdown
                 else "fix the cause and drain again, or stop the VMs and delete or export them",
             )
-        await context.commit(result={"moved": moved})
+        if kept:
+            raise VmError(
+                f"{len(kept)} of {len(gateways)} gateways are still on this node",
+                why=_format_why_vms_stayed(kept),
+                remedy="see which nodes have the network with `novacron network show`",
+            )
+        handed_over = {"gateways": list(gateways.values())} if gateways else {}
+        await context.commit(result={"moved": moved, **handed_over})
+
+    async def _hand_over_gateways(self, context: TaskContext, to: str | None) -> JsonObject:
+        """Hand this node's gateways to other nodes; return each outcome by the network's name."""
+        outcomes: JsonObject = {}
+        networks = await self._gateways.own_networks()
+        for done, network in enumerate(networks):
+            step = f"handing over the gateway of {network.name}"
+            context.progress(step, done, len(networks), "gateways")
+            outcomes[network.name] = await self._gateways.evacuate(
+                network, await self._find_destination(to)
+            )
+        return outcomes
+
+    async def _find_destination(self, to: str | None) -> Node | None:
+        return await self._peers.find_node(to) if to else None
 
     async def _evacuate(self, vm: Vm, to: str | None, caller: str) -> tuple[str, bool]:
         """Migrate a VM to the best node; return the error, if any, and whether to retry."""
@@ -291,7 +326,7 @@ class NodeDrainer:
 
     async def _build_destination_fleet(self, to: str | None) -> Fleet:
         """Build the placement view of the nodes that a drain may migrate VMs to."""
-        only = await self._peers.find_node(to) if to else None
+        only = await self._find_destination(to)
         neighbours = await self._neighbours.query_all()
         hosts = [
             host_of_neighbour(one, needs_forwarding=False)

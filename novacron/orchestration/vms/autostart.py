@@ -153,16 +153,16 @@ class Autostart:
             return
         with trio.move_on_after(self._settings.ready_timeout):
             while True:
-                if guest.ended.is_set() or await _is_guest_ready(vm, guest):
+                if guest.ended.is_set() or await _is_guest_ready(vm, guest, self._power):
                     return
                 await trio.sleep(POLL_INTERVAL_SECONDS)
 
 
-async def _is_guest_ready(vm: Vm, guest: Guest) -> bool:
+async def _is_guest_ready(vm: Vm, guest: Guest, power: VmPower) -> bool:
     if vm.ready == "agent":
         return await guest.agent.ping()
     with contextlib.suppress(VmError, OSError):
-        stream = await guest.connect_port(int(vm.ready.removeprefix("tcp:")))
+        stream = await power.connect_port(vm, guest, int(vm.ready.removeprefix("tcp:")))
         await stream.aclose()
         return True
     return False

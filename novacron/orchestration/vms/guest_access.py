@@ -74,8 +74,8 @@ class GuestAccess:
 
     async def port(self, reference: str, port: int) -> trio.abc.HalfCloseableStream:
         """Connect to a TCP port of the guest."""
-        _, guest = self._require_running_guest(reference)
-        return await guest.connect_port(port)
+        vm, guest = self._require_running_guest(reference)
+        return await self._power.connect_port(vm, guest, port)
 
     def _require_running_guest(self, reference: str) -> tuple[Vm, Guest]:
         vm = self._inventory.find_vm(reference)

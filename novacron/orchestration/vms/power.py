@@ -6,7 +6,7 @@ import contextlib
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 
 import trio
 
@@ -63,6 +63,10 @@ class VmPower:
         self._tasks = tasks
         self._pools = pools
         self._nursery: trio.Nursery | None = None
+        self.connect_port: Callable[[Vm, Guest, int], Awaitable[trio.abc.HalfCloseableStream]] = (
+            lambda vm, guest, port: guest.connect_port(port)
+        )
+        """Connects to a guest's TCP port; replaced by what also reaches guest networks."""
         self.guests: dict[str, Guest] = {}
         self.last_exit: dict[str, str] = {}
         """By VM id: a description of the last exit."""

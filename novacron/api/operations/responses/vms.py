@@ -446,10 +446,19 @@ class PlannedMove(Response):
     )
 
 
+class PlannedHandover(Response):
+    """The planned next gateway of one private network."""
+
+    network: str
+    node: str | None = Field(description="The next gateway; null if no other node can be it.")
+    why: str = Field(description="Why no node can, or why connections will end; otherwise empty.")
+
+
 class DrainPlan(Response):
     """The migrations that draining a node would perform."""
 
     moves: list[PlannedMove]
+    gateways: list[PlannedHandover] = Field([], description="The gateways to hand over.")
 
 
 class Qemu(Response):
