@@ -9,9 +9,9 @@ JOBS ?= $(shell echo $$(($$(nproc) * 2)))
 VENV := .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input
-NATIVE := $(wildcard native/*.py native/include/* native/src/*/* native/launcher/*)
+NATIVE := $(wildcard native/*.py native/include/* native/src/*/* native/launcher/* native/loopback_guard/*)
 WEB := novacron/api/web
-C_FILES := $(wildcard native/include/*.h native/src/*/*.c native/src/*/*.h native/launcher/*.c native/launcher/*.h native/tests/*.c native/tests/*.h native/fuzz/*.c bench/lab/*.c bench/lab/*.h bench/network/*.c guest/*.c tests/security/*.c)
+C_FILES := $(wildcard native/include/*.h native/src/*/*.c native/src/*/*.h native/launcher/*.c native/launcher/*.h native/loopback_guard/*.c native/tests/*.c native/tests/*.h native/fuzz/*.c bench/lab/*.c bench/lab/*.h bench/network/*.c guest/*.c tests/security/*.c)
 PY_DIRS := novacron native tests bench guest docs setup.py
 
 # A developer's user-wide pip settings can break a virtual environment.
@@ -139,7 +139,7 @@ deb: ## Build the Debian package for this system's release into dist/.
 
 clean: ## Remove .venv and everything that was built.
 	@rm -rf $(VENV) .guest .lab build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache
-	@rm -rf $(WEB)/page/vendor novacron/_native/*.so novacron/vm/novacron-launcher native/_nc.c native/*.o native/tests/build native/fuzz/build
+	@rm -rf $(WEB)/page/vendor novacron/_native/*.so novacron/vm/novacron-launcher novacron/vm/*.so native/_nc.c native/*.o native/tests/build native/fuzz/build
 	@find novacron native tests bench guest docs -name __pycache__ -type d -prune -exec rm -rf {} +
 
 # A system upgrade can remove the environment's interpreter. In that case, recreate the environment

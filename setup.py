@@ -14,6 +14,7 @@ from setuptools.command.build_py import build_py
 from setuptools.errors import SetupError
 
 LAUNCHER = "novacron/vm/novacron-launcher"
+LOOPBACK_GUARD = "novacron/vm/novacron-loopback-guard.so"
 WEB = Path("novacron/api/web")
 # Browsers load these as they are.
 LIBRARIES = {
@@ -73,6 +74,21 @@ class BuildNative(build_ext):
             extra_postargs=["-pie", "-pthread", "-s", "-Wl,-z,now", "-Wl,-z,relro"],
         )
         os.replace(program + ".new", program)
+        self._build_loopback_guard()
+
+    def _build_loopback_guard(self) -> None:
+        objects = self.compiler.compile(
+            ["native/loopback_guard/guard.c"],
+            output_dir=self.build_temp,
+            extra_postargs=["-std=gnu11", "-Wall", "-Wextra", "-Werror", "-fPIC"],
+        )
+        library = LOOPBACK_GUARD if self.inplace else os.path.join(self.build_lib, LOOPBACK_GUARD)
+        self.compiler.link_executable(
+            objects,
+            library + ".new",
+            extra_postargs=["-shared", "-s", "-Wl,-z,now", "-Wl,-z,relro"],
+        )
+        os.replace(library + ".new", library)
 
 
 # The extension keeps to Python's stable ABI: one wheel serves 3.11 and everything after it.

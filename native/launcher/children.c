@@ -128,7 +128,8 @@ static noreturn void exec_child(const struct launch *launch, pid_t parent, int m
 {
     static char path[] = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
     static char language[] = "LANG=C.UTF-8";
-    static char *const environment[] = {path, language, NULL};
+    char preload[64];
+    char *const environment[] = {path, language, launch->preload ? preload : NULL, NULL};
     const struct identity *identity = &launcher.identity;
     const char *failed_path;
     int ruleset;
@@ -136,6 +137,8 @@ static noreturn void exec_child(const struct launch *launch, pid_t parent, int m
     group_enter(launch->id);
     reset_process_state();
     setup_child_fds(launch, memory, &report);
+    (void)snprintf(preload, sizeof preload, "LD_PRELOAD=/proc/self/fd/%zu",
+                   launch->passed_count + 2);
     if (chdir(launch->directory) != 0)
         report_and_exit(report, "enter", launch->directory);
     ruleset = confine_prepare(launch, &failed_path);

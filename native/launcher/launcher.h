@@ -16,7 +16,7 @@
 #include <sys/types.h>
 
 /* Bump on each change, so that a node replaces an older running launcher. */
-#define LAUNCHER_VERSION 4
+#define LAUNCHER_VERSION 5
 
 enum {
     MAX_CHILDREN = 4096,
@@ -54,6 +54,7 @@ struct launch {
     uint64_t ram;
     uint64_t deadline;
     bool bound;
+    bool preload;   /* The last passed descriptor is a library for LD_PRELOAD. */
     char **options; /* All options; confine_prepare() reads rw= and ro=. */
     size_t options_count;
     char **argv;

@@ -213,6 +213,8 @@ static const char *parse_launch(struct request *request, struct launch *launch)
             launch->deadline = strtoull(value, NULL, 10);
         else if ((value = option_value(request->fields[i], "bound")) != NULL)
             launch->bound = value[0] == '1';
+        else if ((value = option_value(request->fields[i], "preload")) != NULL)
+            launch->preload = value[0] == '1' && request->passed_count > 1;
         else if ((value = option_value(request->fields[i], "directory")) != NULL)
             launch->directory = value;
         else if ((value = option_value(request->fields[i], "memory_max")) != NULL)

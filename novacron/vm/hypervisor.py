@@ -33,7 +33,7 @@ from novacron.vm.errors import (
 from novacron.vm.networks.bridges import Bridges
 from novacron.vm.networks.driver import PortOpener, TapSources
 from novacron.vm.networks.drivers import driver_of, with_live_settings
-from novacron.vm.qemu import allowances, command_line, error_log, freeze, processes
+from novacron.vm.qemu import allowances, command_line, error_log, freeze, loopback_guard, processes
 from novacron.vm.qemu.accelerator import Accelerator, probe
 from novacron.vm.qemu.command_line import Invocation
 from novacron.vm.qemu.cpu_probe import CpuProbe
@@ -180,7 +180,8 @@ class Hypervisor:
                     cpu_max=float(vm.cpus),
                     bound=bound,
                     deadline=deadline,
-                )
+                ),
+                vm,
             )
         finally:
             for descriptor in descriptors:
@@ -203,7 +204,13 @@ class Hypervisor:
             await self._launcher.ensure()
         return vhost_slots
 
-    async def _launch_qemu(self, launch: Launch) -> Child:
+    async def _launch_qemu(self, launch: Launch, vm: Vm) -> Child:
+        if not loopback_guard.is_wanted(vm):
+            return await self._launch_with_retry(launch)
+        async with loopback_guard.guarded(launch, self._launcher) as guarded:
+            return await self._launch_with_retry(guarded)
+
+    async def _launch_with_retry(self, launch: Launch) -> Child:
         """Start QEMU through the launcher; kill a stuck earlier launch and retry once."""
         try:
             return await self._launcher.start(launch)
@@ -369,7 +376,7 @@ class Hypervisor:
 def _prepare_run_directory(directory: Path) -> None:
     """Create a VM's run directory and clear stale sockets. Console and QEMU logs are retained."""
     make_directory(directory, 0o770)
-    for name in (freeze.MARKER, MIGRATED_HISTORY_FILE):
+    for name in (freeze.MARKER, loopback_guard.MARKER, MIGRATED_HISTORY_FILE):
         (directory / name).unlink(missing_ok=True)
     for entry in directory.iterdir():
         if entry.is_socket():

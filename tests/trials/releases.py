@@ -11,7 +11,10 @@ from tests.host.builds import cached, run
 from tests.host.manual import CHECKOUT
 from tests.prerequisites import unavailable
 
-_EXTENSION_SOURCES = ("native", ":!native/launcher", ":!native/tests", ":!native/fuzz")
+_EXTENSION_SOURCES = (
+    "native",
+    *(f":!native/{other}" for other in ("launcher", "loopback_guard", "tests", "fuzz")),
+)
 
 
 def runnable_release(commit: str) -> Path:

@@ -24,6 +24,8 @@ from novacron.orchestration.doctor.findings import (
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.errors import VmError, VmUnresponsiveError
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.qemu import loopback_guard
 from novacron.vm.qemu.launcher import Launch, Launcher
 from novacron.vm.qemu.processes import wait_for_exit
 
@@ -40,11 +42,15 @@ class ProbeResult(Record):
     """Whether the launcher could set the memory and CPU limits of its control group."""
 
 
-async def probe(launcher: Launcher, *argv: str, directory: Path | None = None) -> ProbeResult:
+async def probe(
+    launcher: Launcher, *argv: str, directory: Path | None = None, preload: int | None = None
+) -> ProbeResult:
     """Run a short program in QEMU's sandbox, with write access to *directory*. Raises VmError."""
     # The launcher forgets a process with this prefix when it exits, so a crash leaves no entry.
     id = f"output-{uuid.uuid4()}"
-    launch = Launch(id, argv, str(directory or "/"), memory_max=256 * MIB, cpu_max=1.0)
+    launch = Launch(
+        id, argv, str(directory or "/"), memory_max=256 * MIB, cpu_max=1.0, preload=preload
+    )
     if directory is not None:
         await launcher.grant_access(str(directory))
     with tempfile.TemporaryFile(buffering=0) as output:
@@ -141,3 +147,34 @@ async def check_landlock_enforced(launcher: Launcher) -> Finding:
         "boot Linux 5.13 or newer with landlock in its lsm= list; in a container, allow the "
         "landlock_* system calls",
     )
+
+
+async def check_loopback_guard(launcher: Launcher, hypervisor: Hypervisor) -> Finding:
+    if not await is_reachable(launcher):
+        return NEEDS_LAUNCHER
+    qemu = hypervisor.last_qemu
+    with loopback_guard.opened_library() as library:
+        if library is None:
+            why, remedy = f"{loopback_guard.LIBRARY} is missing", "reinstall NovaCron"
+        elif not await loopback_guard.can_preload(launcher):
+            why, remedy = "the launcher is outdated", f"reload {LAUNCHER_UNIT}"
+        elif qemu is not None and await trio.to_thread.run_sync(_is_static, qemu.path):
+            why, remedy = f"{qemu.path} is linked statically", "use the distribution's QEMU"
+        else:
+            maps = await probe(launcher, "grep", "memfd:", "/proc/self/maps", preload=library)
+            if "memfd:loopback-guard" in maps.output:
+                return ok("guests on the user network cannot reach it, unless their VM allows it")
+            why, remedy = f"the guard does not load: {maps.output}", "allow executable memfds"
+    return warning(
+        "loopback.open",
+        f"guests on the user network can reach the host's loopback: {why}",
+        f"{remedy}, and restart the VMs",
+    )
+
+
+def _is_static(program: str) -> bool:
+    """Return whether *program* is a binary that names no dynamic loader. Blocks."""
+    with contextlib.suppress(OSError), open(program, "rb") as file:
+        header = file.read(65536)
+        return header.startswith(b"\x7fELF") and b"/ld-" not in header
+    return False

@@ -105,6 +105,7 @@ class Doctor:
             "vm": self._trial_vm.check_vm_can_boot,
             "cgroups": partial(launcher.check_cgroup_limits, self._launcher),
             "landlock": partial(launcher.check_landlock_enforced, self._launcher),
+            "loopback": partial(launcher.check_loopback_guard, self._launcher, self._hypervisor),
             "huge-pages": partial(host.check_huge_pages, this_host),
             "clock": partial(host.check_clock_synchronised, this_host),
             "shutdown": partial(host.check_shutdown, this_host, unit),

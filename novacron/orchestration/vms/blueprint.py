@@ -67,6 +67,7 @@ def build_vm(request: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
                 kind="bridge" if request.bridge else "user",
                 bridge=request.bridge,
                 mac=new_mac(),
+                host_loopback=request.host_loopback or bool(request.bridge),
                 publish=tuple(port.to_stored_port() for port in request.publish),
             ),
         ),
@@ -85,6 +86,10 @@ def apply_edit(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
     if request.publish is not None and vm.nics:
         ports = tuple(port.to_stored_port() for port in request.publish)
         changes["nics"] = with_published_ports(vm.nics, ports)
+    if request.host_loopback is not None:
+        changes["nics"] = _with_host_loopback(
+            vm, changes.get("nics", vm.nics), request.host_loopback
+        )
     if request.eject:
         changes["disks"] = tuple(disk for disk in vm.disks if disk not in cdrom_drives(vm))
     # A name given in this request refers to the VM that currently has it.
@@ -99,6 +104,17 @@ def with_published_ports(nics: Sequence[Nic], ports: Sequence[Publish]) -> tuple
     return tuple(
         nic.model_copy(update={"publish": tuple(ports) if nic is target else ()}) for nic in nics
     )
+
+
+def _with_host_loopback(vm: Vm, nics: tuple[Nic, ...], allowed: bool) -> tuple[Nic, ...]:
+    if allowed and all(nic.kind != "user" for nic in nics):
+        raise VmInvalidError(
+            f"cannot let {vm.name} reach the host's loopback",
+            why="the VM has no NIC on the user network",
+            remedy="let the host's service listen on an address that the guest can reach",
+        )
+    change = {"host_loopback": allowed}
+    return tuple(nic.model_copy(update=change) if nic.kind == "user" else nic for nic in nics)
 
 
 def needs_restart(before: Vm, after: Vm) -> bool:

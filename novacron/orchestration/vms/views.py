@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import time
+from pathlib import Path
 
 from novacron.component import JsonObject
 from novacron.orchestration.vms.power import VmPower
+from novacron.vm.qemu import loopback_guard
 from novacron.vm.qemu.command_line import CONSOLE_LOG, OPERATORS_MONITOR, SCREEN
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.settings import SETTINGS
@@ -83,6 +85,7 @@ def details(vm: Vm, guest: Guest | None, used: dict[str, int], directory: str) -
         "machine_type": vm.machine_type,
         "kernel": vm.kernel,
         "initrd": vm.initrd,
+        "host_loopback_why": loopback_guard.why_open(vm, Path(directory)) if guest else "",
         "console_log": f"{directory}/{CONSOLE_LOG}",
         "sockets": {
             "monitor": f"{directory}/{OPERATORS_MONITOR}" if guest else None,

@@ -70,6 +70,8 @@ class Launch(Record):
     bound: bool = False
     """Whether it dies with the launcher, so that it never runs without its watchdog."""
     deadline: float | None = None  # see Launcher.set_watchdog
+    preload: int | None = None
+    """The caller's descriptor of a library to load into the program."""
 
 
 class Child(Record):
@@ -190,10 +192,14 @@ class Launcher:
             fields.append("bound=1")
         if launch.deadline is not None:
             fields.append(f"deadline={_deadline_ms(launch.deadline)}")
+        descriptors = [log, *launch.descriptors]
+        if launch.preload is not None:
+            fields.append("preload=1")
+            descriptors.append(launch.preload)
         fields += [f"rw={path}" for path in launch.read_write]
         fields += [f"ro={path}" for path in launch.read_only]
         response, _ = await self._request(
-            "start", *fields, "--", *launch.argv, descriptors=(log, *launch.descriptors)
+            "start", *fields, "--", *launch.argv, descriptors=descriptors
         )
         return _parse_child_processes(response)[0]
 

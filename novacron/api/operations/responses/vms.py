@@ -195,6 +195,9 @@ class Vm(VmSummary, _OtherSettings):
     )
     console_log: str = Field(description="Path of the serial console log on this host.")
     sockets: Sockets
+    host_loopback_why: str = Field(
+        "", description="Why the guest reaches the host's loopback although it should not."
+    )
 
 
 class VmList(Response):
