@@ -7,7 +7,6 @@ import sys
 from collections.abc import Mapping
 from typing import Any
 
-from novacron.address import join_address
 from novacron.cli.actions import (
     add_group,
     add_node_action,
@@ -19,6 +18,8 @@ from novacron.cli.client import client_for
 from novacron.cli.output.tables import cell, pairs, print_result, table
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.cli.vm.arguments import parse_addresses, parse_network_name
+from novacron.cli.vm.create import format_port
+from novacron.cli.vm.network_summary import on_gateway
 
 Network = Mapping[str, Any]
 
@@ -240,7 +241,12 @@ def show_network(args: argparse.Namespace) -> int:
     fields |= {one: network[one] for one in ("mtu", "default", "created_at")}
     nodes = [[one["name"], "ready" if one["ready"] else one["why"]] for one in network["nodes"]]
     nics = [
-        [one["vm"], one["mac"], one["addresses"], [_format_port(port) for port in one["publish"]]]
+        [
+            one["vm"],
+            one["mac"],
+            one["addresses"],
+            [format_port(on_gateway(network, port)) for port in one["publish"]],
+        ]
         for one in network["nics"]
     ]
     blocks = [
@@ -249,13 +255,6 @@ def show_network(args: argparse.Namespace) -> int:
         table(("vm", "mac", "addresses", "published"), nics) if nics else "no VMs",
     ]
     return print_result(args, network, "\n\n".join(blocks))
-
-
-def _format_port(port: Mapping[str, Any]) -> str:
-    suffix = "/udp" if port["protocol"] == "udp" else ""
-    return (
-        f"{join_address(port['host_address'], port['host_port'])} -> {port['guest_port']}{suffix}"
-    )
 
 
 def create_network(args: argparse.Namespace) -> int:

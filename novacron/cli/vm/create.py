@@ -23,6 +23,7 @@ from novacron.cli.vm.arguments import (
     read_keys,
     read_user_data,
 )
+from novacron.cli.vm.network_summary import locate_ports
 from novacron.cli.vm.nic_options import (
     add_network_option,
     add_nic_options,
@@ -285,6 +286,7 @@ def _format_created(runner: TaskRunner, task: Task) -> str:
         place += f" with {cell(reserved)}"
     if vm["state"] == "stopped":
         return f"created {shown}{place}; start it with `novacron vm start {shown}`"
+    vm = {**vm, "publish": locate_ports(runner.client, vm)}
     viewer = "console" if vm["display"] == "none" else "screen"
     return (
         f"{shown} is running{place}{format_ports(vm)}; connect with `novacron vm {viewer} {shown}`"
@@ -301,7 +303,8 @@ def format_port(one: Mapping[str, Any]) -> str:
     """Format a published port as ``127.0.0.1:8080 -> 80``."""
     address = join_address(cell(one["host_address"]), one["host_port"])
     suffix = "/udp" if one["protocol"] == "udp" else ""
-    return f"{address} -> {one['guest_port']}{suffix}"
+    gateway = f" (on {cell(one['gateway_node'])})" if one.get("gateway_node") else ""
+    return f"{address} -> {one['guest_port']}{suffix}{gateway}"
 
 
 def clone_vm(args: argparse.Namespace) -> int:

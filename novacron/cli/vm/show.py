@@ -14,6 +14,7 @@ from novacron.cli.output.tables import as_json, cell, pairs, table
 from novacron.cli.stored import Subparsers
 from novacron.cli.times import format_last_seen, format_time
 from novacron.cli.vm.create import format_port
+from novacron.cli.vm.network_summary import network_fields
 from novacron.errors import ApiError
 
 Vm = Mapping[str, Any]
@@ -29,7 +30,7 @@ def register(actions: Subparsers) -> None:
         "list",
         list_vms,
         "List VMs",
-        "List the VMs of all nodes. ADDRESS is the first published port, or else the guest's own address.\nA node that does not respond within a second is reported, and its VMs are shown with their last\nknown state. With --json, `vms` holds the connected node's VMs and `elsewhere` the others.",
+        "List the VMs of all nodes. ADDRESS is the address on a guest network, or else the first published\nport, or else the guest's own address.\nA node that does not respond within a second is reported, and its VMs are shown with their last\nknown state. With --json, `vms` holds the connected node's VMs and `elsewhere` the others.",
         [
             ("novacron vm list --watch", "refresh until Ctrl-C"),
             ("novacron vm list --node node-b", "on one node only"),
@@ -109,11 +110,11 @@ def _format_vm_list(response: Mapping[str, Any]) -> str:
     notes += [_missing_node_note(node, vms) for node in nodes if node["status"] != "up"]
     if not vms:
         return "\n".join(["no VMs; create one with `novacron vm create`", *notes])
-    if nodes:
-        rows = [[*_vm_table_row(vm), vm["node"]] for vm in vms]
-        lines = [table((*_COLUMNS, "node"), rows)]
-    else:
-        lines = [table(_COLUMNS, [_vm_table_row(vm) for vm in vms])]
+    extra = ["node"] if nodes else []
+    if any(vm.get("networks") for vm in vms):
+        extra.append("networks")
+    rows = [[*_vm_table_row(vm), *map(vm.get, extra)] for vm in vms]
+    lines = [table((*_COLUMNS, *extra), rows)]
     return "\n".join([*lines, "", *notes] if notes else lines)
 
 
@@ -143,7 +144,9 @@ def _vm_table_row(vm: Vm) -> list[Any]:
 
 def _format_address(vm: Vm) -> str | None:
     """Format a VM's first published port or address, with a count of the others."""
-    places = [format_port(one).replace(" ", "") for one in vm["publish"]] or vm["addresses"]
+    ports = [format_port(one).replace(" ", "") for one in vm["publish"]]
+    # On a guest network, the VM's own address is the one that other VMs use.
+    places = [*vm["addresses"], *ports] if vm.get("networks") else ports or vm["addresses"]
     if not places:
         return None
     return f"{places[0]} +{len(places) - 1}" if len(places) > 1 else str(places[0])
@@ -153,7 +156,12 @@ def show_vm_details(args: argparse.Namespace) -> int:
     client = client_for(args)
     vm = client.get(f"vms/{quote_segment(args.name)}", "")
     args.essence = {**vm, "uptime_seconds": None}
-    print(as_json(vm) if args.json else pairs(display_fields(_with_image_names(client, vm))))
+    if args.json:
+        print(as_json(vm))
+    else:
+        print(
+            pairs(display_fields({**_with_image_names(client, vm), **network_fields(client, vm)}))
+        )
     return 0
 
 
@@ -197,6 +205,8 @@ def _format_field_for_display(name: str, value: Any) -> Any:
     """Format one field of a VM or image for display: sizes, durations, times and ports."""
     if name == "publish":
         return [format_port(one) for one in value]
+    if name == "nics":
+        return value
     if name == "replica":
         return display_fields(value)
     if isinstance(value, list) and value and isinstance(value[0], Mapping):

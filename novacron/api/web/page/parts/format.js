@@ -54,6 +54,23 @@ export function parseSize(text) {
   return Math.round(number.replace(",", ".") * 1024 ** (1 + "kmgt".indexOf(unit.toLowerCase())));
 }
 
+const BIT_PREFIXES = ["", "k", "M", "G"];
+
+/** Format a rate so that `parseBitRate` returns the same value. */
+export const bitRate = withPlaceholder((value) => {
+  const power = Math.min(Math.floor(Math.log10(value) / 3), BIT_PREFIXES.length - 1);
+  return `${value / 1000 ** power} ${BIT_PREFIXES[power]}bit/s`;
+});
+
+export function parseBitRate(text) {
+  if (/^(none|off|0)$/i.test(text)) return 0;
+  const [, number, prefix] = /^(\d+(?:\.\d+|,\d\d?)?)\s*([kmg]?)(?:bits?(?:\/s)?|bps)$/i.exec(text) ?? [];
+  if (!number) throw new Error("enter a number and a unit, such as 100 Mbit/s, or none");
+  return Math.round(number.replace(",", ".") * 1000 ** BIT_PREFIXES.findIndex((one) => one.toLowerCase() === prefix.toLowerCase()));
+}
+
+export const parseList = (text) => text.split(/[\s,;]+/).filter(Boolean);
+
 /** Format rows as RFC 4180 CSV. An apostrophe stops spreadsheets from evaluating formulas. */
 export function csv(rows) {
   const cell = (value) => String(value ?? "").replace(/^\s*[=+@-]/, "'$&").replaceAll('"', '""');

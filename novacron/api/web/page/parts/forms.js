@@ -14,6 +14,7 @@ export function field(label, name, { hint, parse, blank, tag = "input", ...more 
   return h("label", {}, h("span", {}, label), input, note(hint));
 }
 
+export const pair = (...fields) => h("div", { class: "pair" }, fields);
 export const sizeField = (label, name, more) => field(label, name, { parse: parseSize, ...more });
 export const checkbox = (label, name, checked) => field(label, name, { type: "checkbox", checked });
 

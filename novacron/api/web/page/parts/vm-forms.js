@@ -4,16 +4,16 @@ import { call, get, nodePrefix, path, post } from "./api.js";
 import { nodeChoices } from "./cluster.js";
 import { h, update } from "./dom.js";
 import { failoverFields } from "./failover.js";
-import { bytes, duration, exactSize, sortByName } from "./format.js";
-import { checkbox, field, nameField, openForm, select, sizeField } from "./forms.js";
+import { bytes, duration, exactSize, parseList, sortByName } from "./format.js";
+import { checkbox, field, nameField, openForm, pair, select, sizeField } from "./forms.js";
+import { addressField, networkChoices } from "./network-forms.js";
 import { runRequest } from "./notices.js";
 import { actionButton, errorBanner, facts, note, warning } from "./widgets.js";
 
 export const vmPath = (vm) => path`/vms/${vm.id}`;
-const pair = (...fields) => h("div", { class: "pair" }, fields);
 
 function parsePorts(text) {
-  return text.split(/[\s,;]+/).filter(Boolean).map((word) => {
+  return parseList(text).map((word) => {
     const found = /^(?:\[?(.+?)\]?:)?(\d+):(\d+)(?:\/(tcp|udp))?$/.exec(word.toLowerCase());
     if (!found) throw new Error(`invalid port mapping ${word}: expected 8080:80 or 0.0.0.0:5353:53/udp`);
     const [, host_address, host, guest, protocol] = found;
@@ -48,10 +48,12 @@ const behaviourFields = (vm) => [
   ),
 ];
 
+const loopbackCheckbox = (checked) => checkbox("Let the guest reach the host's loopback (user network)", "host_loopback", checked);
+
 /** Open the dialog that creates a VM, with the image `chosen` preselected if given. */
 export async function createVm(chosen) {
-  const [{ images }, { nodes }, { pools }] = await Promise.all(
-    ["/cluster/images", "/cluster/nodes", "/pools"].map(get),
+  const [{ images }, { nodes }, { pools }, { networks }] = await Promise.all(
+    ["/cluster/images", "/cluster/nodes", "/pools", "/networks"].map(get),
   );
   const named = (things) => things.map(({ name }) => [name, name]);
   const ofKind = (kind) => [
@@ -60,6 +62,7 @@ export async function createVm(chosen) {
   ];
   const first = (chosen ?? images.find((image) => image.kind !== "boot"))?.reference;
   const open = nodes.filter((node) => node.status === "up" && !node.cordoned);
+  const choices = networkChoices(networks);
   const lines = (text) => text.split(/\s*\n\s*/);
   const fields = [
     !images.length && warning("No images are available. Add one under Images."),
@@ -70,6 +73,7 @@ export async function createVm(chosen) {
       sizeField("Disk size", "disk_bytes", { placeholder: "Same as the image", hint: "Required to install from an ISO" }),
       select("Node", "node", [["", "Automatic"], ...nodeChoices(open)]),
     ),
+    networks.length > 0 && pair(select("Network", "network", choices), addressField("IP addresses", "ips")),
     field("SSH public keys", "ssh_keys", { tag: "textarea", parse: lines, hint: "One per line" }),
     h(
       "details",
@@ -81,14 +85,20 @@ export async function createVm(chosen) {
         select("Firmware", "firmware", [["bios", "BIOS"], ["uefi", "UEFI"]]),
         select("Storage pool", "pool", named(pools), "local"),
       ),
-      field("Bridge", "bridge", { placeholder: "None (NAT)" }),
+      networks.length > 0 && pair(select("Second network", "network2", [["", "None"], ...choices]), addressField("Its IP addresses", "ips2")),
+      field("Bridge", "bridge", { placeholder: "None", hint: "A host bridge instead of a network, unfiltered" }),
+      loopbackCheckbox(false),
       field("Cloud-init user data", "user_data", { tag: "textarea", parse: (text) => `${text}\n` }),
       pair(select("Kernel", "kernel", ofKind("boot")), select("Initrd", "initrd", ofKind("boot"))),
       field("Kernel command line", "append"),
     ),
     checkbox("Start after creation", "start", true),
   ];
-  openForm("Create VM", "Create", fields, async ({ node, ...wanted }) => {
+  openForm("Create VM", "Create", fields, async ({ node, network, ips, network2, ips2, ...wanted }) => {
+    // Without `nics` the node chooses the bridge or else the first choice, as older releases do.
+    if (ips || network2 || (network && network !== choices[0][0])) {
+      wanted.nics = [{ network, ips }, ...(network2 ? [{ network: network2, ips: ips2 }] : [])];
+    }
     // Omit the default: a node of an older release may not know the setting.
     if (wanted.on_node_loss === "wait") delete wanted.on_node_loss;
     const response = await post(`${nodePrefix(node)}/vms`, wanted);
@@ -99,8 +109,19 @@ export async function createVm(chosen) {
 
 export function editVm(vm) {
   const hasIso = vm.disks.some((disk) => disk.kind === "cdrom");
-  const fields = [nameField(vm.name), resourceFields(vm), behaviourFields(vm), hasIso && checkbox("Eject the ISO", "eject")];
-  openForm(`Edit ${vm.name}`, "Save", fields, (request) => call("PATCH", vmPath(vm), request));
+  // Undefined without a user NIC, and on a node of an older release.
+  const loopback = vm.nics.find((nic) => nic.kind === "user")?.host_loopback;
+  const fields = [
+    nameField(vm.name),
+    resourceFields(vm),
+    behaviourFields(vm),
+    loopback !== undefined && loopbackCheckbox(loopback),
+    hasIso && checkbox("Eject the ISO", "eject"),
+  ];
+  openForm(`Edit ${vm.name}`, "Save", fields, (request) => {
+    if (request.host_loopback === loopback) delete request.host_loopback;
+    return call("PATCH", vmPath(vm), request);
+  });
 }
 
 function renderMigrationPlan(plan) {

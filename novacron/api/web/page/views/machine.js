@@ -9,6 +9,7 @@ import { bytes, dateTime, duration, exactSize } from "../parts/format.js";
 import { checkbox, confirm, nameField, openForm, openOnce, sizeField } from "../parts/forms.js";
 import { loadUsage, usageGraphs } from "../parts/graph.js";
 import { editVm, formatPorts, migrateVm, powerButton, vmPath } from "../parts/vm-forms.js";
+import { hasFirewall, networkTab, nicNetwork } from "../parts/vm-network.js";
 import { table } from "../parts/table.js";
 import { actionButton, badge, card, empty, facts, grid, heading, note, row, warning } from "../parts/widgets.js";
 
@@ -38,7 +39,7 @@ function vmActions(vm) {
   ];
 }
 
-const summaryTab = (vm, usage, forecast) => [
+const summaryTab = (vm, { usage, forecast }) => [
   grid(
     card(
       "VM",
@@ -57,7 +58,7 @@ const summaryTab = (vm, usage, forecast) => [
         vCPUs: `${vm.cpus}${vm.accelerator === "tcg" ? ", emulated" : ""}`,
         Memory: bytes(vm.memory_bytes),
         Firmware: vm.firmware.toUpperCase(),
-        Network: vm.nics.map((nic) => `${nic.bridge ?? "NAT"} (${nic.mac})`).join(", "),
+        Network: vm.nics.map((nic) => `${nicNetwork(nic)} (${nic.mac})`).join(", "),
         Addresses: vm.addresses.join(", "),
         "Published ports": formatPorts(vm),
       }),
@@ -131,6 +132,7 @@ const TABS = {
   Screen: (vm) => consoleTab(vm, "guest-screen"),
   Snapshots: snapshotsTab,
   Disks: disksTab,
+  Network: networkTab,
 };
 
 export default (id, requestedTab) => {
@@ -140,13 +142,14 @@ export default (id, requestedTab) => {
   return {
     title: "VM",
     async load() {
-      const loaded = await Promise.all([get(vmPath({ id })), tab === "Summary" && loadUsage(vmPath({ id }))]);
-      const [vm] = loaded;
+      const [vm, usage] = await Promise.all([get(vmPath({ id })), tab === "Summary" && loadUsage(vmPath({ id }))]);
       this.title = vm.name;
       const failsOver = tab === "Summary" && vm.on_node_loss === "restart";
-      return [...loaded, failsOver ? await getOptional("/cluster/forecast") : {}];
+      const forecast = failsOver ? await getOptional("/cluster/forecast") : {};
+      const firewall = tab === "Network" && hasFirewall(vm) && (await getOptional(`${vmPath(vm)}/firewall`));
+      return { vm, usage, forecast, firewall };
     },
-    render: ([vm, usage, forecast]) => [
+    render: ({ vm, ...details }) => [
       heading([vm.name, badge(vm.state), note(`on ${vm.node}`)], vmActions(vm)),
       [
         vm.why,
@@ -157,7 +160,7 @@ export default (id, requestedTab) => {
         (text) => text && warning(text),
       ),
       h("nav", { class: "tabs", "aria-label": "VM" }, Object.keys(TABS).map(tabLink)),
-      TABS[tab](vm, usage, forecast),
+      TABS[tab](vm, details),
     ],
   };
 };

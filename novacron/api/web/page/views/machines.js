@@ -19,6 +19,7 @@ const COLUMNS = [
   { title: "vCPUs", minor: true, value: (vm) => vm.cpus },
   { title: "Memory", minor: true, value: (vm) => vm.memory_bytes, cell: (vm) => bytes(vm.memory_bytes) },
   { title: "Image", minor: true, value: (vm) => vm.image },
+  { title: "Networks", minor: true, value: (vm) => vm.networks?.join(" ") },
   { title: "Addresses", minor: true, value: (vm) => vm.addresses.join(" ") },
   { title: "Uptime", minor: true, value: (vm) => vm.uptime_seconds, cell: (vm) => duration(vm.uptime_seconds) },
   { minor: true, end: true, cell: (vm) => ACTION_BY_STATE[vm.state] && powerButton(vm, ACTION_BY_STATE[vm.state]) },

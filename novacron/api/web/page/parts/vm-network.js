@@ -1,0 +1,106 @@
+// The Network tab of a VM: its NICs and its firewall.
+
+import { call, get, path, post } from "./api.js";
+import { h } from "./dom.js";
+import { bitRate, parseBitRate } from "./format.js";
+import { checkbox, confirm, field, openForm, openOnce, pair, select } from "./forms.js";
+import { addressField, networkChoices } from "./network-forms.js";
+import { table } from "./table.js";
+import { vmPath } from "./vm-forms.js";
+import { actionButton, empty, link, list, note, row, warning } from "./widgets.js";
+
+const POLICIES = [["allow", "Allow"], ["deny", "Deny"]];
+
+/** Return what a NIC is attached to. */
+export const nicNetwork = (nic) => nic.network ?? nic.bridge ?? "NAT";
+
+const filterFields = (nic) => [
+  field("Rate limit", "limit_bits_per_second", {
+    value: nic.limit_bits_per_second ? bitRate(nic.limit_bits_per_second) : "",
+    parse: parseBitRate,
+    placeholder: "None",
+    hint: "In each direction, for example 100 Mbit/s",
+  }),
+  checkbox("Anti-spoofing: drop frames from other addresses", "anti_spoofing", nic.anti_spoofing),
+];
+
+async function addNic(vm) {
+  const { networks } = await get("/networks");
+  const fields = [
+    select("Network", "network", networkChoices(networks)),
+    pair(addressField("IP addresses", "ips"), field("MAC address", "mac", { placeholder: "Automatic" })),
+    filterFields({ anti_spoofing: true }),
+  ];
+  openForm("Add NIC", "Add", fields, (request) => post(`${vmPath(vm)}/nics`, request));
+}
+
+function nicTable(vm) {
+  const send = (method, nic, body) => call(method, path`/vms/${vm.id}/nics/${nic.mac}`, body);
+  const edit = (nic) =>
+    openForm(`Edit NIC ${nic.mac}`, "Save", filterFields(nic), (request) => send("PATCH", nic, { limit_bits_per_second: 0, ...request }));
+  const remove = (nic) =>
+    confirm(`Remove NIC ${nic.mac}`, "Remove", `${vm.name} will lose its connections and addresses on ${nicNetwork(nic)}.`, () => send("DELETE", nic));
+  const remark = (nic) =>
+    nic.network ? !nic.anti_spoofing && "No anti-spoofing" : nic.kind === "user" && nic.host_loopback !== false && "Reaches the host's loopback";
+  const columns = [
+    { title: "Network", cell: (nic) => [nic.network ? link(nic.network, "networks", nic.network) : nicNetwork(nic), note(remark(nic))] },
+    { title: "Addresses", wraps: true, cell: (nic) => list(nic.addresses ?? []) },
+    { title: "MAC address", minor: true, value: (nic) => nic.mac },
+    { title: "Rate limit", minor: true, cell: (nic) => bitRate(nic.limit_bits_per_second || null) },
+    { end: true, cell: (nic) => [nic.network && actionButton("Edit NIC", () => edit(nic)), actionButton("Remove NIC", () => remove(nic))] },
+  ];
+  return table(columns, vm.nics, "No NICs.");
+}
+
+function firewallSection(vm, firewall) {
+  const route = `${vmPath(vm)}/firewall`;
+  const addRule = () =>
+    openForm(
+      "Add rule",
+      "Add",
+      [
+        pair(select("Action", "action", POLICIES), select("Direction", "direction", [["in", "Inbound"], ["out", "Outbound"]])),
+        field("Traffic", "traffic", { required: true, hint: "tcp:PORT, udp:FIRST-LAST, tcp, udp, icmp or any" }),
+        field("Peer", "peer", { placeholder: "Any", hint: "A VM's name, network:NAME, an address or a subnet" }),
+        field("Position", "position", { type: "number", min: 1, parse: Number, placeholder: "Last" }),
+        h("p", {}, "If a direction's first rule allows, all other connections in that direction are denied."),
+      ],
+      (request) => post(`${route}/rules`, request),
+    );
+  const editPolicy = () =>
+    openForm(
+      "Edit policy",
+      "Save",
+      pair(select("Inbound", "inbound", POLICIES, firewall.inbound), select("Outbound", "outbound", POLICIES, firewall.outbound)),
+      (request) => call("PATCH", route, request),
+    );
+  const reset = () =>
+    confirm("Reset firewall", "Reset", "All rules will be removed, and all traffic allowed.", () => call("PATCH", route, { reset: true }));
+  const remove = (rule) =>
+    confirm(`Remove rule ${rule.number}`, "Remove", `${rule.action} ${rule.traffic} ${rule.direction === "in" ? "from" : "to"} ${rule.peer ?? "any"}`, () =>
+      call("DELETE", `${route}/rules/${rule.number}`),
+    );
+  const columns = [
+    { title: "Rule", value: (rule) => rule.number },
+    { title: "Action", value: (rule) => `${rule.action} ${rule.direction}bound` },
+    { title: "Traffic", value: (rule) => rule.traffic },
+    { title: "Peer", value: (rule) => rule.peer ?? "any" },
+    { end: true, cell: (rule) => actionButton("Remove rule", () => remove(rule)) },
+  ];
+  return [
+    row(actionButton("Add rule", addRule, "primary"), actionButton("Edit policy", editPolicy), actionButton("Reset", reset)),
+    table(columns, firewall.rules, "No rules."),
+    note(`Without a matching rule: ${firewall.inbound} inbound, ${firewall.outbound} outbound`),
+  ];
+}
+
+export const hasFirewall = (vm) => vm.nics.some((nic) => nic.network);
+
+/** `firewall` is `{error}` if it could not be loaded. */
+export const networkTab = (vm, { firewall }) => [
+  row(actionButton("Add NIC", () => openOnce(() => addNic(vm)), "primary")),
+  nicTable(vm),
+  h("h2", {}, "Firewall"),
+  !firewall && empty("A firewall needs a NIC on a ", link("guest network", "networks"), "."),
+  firewall && (firewall.error ? warning(firewall.error.message) : firewallSection(vm, firewall)),
+];
