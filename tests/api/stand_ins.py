@@ -30,6 +30,7 @@ from novacron.orchestration.metrics.usage import UsageSampler
 from novacron.tasks.events import Events
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from tests.api.in_cluster import TASK_ID, InCluster
+from tests.api.network_stand_ins import FirewallsStandIn, NetworksStandIn
 from tests.api.vm_views import VM_ID, image_view, move_plan, vm_summary, vm_view
 from tests.orchestration.twins import Line, Switchboard
 
@@ -455,6 +456,9 @@ class OrchestrationStandIn(InCluster):
         self.available = True
         self.calls: list[tuple[Any, ...]] = []
         self.vms = MachinesStandIn(self.calls)
+        self.nics = MachinesStandIn(self.calls)
+        self.firewalls = FirewallsStandIn(self.calls)
+        self.networks = NetworksStandIn(self.calls)
         self.migration = LeavingStandIn(self.calls)
         self.drains = DrainsStandIn(self.calls)
         self.doctor = DoctorStandIn()

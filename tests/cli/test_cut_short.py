@@ -56,6 +56,8 @@ CHANGES = {
     "vm disk add": "web data 1G",
     "vm disk resize": "web root 30G",
     "vm disk remove": "web data",
+    "vm nic add": "web backend",
+    "vm nic remove": "web backend",
     "vm import": __file__,
     "vm migrate": "web --to b",
     "vm recover": "web",

@@ -87,7 +87,7 @@ def register(actions: Subparsers) -> None:
         nargs="?",
         const=True,
         type=str.lower,
-        choices=_POLICIES,
+        metavar="allow|deny",
         help="alone: the rule matches the VM's own connections; with policy: for these",
     )
     add_quiet_option(parser)
@@ -103,6 +103,8 @@ def _parse_rule_number(text: str) -> int:
 def _check_usage(args: argparse.Namespace) -> None:
     """Exit with a usage error unless the operand and the options fit the verb."""
     error, verb, given = args.parser.error, args.verb, vars(args)
+    if verb in _POLICIES and args.operand is None and isinstance(args.out, str):
+        args.operand, args.out = args.out, True  # As in `deny --out tcp:25`.
     for option in (*_RULE_OPTIONS, "--in"):
         if given[option[2:]] is not None and option not in _OPTIONS_BY_VERB[verb]:
             error(f"{option} does not apply to `{verb}`")
@@ -110,7 +112,7 @@ def _check_usage(args: argparse.Namespace) -> None:
         error(f"`{verb}` needs {_OPERANDS[verb]}")
     if verb not in _OPERANDS and args.operand is not None:
         error(f"unexpected argument for `{verb}`: {args.operand}")
-    if verb == "policy" and (args.out is True or not (args.out or given["in"])):
+    if verb == "policy" and (args.out not in (None, *_POLICIES) or not (args.out or given["in"])):
         error("`policy` needs --in or --out, each with allow or deny")
     if verb in _POLICIES and args.out not in (None, True):
         error(f"--out takes no value with `{verb}`")

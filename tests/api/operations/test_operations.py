@@ -29,6 +29,8 @@ BODIES: dict[str, dict[str, Any]] = {
     "vm.migrate.plan": {"to": "node-b"},
     "vm.disk.add": {"name": "data", "size_bytes": 2**30},
     "vm.disk.resize": {"size_bytes": 2**31},
+    "vm.nic.add": {"network": "backend"},
+    "vm.firewall.add": {"traffic": "tcp:22"},
     "vm.exec": {"command": ["echo", "hello"]},
     "image.import": {"url": "https://example.org/debian-12.qcow2"},
 }
@@ -46,6 +48,9 @@ async def call(client: httpx.AsyncClient, row: Operation) -> httpx.Response:
         task=TASK_ID,
         snapshot="before",
         disk="data",
+        network="backend",
+        nic="52:54:00:00:00:01",
+        rule=1,
         node="gone",
         model="lifetimes",
     )
