@@ -16,7 +16,7 @@ Rows = list[tuple[str, str]]
 
 COMMAND_GROUPS = {
     "novacron": {
-        "VMs and storage": ("vm image network task events", "pool replica trash"),
+        "VMs and storage": ("vm image network task", "events pool replica trash"),
         "Cluster": ("cluster nodes node", "rebalance context peers join identity"),
         "This node": (
             "status doctor logs config boot stop",
@@ -31,9 +31,8 @@ COMMAND_GROUPS = {
             "list show create start stop restart edit delete",
             "pause resume clone rename",
         ),
-        "Guest access": ("console ssh exec", "screen port"),
+        "Guest access and networking": ("console ssh exec", "screen port nic firewall"),
         "Snapshots and disks": ("snapshot restore disk", "snapshots export import"),
-        "Networking": ("", "nic firewall"),
         "Migration and recovery": ("migrate", "place recover release-name"),
     },
     "novacron cluster": {

@@ -281,7 +281,7 @@ class MachinesStandIn:
     async def edit(self, wanted: Any) -> dict[str, Any]:
         self._find(wanted.vm)
         self._told.append(("edit", wanted))
-        return vm_view(restart_needed=wanted.cpus is not None)
+        return vm_view(restart_needed=getattr(wanted, "cpus", None) is not None)
 
     async def pause(self, wanted: Any) -> dict[str, Any]:
         self._find(wanted.vm)

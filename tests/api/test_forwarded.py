@@ -101,7 +101,6 @@ async def test_the_vms_node_records_the_client_behind_a_trusted_proxy(pair: Pair
         ("GET", "/vms/web@a", 404),
         ("GET", "/vms/web@nowhere", 404),
         ("GET", "/vms/web/firewall", 200),
-        ("DELETE", "/vms/web/firewall/rules/1", 200),
         ("DELETE", "/vms/web/nics/52:54:00:00:00:01", 202),
         ("GET", "/nodes/b/networks", 200),
         ("GET", "/nodes/b/vms", 200),

@@ -178,7 +178,7 @@ def test_firewall_policies_and_removal(vm: Run, rest: Answers) -> None:
 )
 def test_an_unclear_firewall_command_is_a_usage_error(vm: Run, rest: Answers, line: str) -> None:
     assert vm(f"firewall web {line}")[0] == 2
-    assert not (rest.posted or rest.patched or rest.deleted)
+    assert [*rest.posted, *rest.patched, *rest.deleted] == []
 
 
 def test_show_and_list_have_networks_ports_firewall_and_loopback(vm: Run, rest: Answers) -> None:
