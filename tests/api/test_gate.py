@@ -32,6 +32,7 @@ READS = [
         vm="web",
         image="debian-12",
         replica="db",
+        network="backend",
         entry="3f2a9c1e",
         model="bandwidth",
         task="c0ff",

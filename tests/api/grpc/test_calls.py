@@ -40,7 +40,7 @@ NAMES = {
     "task": TASK_ID,
     "disk": "data",
 }
-NAMES |= {"snapshot": "before", "key": "api.port"}
+NAMES |= {"snapshot": "before", "key": "api.port", "rule": 1}
 
 
 def assert_same(message: Any, plain: Any) -> None:

@@ -28,6 +28,7 @@ NAMES = {
     "key": "api.port",
     "id": "ab54",
     "node": "gone",
+    "nic": "52:54:00:00:00:01",
 }
 """What there is on the stand-in; and nobody waits."""
 
@@ -104,7 +105,7 @@ def requests(draw: Callable[[Any], Any]) -> tuple[Any, str, dict[str, Any], Any]
             continue
         value = NAMES[name] if name in NAMES else draw(values(parameter["schema"]))
         if parameter["in"] == "path":
-            path = path.replace(f"{{{name}}}", quote(value, safe=""))
+            path = path.replace(f"{{{name}}}", quote(str(value), safe=""))
         elif value is not None:
             query[name] = value
     if "requestBody" not in operation:
