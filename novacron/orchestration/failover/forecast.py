@@ -177,14 +177,14 @@ class FailoverForecast:
             (host_of(one.status, one.vms) for one in survivors), self._fill_to
         )
         ports = {
-            one.status.id: _published_ports(vm for vm in one.vms if vm["state"] in RUNNING_STATES)
+            one.status.id: self._host_ports(vm for vm in one.vms if vm["state"] in RUNNING_STATES)
             for one in survivors
         }
         found = {}
         for vm in sorted(vms, key=lambda vm: vm["id"]):
             await trio.lowlevel.checkpoint()
             id, runs, need = vm["id"], vm.get("wanted") == "running", _required_resources(vm)
-            needed_ports = _published_ports([vm] if runs else [])
+            needed_ports = self._host_ports([vm] if runs else [])
             if vm.get("replica") and not runs:
                 found[id] = FailoverOutcome(why=STOPPED_REPLICA)
                 continue
@@ -219,6 +219,17 @@ class FailoverForecast:
                 why = "; ".join(sorted(f"{names[node]}: {why}" for node, why in reasons.items()))
                 subject = "no node with its replica" if vm.get("replica") else "no other node"
                 found[id] = FailoverOutcome(why=why or f"{subject} is up")
+        return found
+
+    def _host_ports(self, vms: Iterable[JsonObject]) -> set[tuple[str, int]]:
+        """Return the ports that *vms* need on their host, unlike those that a gateway publishes."""
+        found = set()
+        for vm in vms:
+            ports = vm.get("publish", ())
+            if vm.get("networks") and (record := self._catalog.view().get(vm["id"])):
+                nics = (nic for nic in record.spec["nics"] if nic["kind"] == "user")
+                ports = [port for nic in nics for port in nic["publish"]]
+            found |= {(port["protocol"], port["host_port"]) for port in ports}
         return found
 
     async def _list_takeover_obstacles(self, caller: str, request: ObstaclesRequest) -> Obstacles:
@@ -290,7 +301,3 @@ def _required_resources(vm: JsonObject) -> Need:
     if vm.get("wanted") != "running":
         need = need._replace(amounts=dict.fromkeys(need.amounts, 0))
     return need
-
-
-def _published_ports(vms: Iterable[JsonObject]) -> set[tuple[str, int]]:
-    return {(port["protocol"], port["host_port"]) for vm in vms for port in vm.get("publish", ())}

@@ -5,12 +5,12 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import ip_address, ip_network
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from novacron.orchestration.networks.addresses import IpAddress, IpSubnet, why_not_a_host
 from novacron.orchestration.networks.definition import DEFAULT_MTU, check_ipv6_mtu
 from novacron.orchestration.networks.records import GuestNetwork
-from novacron.orchestration.peers import Node
+from novacron.orchestration.networks.survey import NodeSurvey
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.networks.description import BRIDGE_PREFIX, WIREGUARD_DEVICE, overlay_mtu
 
@@ -20,27 +20,8 @@ if TYPE_CHECKING:
 MTUS: Final = range(576, 65001)
 
 
-class Survey(Protocol):
-    """What one node reports about a network that is to be created."""
-
-    @property
-    def node(self) -> Node: ...
-    @property
-    def reachable(self) -> bool: ...
-    @property
-    def problem(self) -> str: ...
-    @property
-    def mtu(self) -> int: ...
-    @property
-    def ipv6_underlay(self) -> bool: ...
-    @property
-    def wireguard(self) -> bool: ...
-    @property
-    def overlap(self) -> str: ...
-
-
 def fitted(
-    network: GuestNetwork, request: CreateNetwork, surveys: Sequence[Survey]
+    network: GuestNetwork, request: CreateNetwork, surveys: Sequence[NodeSurvey]
 ) -> GuestNetwork:
     """Return *network* with an MTU and encryption that all nodes which can have it support."""
     what = f"cannot create network {network.name}"
@@ -72,7 +53,7 @@ def fitted(
     return network
 
 
-def _problems_by_node(surveys: Iterable[Survey]) -> str:
+def _problems_by_node(surveys: Iterable[NodeSurvey]) -> str:
     nodes: dict[str, list[str]] = {}
     for one in surveys:
         nodes.setdefault(one.problem or "node is unreachable", []).append(one.node.name)
@@ -80,7 +61,7 @@ def _problems_by_node(surveys: Iterable[Survey]) -> str:
 
 
 def _with_encryption(
-    network: GuestNetwork, request: CreateNetwork, able: Sequence[Survey], what: str
+    network: GuestNetwork, request: CreateNetwork, able: Sequence[NodeSurvey], what: str
 ) -> GuestNetwork:
     lacking = ", ".join(sorted(one.node.name for one in able if not one.wireguard))
     why = f"WireGuard is unavailable on {lacking}" if lacking else ""
@@ -97,7 +78,7 @@ def _with_encryption(
     return network.model_copy(update={"encrypted": not why, "encryption_why": why})
 
 
-def _largest_mtu(network: GuestNetwork, survey: Survey) -> int:
+def _largest_mtu(network: GuestNetwork, survey: NodeSurvey) -> int:
     mtu = survey.mtu or DEFAULT_MTU
     if network.kind == "lan":
         return mtu

@@ -63,6 +63,15 @@ def port_key(port: Publish) -> str:
     return f"{port.protocol}:{port.host_port}"
 
 
+def port_label(port: Publish) -> str:
+    return _port_label(port_key(port), port.host_address)
+
+
+def _port_label(key: str, address: str) -> str:
+    protocol, _, port = key.partition(":")
+    return f"{join_address(address, int(port))}/{protocol}"
+
+
 def listen_addresses_overlap(one: str, other: str) -> bool:
     same_version = (":" in one) == (":" in other)
     return one == other or (same_version and (one in WILDCARDS or other in WILDCARDS))
@@ -209,6 +218,4 @@ def _holds(record: NicRecord | None, key: str, address: str, except_vm: str) -> 
 def _claim_taken_error(vm_name: str, key: str, address: str, rival: NicRecord) -> TakenError:
     if "/" in key:
         return taken_error(vm_name, address, "address", rival.vm_name)
-    protocol, _, port = key.partition(":")
-    taken = f"{join_address(address, int(port))}/{protocol}"
-    return taken_error(vm_name, taken, "published port", rival.vm_name)
+    return taken_error(vm_name, _port_label(key, address), "published port", rival.vm_name)

@@ -33,6 +33,7 @@ from novacron.orchestration.networks.ledger import (
     TakenError,
     address_key,
     has_default_route,
+    port_label,
     taken_error,
 )
 from novacron.orchestration.networks.nic_publisher import NicPublisher
@@ -53,7 +54,8 @@ LOAD_SECONDS: Final = 3.0
 """How long a VM that may need no guest network waits for the saved replica."""
 PROMISE_SECONDS: Final = 60.0
 """How long a new NIC stays reserved without a VM or a task."""
-MAX_ATTEMPTS: Final = 50
+QUORUM_SECONDS: Final = 10.0
+MAX_ATTEMPTS: Final = 100
 
 
 class _Draft(Record):
@@ -138,8 +140,8 @@ class NicReservations:
     async def adopt(self, vm: Vm, *, exactly: bool = False) -> Vm:
         """Reserve those NICs of *vm* that it does not have on this node yet. Call it in a task.
 
-        Each keeps its MAC and addresses if they are free; otherwise it gets new ones, or with
-        *exactly* TakenError is raised. Raises VmError or StateError.
+        Each keeps its MAC, addresses and ports if they are free; otherwise it gets new ones and
+        no port, or with *exactly* TakenError is raised. Raises VmError or StateError.
         """
         with trio.move_on_after(LOAD_SECONDS):
             await self._catalog.load()
@@ -150,6 +152,8 @@ class NicReservations:
             for nic in vm.nics
             if nic.kind != "user" and _identity(nic) not in has
         ]
+        for draft in drafts:  # An archive may contain anything.
+            parse_one_per_version(addresses_of(draft.nic), f"cannot connect {vm.name}")
         async with self._reserving(vm, drafts) as reserved:
             return reserved
 
@@ -286,13 +290,14 @@ class NicReservations:
 
     async def _reserve(self, vm: Vm, draft: _Draft, holds: contextlib.ExitStack) -> Nic:
         lost: set[str] = set()
-        """The MACs and addresses that others turned out to have."""
+        """The MACs, addresses and ports that others turned out to have."""
+        ports: tuple[Publish, ...] = ()
         for _ in range(MAX_ATTEMPTS):
             try:
                 if draft.nic.network is None:
                     return self._with_free_mac(vm, draft, lost)
                 network, revision = await self._read_network(vm, draft.nic.network)
-                ports = await checked_ports(vm, draft.nic, network, self._catalog)
+                ports = await self._usable_ports(vm, draft, network, lost)
                 nic = self._with_free_mac(vm, draft, lost).model_copy(update={"publish": ports})
                 nic = self._with_free_addresses(vm, draft._replace(nic=nic), network, lost)
                 holds.enter_context(self.publisher.holding(nic.mac))
@@ -302,7 +307,8 @@ class NicReservations:
             except TakenError as exc:
                 fixed = [draft.nic.mac.lower()] if draft.fixed_mac else []
                 fixed += addresses_of(draft.nic) if draft.fixed_addresses else ()
-                if exc.taken in fixed or "/" in exc.taken:  # or a port, which is always fixed
+                fixed += map(port_label, ports) if draft.fixed_addresses else ()
+                if exc.taken in fixed:
                     raise
                 lost.add(exc.taken)
             else:
@@ -315,10 +321,26 @@ class NicReservations:
             remedy="try again",
         )
 
+    async def _usable_ports(
+        self, vm: Vm, draft: _Draft, network: GuestNetwork, lost: set[str]
+    ) -> tuple[Publish, ...]:
+        """Return the ports to reserve. An imported VM loses those that it cannot have here."""
+        if draft.fixed_addresses:
+            return await checked_ports(vm, draft.nic, network, self._catalog)
+        found: list[Publish] = []
+        for port in draft.nic.publish if network.kind == "private" else ():
+            with contextlib.suppress(VmConflictError, VmInvalidError):
+                trial = draft.nic.model_copy(update={"publish": (*found, port)})
+                checked = await checked_ports(vm, trial, network, self._catalog, found)
+                if port_label(checked[-1]) not in lost:
+                    found.append(checked[-1])
+        return tuple(found)
+
     async def _read_network(self, vm: Vm, name: str) -> tuple[GuestNetwork, Revision | None]:
         await self.find_network(name)
         try:
-            network, revision = await (await self._catalog.collections()).read(NETWORKS, name)
+            collections = await self._catalog.collections()
+            network, revision = await collections.read(NETWORKS, name, within=QUORUM_SECONDS)
         except StateUnavailableError as exc:
             raise StateUnavailableError(
                 f"cannot make a reservation for {vm.name} in network {name}",
@@ -375,7 +397,8 @@ class NicReservations:
 
             start = self._next_offset.get((network.id, subnet.version), 0)
             # After losing to another node, which searches the same way, get out of its path.
-            start += secrets.randbelow(4 ** min(len(lost), 8)) if len(lost) > 1 else 0
+            races = sum("/" not in one for one in lost - {nic.ipv4, nic.ipv6})
+            start += secrets.randbelow(4 ** min(races, 8)) if races > 1 else 0
             if (free := first_free(subnet, start, is_taken)) is None:
                 raise VmCapacityError(
                     f"cannot connect {vm.name} to network {network.name}",

@@ -19,6 +19,7 @@ from novacron.orchestration.networks.ledger import address_key
 from novacron.orchestration.networks.network_store import change_network
 from novacron.orchestration.networks.records import NETWORKS, GuestNetwork, NicRecord
 from novacron.orchestration.networks.reservations import NicReservations
+from novacron.orchestration.networks.survey import NodeSurvey
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.vm.errors import VmConflictError, VmNotFoundError
@@ -34,7 +35,7 @@ READ_SECONDS: Final = 2.0
 class Hosts(Protocol):
     """The nodes' shares of the networks."""
 
-    async def survey(self, candidate: GuestNetwork) -> Sequence[host_fit.Survey]: ...
+    async def survey(self, candidate: GuestNetwork) -> Sequence[NodeSurvey]: ...
 
     async def wait_applied(self, name: str) -> None: ...
 

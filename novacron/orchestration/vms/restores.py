@@ -28,7 +28,7 @@ from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.rollback import Trashed
 from novacron.vm.devices import registry, state_files
 from novacron.vm.devices.registry import writable_disks
-from novacron.vm.errors import VmCapacityError, VmError, VmNotFoundError
+from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import saved_memory
 from novacron.vm.spec import Hardware, Nic, Snapshot, Vm
@@ -122,9 +122,7 @@ class VmRestores:
     async def run(self, context: TaskContext, vm: Vm, target: Snapshot) -> None:
         """Restore *vm* to *target* and commit the task. A restored trash entry is consumed."""
         await self.check(vm, target)
-        # A guest that resumes from memory would go on using the addresses that it had.
-        exactly = target.memory is not None
-        earlier = await self._reservations.adopt(vm_at_snapshot(vm, target), exactly=exactly)
+        earlier = await self._reserve_earlier_nics(vm, target)
         lower = earlier.disks
         context.progress("preparing disks")
         upper = await self._overlays.name_overlays(vm, lower)
@@ -181,6 +179,19 @@ class VmRestores:
         )
         for one in trashed:
             log_new_trash_entry(one)
+
+    async def _reserve_earlier_nics(self, vm: Vm, target: Snapshot) -> Vm:
+        """Return *vm* as at *target*, with the NICs that were removed since reserved again."""
+        # A guest that resumes from memory would go on using the addresses that it had.
+        exactly = target.memory is not None
+        try:
+            return await self._reservations.adopt(vm_at_snapshot(vm, target), exactly=exactly)
+        except VmConflictError as exc:
+            raise VmConflictError(
+                f"cannot restore {vm.name} to {target.name}",
+                why=f"{exc.what}: {exc.why}",
+                remedy=f"free it, or copy the snapshot's disks: novacron vm clone {vm.name} NEW --snapshot {target.name}",
+            ) from exc
 
     async def _start_restored_vm(self, context: TaskContext, vm: Vm, target: Snapshot) -> None:
         if target.memory is not None:
