@@ -45,7 +45,9 @@ if TYPE_CHECKING:
     from novacron.orchestration.images.service import ClusterImages
     from novacron.orchestration.metrics.usage import UsageSampler
     from novacron.orchestration.migration.source import MigrationSource
+    from novacron.orchestration.networks.firewall import Firewalls
     from novacron.orchestration.networks.gateways import GatewayOwnership
+    from novacron.orchestration.networks.nics import Nics
     from novacron.orchestration.networks.service import NetworkAdministration
     from novacron.orchestration.parts import NodeServices
     from novacron.orchestration.peers import Peers
@@ -79,6 +81,8 @@ class Orchestration(Announcer, ObservableComponent):
     waits_for_ready: ClassVar[bool] = False
 
     vms: VmService
+    nics: Nics
+    firewalls: Firewalls
     images: Images
     cluster_images: ClusterImages
     trash: Trash
@@ -153,6 +157,7 @@ class Orchestration(Announcer, ObservableComponent):
             self._node.warn(notice)
             log.warning(notice)
         self.vms, self.images = parts.vms, parts.images
+        self.nics, self.firewalls = parts.nics, parts.firewalls
         self.pool_service = parts.pool_service
         self.tasks, self.events = parts.tasks, parts.events
         self.usage, self.trash = parts.usage, parts.trash

@@ -26,9 +26,12 @@ from novacron.orchestration.migration.indexer import ImageIndexer
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.networks.availability import NetworkAvailability
 from novacron.orchestration.networks.catalog import NetworkCatalog
+from novacron.orchestration.networks.firewall import Firewalls
 from novacron.orchestration.networks.guest_ports import GuestPorts
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.local_nics import LocalNics
+from novacron.orchestration.networks.nics import Nics
+from novacron.orchestration.networks.port_settings import PortSettings
 from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.networks.saved_networks import SavedNetworks
 from novacron.orchestration.peers import Node, Peers
@@ -242,6 +245,20 @@ class NodeServices:
             node_name,
             self.fence,
             self.reservations,
+        )
+        ports = PortSettings(self.inventory, self.tasks, self.fence, self.host_networks.sync)
+        self.firewalls = Firewalls(self.inventory, self.network_catalog, ports)
+        self.nics = Nics(
+            self.inventory,
+            self.pools,
+            self.hypervisor,
+            self.admission,
+            self.tasks,
+            self.overlays,
+            self.network_catalog,
+            self.reservations,
+            ports,
+            self.vms.view,
         )
         self.images = Images(
             self.inventory,

@@ -104,7 +104,7 @@ class NicReservations:
         ports = [port.to_stored_port() for port in request.publish]
         vm = vm.model_copy(update={"nics": vm.nics if request.bridge else ()})
         for wanted in request.nics:
-            nic = await self._draft_nic(vm, wanted)
+            nic = await self.draft_nic(vm, wanted)
             if nic.kind == "user":
                 nic = nic.model_copy(update={"host_loopback": request.host_loopback})
             vm = vm.model_copy(update={"nics": (*vm.nics, nic)})
@@ -128,7 +128,7 @@ class NicReservations:
 
     async def new_nic(self, vm: Vm, request: NewNic) -> Nic:
         """Validate and reserve another NIC for *vm*. Raises VmError or StateError."""
-        nic = await self._draft_nic(vm, request)
+        nic = await self.draft_nic(vm, request)
         if nic.kind == "user":
             return nic
         extended = vm.model_copy(update={"nics": (*vm.nics, nic)})
@@ -209,7 +209,7 @@ class NicReservations:
                 await collections.read(NETWORKS, name.lower(), within=LOAD_SECONDS)
         return self._catalog.find(name)
 
-    async def _draft_nic(self, vm: Vm, request: NewNic) -> Nic:
+    async def draft_nic(self, vm: Vm, request: NewNic) -> Nic:
         """Validate a request for another NIC, and build it without assigned addresses."""
         name = request.network.lower()
         what = f"cannot connect {vm.name} to network {name}"

@@ -1,4 +1,7 @@
-"""The network configuration in a VM's cloud-init seed, in version 1, which all guests read."""
+"""The network configuration in a VM's cloud-init seed.
+
+It has version 2, which is netplan's: version 1 cannot tell netplan which default route to prefer.
+"""
 
 from __future__ import annotations
 
@@ -6,39 +9,49 @@ from typing import Any
 
 from novacron.vm.spec import Hardware, Nic, StaticAddressing
 
+METRIC_STEP = 100
+
 
 def network_config(hardware: Hardware) -> dict[str, Any] | None:
     """Return the configuration; None if cloud-init's default, DHCP on the first NIC, is right."""
     if len(hardware.nics) <= 1 and not any(nic.network for nic in hardware.nics):
         return None
-    return {"version": 1, "config": [_interface(nic) for nic in hardware.nics]}
-
-
-def _interface(nic: Nic) -> dict[str, Any]:
-    return {
-        "type": "physical",
-        "name": f"eth{nic.number()}",
-        "mac_address": nic.mac.lower(),
-        **({"mtu": nic.mtu} if nic.mtu else {}),
-        "subnets": _subnets(nic),
+    # Of several NICs with a router, the first is preferred.
+    ethernets = {
+        f"eth{nic.number()}": _interface(nic, METRIC_STEP * position)
+        for position, nic in enumerate(hardware.nics, 1)
     }
+    return {"version": 2, "ethernets": ethernets}
 
 
-def _subnets(nic: Nic) -> list[dict[str, Any]]:
+def _interface(nic: Nic, metric: int) -> dict[str, Any]:
+    found: dict[str, Any] = {
+        "match": {"macaddress": nic.mac.lower()},
+        "set-name": f"eth{nic.number()}",
+    }
+    if nic.mtu:
+        found["mtu"] = nic.mtu
+    for protocol in _dhcp_protocols(nic):
+        # Without use-domains, systemd-networkd ignores the domain in which guests find each other.
+        overrides = {"route-metric": metric, "use-domains": True}
+        found |= {protocol: True, f"{protocol}-overrides": overrides}
+    return found | (_static(nic.static, metric) if nic.static else {})
+
+
+def _dhcp_protocols(nic: Nic) -> list[str]:
     if nic.kind == "private":
-        by_address = (("dhcp", nic.ipv4), ("ipv6_dhcpv6-stateful", nic.ipv6))
-        return [{"type": kind} for kind, address in by_address if address]
-    static = nic.static or StaticAddressing(addresses=())
-    subnets = [_static_subnet(address, static) for address in static.addresses]
-    if subnets and static.dns:
-        subnets[0]["dns_nameservers"] = list(static.dns)
-    if all(":" in address for address in static.addresses):
-        subnets.insert(0, {"type": "dhcp"})
-    return subnets
+        return [name for name, address in (("dhcp4", nic.ipv4), ("dhcp6", nic.ipv6)) if address]
+    static = nic.static.addresses if nic.static else ()
+    return ["dhcp4"] if all(":" in address for address in static) else []
 
 
-def _static_subnet(address: str, static: StaticAddressing) -> dict[str, Any]:
-    ipv6 = ":" in address
-    subnet = {"type": "static6" if ipv6 else "static", "address": address}
-    gateway = next((one for one in static.gateways if (":" in one) == ipv6), None)
-    return subnet | ({"gateway": gateway} if gateway else {})
+def _static(static: StaticAddressing, metric: int) -> dict[str, Any]:
+    found: dict[str, Any] = {"addresses": list(static.addresses)}
+    if static.gateways:
+        found["routes"] = [
+            {"to": "::/0" if ":" in gateway else "0.0.0.0/0", "via": gateway, "metric": metric}
+            for gateway in static.gateways
+        ]
+    if static.dns:
+        found["nameservers"] = {"addresses": list(static.dns)}
+    return found

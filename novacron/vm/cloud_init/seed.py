@@ -7,11 +7,13 @@ passed on unchanged; ours follows as a MIME part that appends to lists and repla
 from __future__ import annotations
 
 import base64
+import contextlib
 import email
 import gzip
 import hashlib
 import io
 import json
+import os
 import re
 import zlib
 from typing import Any
@@ -32,6 +34,7 @@ from novacron.vm.storage.volumes import directory_of
 
 __all__ = [
     "check_user_data",
+    "overwrite_open_seed",
     "read_ssh_key",
     "refresh_seed",
     "seed_files",
@@ -40,6 +43,7 @@ __all__ = [
 ]
 
 LABEL = "cidata"
+_HAS_NICS = re.compile(rb'"mac_?address": ')  # in either version of a network configuration
 MAX_USER_DATA_BYTES = MIB
 CONTENT_TYPES = {
     "#cloud-config-archive": "text/cloud-config-archive",
@@ -129,8 +133,24 @@ async def refresh_seed(pool: Pool, vm: Vm) -> None:
     except FileNotFoundError:
         return  # QEMU reports it
     network = network_config(vm)
-    if not (_encode_json(network) in image if network else b'"mac_address": ' not in image):
+    if not (_encode_json(network) in image if network else not _HAS_NICS.search(image)):
         await write_seed(pool, vm)
+
+
+async def overwrite_open_seed(pool: Pool, vm: Vm) -> None:
+    """Update the seed that a QEMU has open, for a guest that reboots by itself.
+
+    The disk cannot grow. If that or anything else prevents it, the next start refreshes the seed.
+    """
+
+    def overwrite(image: bytes) -> None:
+        with pool.path_of(_seed_file(vm)).open("r+b", buffering=0) as file:
+            if len(image) <= (size := os.fstat(file.fileno()).st_size):
+                file.write(image.ljust(size, b"\0"))
+                os.fsync(file.fileno())
+
+    with contextlib.suppress(OSError, VmInvalidError):
+        await trio.to_thread.run_sync(overwrite, seed_image(vm))
 
 
 def _seed_file(vm: Vm) -> str:

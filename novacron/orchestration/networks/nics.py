@@ -1,0 +1,282 @@
+"""Adding, changing and removing a VM's NICs, also while it runs."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Awaitable, Callable, Iterable
+from typing import TYPE_CHECKING
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.errors import NovaCronError
+from novacron.orchestration.networks.addresses import static_addressing
+from novacron.orchestration.networks.catalog import NetworkCatalog
+from novacron.orchestration.networks.ledger import has_default_route
+from novacron.orchestration.networks.port_settings import PortSettings
+from novacron.orchestration.networks.reservations import NicReservations
+from novacron.orchestration.requests import NewNic
+from novacron.orchestration.vms.admission import Purpose, VmAdmission
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.overlays import Overlays
+from novacron.orchestration.vms.views import nic_view
+from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.vm.cloud_init.network_config import network_config
+from novacron.vm.cloud_init.seed import overwrite_open_seed
+from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.live import nic_hot_plug
+from novacron.vm.networks.drivers import driver_of
+from novacron.vm.spec import Nic, Vm
+from novacron.vm.storage.pools import Pools
+
+if TYPE_CHECKING:
+    from novacron.orchestration.network_requests import AddNic, EditNic, OfNic
+
+
+class AddNicTask(TaskArguments):
+    KIND = "vm.nic.add"
+    id: str
+    nic: JsonObject
+    """The fields of a NewNic."""
+
+
+class RemoveNicTask(TaskArguments):
+    KIND = "vm.nic.remove"
+    id: str
+    nic: Nic
+
+
+class UndoAddNic(UndoStep):
+    KIND = "remove_nic"
+    id: str
+    nic: Nic
+
+
+class UndoUnplugNic(UndoStep):
+    KIND = "plug_nic"
+    id: str
+    nic: str
+
+
+class Nics:
+    """The operations on the NICs of this node's VMs. *view* returns a VM's details."""
+
+    def __init__(
+        self,
+        inventory: Inventory,
+        pools: Pools,
+        hypervisor: Hypervisor,
+        admission: VmAdmission,
+        tasks: Tasks,
+        overlays: Overlays,
+        catalog: NetworkCatalog,
+        reservations: NicReservations,
+        settings: PortSettings,
+        view: Callable[[str], Awaitable[JsonObject]],
+    ) -> None:
+        self._inventory = inventory
+        self._pools = pools
+        self._hypervisor = hypervisor
+        self._admission = admission
+        self._tasks = tasks
+        self._overlays = overlays
+        self._catalog = catalog
+        self._reservations = reservations
+        self._settings = settings
+        self._view = view
+        tasks.register(AddNicTask, self._run_add_task)
+        tasks.register(RemoveNicTask, self._run_remove_task)
+        tasks.register_undo(UndoAddNic, self._undo_add)
+        tasks.register_undo(UndoUnplugNic, self._replug)
+
+    async def add(self, request: AddNic, caller: str) -> Task:
+        """Queue a task that adds a NIC, hot-plugged if the VM runs. Raises VmError."""
+        vm = self._inventory.find_vm(request.vm)
+        fields = request.model_dump(mode="json", include=set(NewNic.model_fields))
+        await self._check_new_nic(vm, request)
+        return await self._enqueue(AddNicTask(id=vm.id, nic=fields), vm, caller)
+
+    async def _check_new_nic(self, vm: Vm, request: NewNic) -> None:
+        draft = await self._reservations.draft_nic(vm, request)
+        await self._admission.admit(_with_nics(vm, (*vm.nics, draft)), Purpose.EDIT, before=vm)
+
+    async def _run_add_task(self, context: TaskContext, arguments: AddNicTask) -> None:
+        guest = await self._overlays.reconciled_guest(arguments.id)
+        before = self._inventory.find_vm(arguments.id)
+        request = NewNic.model_validate(arguments.nic)
+        await self._check_new_nic(before, request)
+        # Until the undo step is stored, the reservation is released by expiring.
+        nic = await self._reservations.new_nic(before, request)
+        await context.record_undo(UndoAddNic(id=before.id, nic=nic))
+        # Saved first, because the host has ports only for the NICs of saved VMs.
+        vm = await self._inventory.modify(before.id, lambda now: _with_nics(now, (*now.nics, nic)))
+        if nic.network:
+            await self._settings.apply()
+        await self._settings.share(vm)
+        await trio.lowlevel.checkpoint()
+        # Too late to cancel: once the guest has the NIC, it may refuse to release it.
+        with trio.CancelScope(shield=True):
+            if guest is not None:
+                await nic_hot_plug.plug(self._hypervisor, guest, vm, nic)
+                await overwrite_open_seed(self._pools.get(vm.pool), vm)
+            warning = _cloud_init_warning(before, running=guest is not None)
+            await context.commit(result=_result(vm, nic, warning))
+
+    async def _undo_add(self, undo: UndoAddNic) -> None:
+        vm = self._inventory.vms.get(undo.id)
+        if vm is not None and any(nic.id == undo.nic.id for nic in vm.nics):
+            if (guest := await self._overlays.reconciled_guest(vm.id)) is not None:
+                await nic_hot_plug.unplug(self._hypervisor, guest, vm, undo.nic)
+            await self._forget(vm, undo.nic)
+        else:
+            await self._reservations.release(undo.nic)
+
+    async def remove(self, request: OfNic, caller: str) -> Task:
+        """Queue a task that removes a NIC and releases its addresses. Raises VmError."""
+        vm = self._inventory.find_vm(request.vm)
+        nic = find_nic(vm, request.nic)
+        _check_no_published_ports(vm, nic)
+        return await self._enqueue(RemoveNicTask(id=vm.id, nic=nic), vm, caller)
+
+    async def _run_remove_task(self, context: TaskContext, arguments: RemoveNicTask) -> None:
+        guest = await self._overlays.reconciled_guest(arguments.id)
+        vm = self._inventory.find_vm(arguments.id)
+        # It is gone if the task was interrupted just before its end.
+        nic = next((one for one in vm.nics if one.id == arguments.nic.id), None)
+        if nic is not None:
+            _check_no_published_ports(vm, nic)
+        if nic is not None and guest is not None:
+            if guest.state == "paused":
+                # QEMU cannot withdraw the request, which the guest would obey once resumed.
+                raise VmConflictError(
+                    f"cannot remove the NIC {nic.mac} of {vm.name}",
+                    why="the VM is paused, so its guest cannot release the NIC",
+                    remedy=f"resume or stop {vm.name} first",
+                )
+            await context.record_undo(UndoUnplugNic(id=vm.id, nic=nic.id))
+            context.progress("waiting for the guest to release the NIC")
+            await nic_hot_plug.unplug(self._hypervisor, guest, vm, nic)
+        with trio.CancelScope(shield=True):
+            warning = await self._forget(vm, arguments.nic)
+            await context.commit(result=_result(vm, arguments.nic, warning))
+
+    async def _forget(self, vm: Vm, nic: Nic) -> str:
+        """Remove an unplugged NIC from the spec; return a warning, or an empty string."""
+        vm = await self._inventory.modify(vm.id, lambda now: self._without_nic(now, nic))
+        await overwrite_open_seed(self._pools.get(vm.pool), vm)
+        warning = ""
+        try:
+            # First, so that no fail-over brings the NIC back with addresses that were released.
+            await self._settings.share(vm)
+        except NovaCronError as exc:
+            warning = str(exc)
+        await self._reservations.release(nic)
+        if nic.network:
+            # A filter without its tap does no harm, and goes with the next change.
+            with contextlib.suppress(NovaCronError):
+                await self._settings.apply()
+        return warning
+
+    def _without_nic(self, vm: Vm, removed: Nic) -> Vm:
+        """Return *vm* without a NIC. A later NIC with a static address may inherit its route."""
+        networks = self._catalog.networks
+        nics: list[Nic] = []
+        for nic in vm.nics:
+            if nic.id == removed.id:
+                continue
+            changes = {}
+            if nic.static is not None and (network := networks.get(nic.network or "")):
+                routes = not has_default_route(nics, networks)
+                changes["static"] = static_addressing(nic, network, default_route=routes)
+            nics.append(nic.model_copy(update=changes))
+        return _with_nics(vm, nics)
+
+    async def _replug(self, undo: UndoUnplugNic) -> None:
+        vm = self._inventory.vms.get(undo.id)
+        nic = next((one for one in vm.nics if one.id == undo.nic), None) if vm else None
+        if vm is None or nic is None:
+            return
+        if (guest := await self._overlays.reconciled_guest(vm.id)) is not None:
+            await nic_hot_plug.plug(self._hypervisor, guest, vm, nic)
+
+    async def edit(self, request: EditNic) -> JsonObject:
+        """Change a NIC's filter at once, and return the VM's details. Raises VmError."""
+        changes = request.model_dump(
+            include={"anti_spoofing", "limit_bits_per_second"}, exclude_none=True
+        )
+
+        def with_changed_nic(vm: Vm) -> Vm:
+            nic = find_nic(vm, request.nic)
+            if not driver_of(nic).managed:
+                raise VmInvalidError(
+                    f"cannot change the NIC {nic.mac} of {vm.name}",
+                    why="only a NIC in a guest network has anti-spoofing and a rate limit",
+                    remedy=f"add one: novacron vm nic add {vm.name} --network NAME",
+                )
+            changed = nic.model_copy(update=changes)
+            return _with_nics(vm, (changed if one is nic else one for one in vm.nics))
+
+        return await self._view((await self._settings.change(request.vm, with_changed_nic)).id)
+
+    async def _enqueue(self, arguments: TaskArguments, vm: Vm, caller: str) -> Task:
+        return await self._tasks.enqueue(
+            arguments, vm.name, caller=caller, holds=[vm.id], resumes=True
+        )
+
+
+def find_nic(vm: Vm, reference: str) -> Nic:
+    """Return the NIC with this MAC or in this network. Raises VmNotFoundError, VmInvalidError."""
+    text = reference.strip().lower()
+    digits = re.sub(r"[:.-]", "", text)
+    found = [nic for nic in vm.nics if nic.mac.lower().replace(":", "") == digits] or [
+        nic for nic in vm.nics if driver_of(nic).network_name.lower() == text
+    ]
+    if len(found) == 1:
+        return found[0]
+    listed = ", ".join(f"{driver_of(nic).network_name} ({nic.mac})" for nic in found or vm.nics)
+    if found:
+        raise VmInvalidError(
+            f"{reference} is ambiguous",
+            why=f"{vm.name} has {len(found)} such NICs: {listed}",
+            remedy="give the MAC address",
+        )
+    raise VmNotFoundError(
+        f"{vm.name} has no NIC {reference}",
+        why=f"its NICs are {listed}" if listed else "it has no NICs",
+        remedy="give a NIC's network or MAC address" if listed else "",
+    )
+
+
+def _with_nics(vm: Vm, nics: Iterable[Nic]) -> Vm:
+    return vm.model_copy(update={"nics": tuple(nics)})
+
+
+def _result(vm: Vm, nic: Nic, warning: str) -> JsonObject:
+    result = {"id": vm.id, "name": vm.name, "nic": nic_view(nic)}
+    return result | ({"warning": warning} if warning else {})
+
+
+def _check_no_published_ports(vm: Vm, nic: Nic) -> None:
+    if nic.publish:
+        ports = ", ".join(f"{port.host_port}/{port.protocol}" for port in nic.publish)
+        raise VmConflictError(
+            f"cannot remove the NIC {nic.mac} of {vm.name}",
+            why=f"it has published ports: {ports}",
+            remedy=f"withdraw them first: novacron vm edit {vm.name} --publish none",
+        )
+
+
+def _cloud_init_warning(before: Vm, *, running: bool) -> str:
+    """Return when the guest will configure a NIC that was added to the VM *before*."""
+    if before.kernel or all(disk.kind != "seed" for disk in before.disks):
+        return ""
+    if network_config(before) is None:
+        # cloud-init decides whether to configure NICs by the user data of the previous boot.
+        return (
+            f"if {before.name} has booted before, cloud-init may need two restarts to configure the "
+            f"NIC (novacron vm restart {before.name}); or configure it in the guest"
+        )
+    return "cloud-init configures the NIC at the guest's next boot" if running else ""

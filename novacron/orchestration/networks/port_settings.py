@@ -1,0 +1,58 @@
+"""Saves the settings of a VM that its host's port filter enforces, and puts them into effect."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from novacron.orchestration.vms.fence import Fence
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import check_not_handed_over
+from novacron.tasks.queue import Tasks
+from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
+from novacron.vm.spec import Vm
+
+
+class PortSettings:
+    """*sync* applies the saved VMs to this host's guest networks."""
+
+    def __init__(
+        self, inventory: Inventory, tasks: Tasks, fence: Fence, sync: Callable[[], Awaitable[None]]
+    ) -> None:
+        self._inventory = inventory
+        self._tasks = tasks
+        self._fence = fence
+        self._sync = sync
+
+    async def change(self, reference: str, change: Callable[[Vm], Vm]) -> Vm:
+        """Apply *change* to a VM's spec, its ports and its fail-over record. Raises VmError."""
+
+        def unless_busy(vm: Vm) -> Vm:
+            # A migration has already sent the spec, and a rollback would bring the old one back.
+            check_not_handed_over(vm)
+            if busy := self._tasks.busy(vm.id):
+                raise VmConflictError(
+                    f"cannot change {vm.name} now",
+                    why=f"the VM is busy with a task ({busy})",
+                    remedy="wait for the task, or cancel it: novacron task list",
+                )
+            return change(vm)
+
+        vm = await self._inventory.modify(self._inventory.find_vm(reference).id, unless_busy)
+        try:
+            await self._sync()
+        except VmError as exc:
+            raise VmUnavailableError(
+                f"the change to {vm.name} is saved, but not yet in effect",
+                why=f"{exc.what}: {exc.why}" if exc.why else exc.what,
+                remedy=exc.remedy or "see `novacron doctor`",
+            ) from exc
+        await self.share(vm)
+        return vm
+
+    async def apply(self) -> None:
+        """Give every saved NIC its port filter, and no other. Raises VmError."""
+        await self._sync()
+
+    async def share(self, vm: Vm) -> None:
+        """Wait until a fail-over would start the saved *vm*. Raises VmUnavailableError."""
+        await self._fence.share(vm)
