@@ -29,6 +29,7 @@ from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import nic_hot_plug
 from novacron.vm.networks.drivers import driver_of
+from novacron.vm.qemu import loopback_guard
 from novacron.vm.spec import Nic, Vm
 from novacron.vm.storage.pools import Pools
 
@@ -123,6 +124,10 @@ class Nics:
                 await nic_hot_plug.plug(self._hypervisor, guest, vm, nic)
                 await overwrite_open_seed(self._pools.get(vm.pool), vm)
             warning = _cloud_init_warning(before, running=guest is not None)
+            if guest is not None and nic.kind == "user":
+                # The guard is loaded when QEMU starts, unless an earlier NIC had opted out.
+                why = loopback_guard.why_open(vm, guest.directory)
+                warning = f"the guest can reach the host's loopback: {why}" if why else warning
             await context.commit(result=_result(vm, nic, warning))
 
     async def _undo_add(self, undo: UndoAddNic) -> None:

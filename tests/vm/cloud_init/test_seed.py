@@ -138,7 +138,7 @@ def test_a_message_of_several_parts_stays_one() -> None:
 def test_several_cards_are_all_brought_up() -> None:
     assert "network-config" not in seed_files(machine())
     network = json.loads(seed_files(machine(nics=2))["network-config"])
-    assert [card["mac_address"] for card in network["config"]] == [
+    assert [card["match"]["macaddress"] for card in network["ethernets"].values()] == [
         "52:54:00:00:00:00",
         "52:54:00:00:00:01",
     ]
