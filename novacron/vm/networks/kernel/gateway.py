@@ -41,7 +41,7 @@ from novacron.vm.networks.kernel.nftables import Table
 
 log = logging.getLogger("novacron.network-service")
 
-MAX_LEASE_SECONDS: Final = 600.0
+_KERNEL_LEASE_SECONDS: Final = 600.0  # the most that a gateway outlasts its service
 _ANNOUNCEMENT_DELAYS_SECONDS: Final = (0.0, 0.2, 1.0, 3.0, 7.0)
 _RECHECK_SECONDS: Final = 10.0  # for damage that only another process can detect
 _TABLE: Final = "novacron-gateway"  # in the families arp and bridge
@@ -102,7 +102,7 @@ class Gateways:
         for network, deadline in deadlines.items():
             if self._deadlines.get(network, 0) <= now < deadline:
                 self._active.pop(network, None)  # another node may have served meanwhile
-            self._deadlines[network] = min(deadline, now + MAX_LEASE_SECONDS)
+            self._deadlines[network] = deadline
         if self._description is None:
             return
         if self._leased(self._description) == set(self._active):
@@ -124,7 +124,7 @@ class Gateways:
         return {network for network in _gateway_ids(description) if self._remaining(network) > 0}
 
     def _remaining(self, network: int) -> float:
-        return self._deadlines.get(network, 0) - _now()
+        return min(self._deadlines.get(network, 0) - _now(), _KERNEL_LEASE_SECONDS)
 
     def _sync_gateways(self, description: HostDescription, problems: dict[int, VmError]) -> None:
         inspect = self._may_be_gateway or _gateway_ids(description)
