@@ -142,7 +142,8 @@ class NicPublisher:
                 await self._update_each({*self._outdated, *self._deferred})
         finally:
             self._running = False
-            for callback in (*(one for _, one in subscriptions), self._outdate_all):
+            collections.unsubscribe(self._outdate_all)
+            for _, callback in subscriptions:
                 collections.unsubscribe(callback)
 
     def _outdate(self, macs: Iterable[str]) -> None:

@@ -136,7 +136,7 @@ class NetworkAdministration:
                     why=f"the network is in use by {_listed(users)}",
                     remedy=f"delete those VMs, or remove their NICs: novacron vm nic remove {min(users)} {name}",
                 )
-            if users := self._vms_with_rules_for(name):
+            if users := [*self._vms_with_rules_for(name)]:
                 raise VmConflictError(
                     what,
                     why=f"the network is in use by firewall rules of {_listed(users)}",
