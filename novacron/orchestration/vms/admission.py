@@ -15,7 +15,7 @@ from novacron.config.schema import VmSettings
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.errors import NovaCronError
 from novacron.orchestration.vms.failover_checks import check_can_fail_over, failover_blocker
-from novacron.orchestration.vms.guest_networks import Availability
+from novacron.orchestration.vms.guest_networks import Availability, networks_of
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.names import VmNameGuard
 from novacron.orchestration.vms.ports import check_ports
@@ -309,9 +309,11 @@ class VmAdmission:
             raise VmUnavailableError(what, why=why, remedy=remedy) from exc
 
     async def _check_networks(self, request: _AdmissionRequest) -> None:
-        if request.purpose is Purpose.EDIT:
-            return
         vm, what = request.vm, request.error_summary
+        if request.before is not None:
+            added = tuple(nic for nic in vm.nics if nic.network not in networks_of(request.before))
+            await self.networks.check(vm.model_copy(update={"nics": added}), what, arriving=True)
+            return
         await self.networks.check(vm, what, arriving=request.adds_vm)
         # The other operations reserve what they need.
         if request.runs and request.purpose in (Purpose.START, Purpose.MIGRATE, Purpose.FAIL_OVER):

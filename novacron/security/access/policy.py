@@ -212,6 +212,12 @@ RULES: dict[str, Rule] = {
     # Two-phase image deletion; the node that received the request writes the audit record.
     "image.hold": Rule(None, node=True),
     "image.release": Rule(None, node=True),
+    "network.survey": Rule(None, node=True),
+    "network.echo": Rule(None, node=True),
+    "gateway.prepare": Rule(None, node=True),
+    "gateway.import": Rule(None, node=True),
+    "gateway.activate": Rule(None, node=True),
+    "gateway.hand_over": Rule(None, node=True),
     "peers.rest": Rule(None, node=True),
     # These only let nodes forward calls; the handling node authorizes and audits the caller.
     "vm.obstacles": Rule(None, node=True),
