@@ -25,7 +25,9 @@ class VmSettings(Section):
         (), max_length=64, description="The pools in vm.pools that every node mounts."
     )
     bridges: tuple[str, ...] = Field(
-        (), max_length=64, description="Host bridges that VMs may be attached to."
+        (),
+        max_length=64,
+        description="Host bridges that VMs may be attached to with --bridge. If any are listed, lan networks may use only these.",
     )
     memory_overcommit: float = Field(
         1.0,
@@ -53,7 +55,7 @@ class VmSettings(Section):
     )
     network_service: FilePath | None = Field(
         None,
-        description="Socket of the service that creates tap devices for vm.bridges. Unset: the node creates them itself, which requires root or CAP_NET_ADMIN.",
+        description="Socket of the service that runs guest networks and creates tap devices. Unset: a node that runs as root starts its own for guest networks, and creates the tap devices for vm.bridges itself.",
     )
     user: str | None = Field(
         None,

@@ -157,15 +157,22 @@ def test_only_a_host_that_shuts_down_loses_its_guests(
     assert (f"novacron node {action}" in said) == (system == "stopping")
 
 
-def test_the_network_service_comes_with_the_node_and_has_one_capability(tmp_path: Path) -> None:
+def test_the_network_service_comes_with_the_node_and_outlives_it(tmp_path: Path) -> None:
     shipped = UNIT.with_name("novacron-network.service")
     unit = tmp_path / shipped.name
     unit.write_text(shipped.read_text().replace("/opt/novacron/bin/python", "/bin/true"))
     result = analyze("verify", "--man=no", str(unit))
     assert (result.returncode, result.stderr) == (0, "")
     found, node = settings(shipped), settings()
-    assert found["CapabilityBoundingSet"] == ["CAP_NET_ADMIN"]
-    assert found["DeviceAllow"] == ["/dev/net/tun rw"]
+    needed = "NET_ADMIN NET_RAW NET_BIND_SERVICE SETUID SETGID KILL"
+    assert found["CapabilityBoundingSet"][0].replace("CAP_", "") == needed
+    assert found["DeviceAllow"] == ["/dev/net/tun rw", "/dev/vhost-net rw"]
+    assert found["TemporaryFileSystem"][0].startswith("/run:")
+    result = analyze("security", "--offline=true", "--threshold=40", str(unit))
+    assert result.returncode == 0, result.stdout
+    assert not found.keys() & {"PartOf", "Requires", "BindsTo"}
+    assert (found["KillMode"], found["RuntimeDirectoryPreserve"]) == (["process"], ["yes"])
+    assert f" --restart-on {found['EnvironmentFile'][0].lstrip('-')} " in found["ExecStart"][0]
     assert shipped.name in " ".join(node["Wants"]).split()
     user, path, arguments = found["ExecStart"][0].partition(" --allow ")[2].split()
     assert [user] == node["User"]

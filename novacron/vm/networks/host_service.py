@@ -11,15 +11,17 @@ import trio
 
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
-from novacron.vm.errors import VmError, VmUnavailableError
+from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.networks import messages
-from novacron.vm.networks.client import NetworkServiceClient
+from novacron.vm.networks.client import RETRY_SECONDS, NetworkServiceClient
 from novacron.vm.networks.messages import PortDescriptors, Request, Status
 from novacron.vm.networks.own_service import OwnService
 
 if TYPE_CHECKING:
     from novacron.vm.networks.description import HostDescription, Lan
     from novacron.vm.networks.kernel.conntrack import Connection
+
+OLD_TAP_WAIT_SECONDS = 10.0  # for a QEMU that is exiting; it frees its RAM before its taps
 
 
 class NetworkService:
@@ -59,7 +61,18 @@ class NetworkService:
 
     async def open_port(self, mac: str, queues: int) -> PortDescriptors:
         """Create the tap of a port of the applied description, filtered and on its bridge."""
-        result, descriptors = await self._request(messages.OpenPort(mac.lower(), queues))
+        deadline = trio.current_time() + OLD_TAP_WAIT_SECONDS
+        while True:
+            result, descriptors = await self._request(messages.OpenPort(mac.lower(), queues))
+            if not result.get("in_use"):
+                break
+            if trio.current_time() >= deadline:
+                raise VmConflictError(
+                    f"cannot connect the NIC {mac}",
+                    why="a tap device for that MAC address already exists on this host",
+                    remedy="stop the other VM that has this MAC address, or wait for its QEMU to exit",
+                )
+            await trio.sleep(RETRY_SECONDS)
         if len(descriptors) != result["descriptors"]:
             for descriptor in descriptors:
                 os.close(descriptor)

@@ -106,7 +106,7 @@ class Status(Record):
     bridges: list[str]  # the allowed ones
     # Only Probe fills in the rest.
     missing: tuple[str, ...] = ()
-    """The programs that are not installed, of ip, bridge, tc, nft, dnsmasq, conntrack and wg."""
+    """The programs that are not installed, of ip, bridge, tc, nft and dnsmasq."""
     vxlan: bool = False
     vlan: bool = False
     wireguard_key: str | None = None

@@ -23,7 +23,8 @@ START_POLL_SECONDS = 0.02
 
 # The service removes its socket only when it has no more work. After any other exit this loop
 # starts it again, also while the node is down: a gateway must be withdrawn when its lease ends.
-_RESTART_LOOP = '(while "$@"; [ -S socket ]; do sleep 1; done) &'
+# One that does not even get to listen ends the loop, and the node reports why.
+_RESTART_LOOP = '(while "$@"; [ -S socket ]; do rm socket; sleep 0.5; done) &'
 # Not -m: the node's own copy of the package need not be on the default path.
 _MAIN = (
     "import sys; sys.path.insert(0, sys.argv.pop(1)); "

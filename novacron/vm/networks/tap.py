@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import fcntl
 import os
 import socket
 import struct
 
-from novacron.vm.errors import VmError, VmInvalidError, VmUnavailableError
+from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
 
 _TUN_DEVICE = "/dev/net/tun"
-_TUNSETIFF = 0x400454CA
+_VHOST_DEVICE = "/dev/vhost-net"
+_TUNSETIFF, _TUNSETOWNER = 0x400454CA, 0x400454CC
+_IFF_MULTI_QUEUE, _IFF_TUN_EXCL = 0x0100, 0x8000
 _IFF_TAP, _IFF_NO_PI, _IFF_VNET_HDR = 0x0002, 0x1000, 0x4000
 _SIOCSIFFLAGS, _IFF_UP, _IFF_MULTICAST = 0x8914, 0x1, 0x1000
 _SIOCGIFMTU, _SIOCSIFMTU = 0x8921, 0x8922
@@ -24,17 +27,27 @@ _NUMBER = struct.Struct("16si20x")
 _MAC = struct.Struct("16sH6s16x")
 
 
+class TapExistsError(VmConflictError):
+    """An interface has the name that a new tap should get."""
+
+
+def exists(interface: str) -> bool:
+    try:
+        socket.if_nametoindex(interface)
+    except (OSError, ValueError):
+        return False
+    return True
+
+
 def check_exists(bridge: str) -> None:
     """Raise VmInvalidError unless this host has an interface named *bridge*."""
-    try:
-        socket.if_nametoindex(bridge)
-    except (OSError, ValueError) as exc:
+    if not exists(bridge):
         raise VmInvalidError(
             f"cannot connect a VM to {bridge}",
             why="the bridge does not exist on this host",
             remedy=f"create it: ip link add {bridge} type bridge; ip link set {bridge} up",
             key="vm.bridges",
-        ) from exc
+        )
 
 
 def open_tap(bridge: str) -> int:
@@ -47,22 +60,54 @@ def open_tap(bridge: str) -> int:
       VmUnavailableError: permission was denied, or the kernel failed.
     """
     check_exists(bridge)
-    descriptor, name = _create_tap()
+    descriptor, name = _open_queue("nctap%d", 0)
     try:
-        _attach_tap_to_bridge(name, bridge.encode())
-    except OSError as exc:
+        attach(name, bridge)
+        set_up(name)
+    except VmError:
         os.close(descriptor)
-        raise _bridge_attach_error(bridge, exc) from exc
+        raise
     return descriptor
 
 
-def _create_tap() -> tuple[int, bytes]:
-    """Create a tap device and return its descriptor and name."""
+def create_queues(name: str, queues: int) -> tuple[int, ...]:
+    """Create the tap *name*, down and on no bridge; return a descriptor for each queue.
+
+    Raises TapExistsError, so that two VMs never share a tap, or VmUnavailableError.
+    """
+    flags = _IFF_MULTI_QUEUE if queues > 1 else 0
+    descriptors: list[int] = []
+    with contextlib.ExitStack() as undo:
+        for _ in range(queues):
+            descriptor, _ = _open_queue(name, flags | (0 if descriptors else _IFF_TUN_EXCL))
+            undo.callback(os.close, descriptor)
+            descriptors.append(descriptor)
+            # Any user may add a queue to a tap without an owner, and so read its traffic.
+            fcntl.ioctl(descriptor, _TUNSETOWNER, 0)
+        undo.pop_all()
+    return tuple(descriptors)
+
+
+def open_vhosts(count: int) -> tuple[int, ...]:
+    """Return *count* descriptors of vhost-net, or none if this host does not offer it."""
+    descriptors: list[int] = []
+    try:
+        for _ in range(count):
+            descriptors.append(os.open(_VHOST_DEVICE, os.O_RDWR | os.O_CLOEXEC))
+    except OSError:
+        for descriptor in descriptors:
+            os.close(descriptor)
+        return ()
+    return tuple(descriptors)
+
+
+def _open_queue(name: str, flags: int) -> tuple[int, str]:
+    """Create a tap device or add a queue to it; return the descriptor and the tap's name."""
     try:
         with open(_TUN_DEVICE, "r+b", buffering=0) as device:
-            request = _FLAGS.pack(b"nctap%d", _IFF_TAP | _IFF_NO_PI | _IFF_VNET_HDR)
-            name, _ = _FLAGS.unpack(fcntl.ioctl(device, _TUNSETIFF, request))
-            return os.dup(device.fileno()), name.rstrip(b"\0")
+            request = _FLAGS.pack(name.encode(), _IFF_TAP | _IFF_NO_PI | _IFF_VNET_HDR | flags)
+            given, _ = _FLAGS.unpack(fcntl.ioctl(device, _TUNSETIFF, request))
+            return os.dup(device.fileno()), given.rstrip(b"\0").decode()
     except PermissionError as exc:
         raise VmUnavailableError(
             "cannot create a tap device",
@@ -71,6 +116,8 @@ def _create_tap() -> tuple[int, bytes]:
             "novacron-network.service; grant both to a container",
         ) from exc
     except OSError as exc:
+        if exc.errno == errno.EBUSY:
+            raise TapExistsError(f"the interface {name} already exists") from exc
         missing = exc.errno in (errno.ENOENT, errno.ENODEV)
         raise VmUnavailableError(
             "cannot create a tap device",
@@ -81,8 +128,25 @@ def _create_tap() -> tuple[int, bytes]:
         ) from exc
 
 
+def attach(tap: str, bridge: str) -> None:
+    """Put a tap on *bridge*, which retains its MTU and MAC address. Raises VmError."""
+    try:
+        _attach_tap_to_bridge(tap.encode(), bridge.encode())
+    except OSError as exc:
+        raise _bridge_attach_error(bridge, exc) from exc
+
+
+def set_up(tap: str) -> None:
+    """Let a tap pass traffic. Raises VmUnavailableError."""
+    try:
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as control:
+            fcntl.ioctl(control, _SIOCSIFFLAGS, _FLAGS.pack(tap.encode(), _IFF_UP | _IFF_MULTICAST))
+    except OSError as exc:
+        raise VmUnavailableError(f"cannot bring the tap device {tap} up", why=str(exc)) from exc
+
+
 def _attach_tap_to_bridge(tap: bytes, bridge: bytes) -> None:
-    # These ioctls work on any socket family, and the service's unit allows only AF_UNIX.
+    # These ioctls work on any socket family, and the service's unit of older releases has only AF_UNIX.
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as control:
 
         def read_bridge_mac() -> bytes:
@@ -102,7 +166,6 @@ def _attach_tap_to_bridge(tap: bytes, bridge: bytes) -> None:
         # stops: the other guests would lose the host until their ARP entries expire.
         if any(before) and read_bridge_mac() != before:
             fcntl.ioctl(control, _SIOCSIFHWADDR, _MAC.pack(bridge, _ARPHRD_ETHER, before))
-        fcntl.ioctl(control, _SIOCSIFFLAGS, _FLAGS.pack(tap, _IFF_UP | _IFF_MULTICAST))
 
 
 def _bridge_attach_error(bridge: str, exc: OSError) -> VmError:

@@ -1,0 +1,252 @@
+"""Keeps the kernel equal to the last description: links first, then filters and gateways, then taps."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+import os
+import time
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from novacron.durable import write_atomically
+from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
+from novacron.vm.networks import tap
+from novacron.vm.networks.description import MAX_QUEUES, HostDescription, PrivateNetwork, port_name
+from novacron.vm.networks.kernel.gateway import Gateways
+from novacron.vm.networks.kernel.links import Layout, attach_port, recording, sync_links
+from novacron.vm.networks.kernel.namespace_lock import NamespaceLock
+from novacron.vm.networks.kernel.netlink import LinkChanges
+from novacron.vm.networks.kernel.port_filter import PortFilter
+from novacron.vm.networks.kernel.wireguard import WireGuard
+from novacron.vm.networks.messages import SAVED_STATE, PortDescriptors
+
+log = logging.getLogger("novacron.network-service")
+
+REPAIR_INTERVAL_SECONDS: Final = 2.0
+LINK_CHECK_INTERVAL_SECONDS: Final = 30.0
+"""For the few changes that the kernel does not announce, such as those to WireGuard's peers."""
+MIN_PAUSE_SECONDS: Final = 0.05
+_HOST: Final = 0  # in place of a network id, for a failure while no network is described
+
+
+def now() -> float:
+    """Return the time on the clock of gateway deadlines, which counts a suspend too."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+class Reconciler:
+    """The guest networks of this network namespace. Methods raise VmError or OSError.
+
+    What it was told is saved in *runtime_directory*, so that a successor goes on without the node.
+    """
+
+    def __init__(self, runtime_directory: Path, state_directory: Path) -> None:
+        self._saved = runtime_directory / SAVED_STATE
+        self._saved_deadlines = runtime_directory / "deadlines.json"
+        self.wireguard = WireGuard(state_directory / "wireguard.key")
+        self.lock = NamespaceLock()
+        self._filter = PortFilter()
+        self._gateways = Gateways(runtime_directory / "gateways")
+        self._description = HostDescription()
+        self._encoded = ""
+        self.allowed_bridges: list[str] = []
+        self._deadlines: dict[int, float] = {}
+        self._changes: LinkChanges | None = None
+        self._layout: Layout | None = None  # None if the links must be checked
+        self._links_due = 0.0
+        self._unsafe: dict[int, VmError] = {}  # networks whose taps must not be attached
+        self._problems: dict[int, VmError] = {}
+        self._next_repair: float | None = None
+
+    def seconds_to_repair(self) -> float | None:
+        """Return how long until :meth:`repair` is due; None while there is nothing to maintain."""
+        return None if self._next_repair is None else max(0.0, self._next_repair - now())
+
+    def restore(self) -> None:
+        """Take over from a service that ran before, unless the host has rebooted since."""
+        try:
+            if (saved := _load(self._saved)) is None:
+                self._saved.unlink(missing_ok=True)
+                return
+            # The deadlines first: without them the first pass would withdraw every gateway.
+            deadlines = _load(self._saved_deadlines) or {}
+            self.renew({int(id): deadline for id, deadline in deadlines.items()})
+            self.apply(saved["description"], saved["allowed_bridges"])
+        except Exception:  # it would otherwise end every successor too
+            log.exception("cannot restore the guest networks until the node applies them")
+
+    def apply(self, encoded: str, allowed_bridges: Sequence[str]) -> dict[int, VmError]:
+        """Make the kernel match a HostDescription in JSON; return problems by network id."""
+        if (encoded, list(allowed_bridges)) != (self._encoded, self.allowed_bridges):
+            description = HostDescription.model_validate_json(encoded)
+            _check_unique(description)
+            try:
+                self.lock.acquire()
+            except VmConflictError:
+                if description.networks:
+                    raise
+                return {}  # what the kernel has belongs to the other node
+            if description.networks or self._saved.exists():
+                self._save(
+                    self._saved, {"description": encoded, "allowed_bridges": list(allowed_bridges)}
+                )
+            for id in _gateway_ids(self._description) - _gateway_ids(description):
+                self._deadlines.pop(id, None)
+                self._save(self._saved_deadlines, self._deadlines)
+            self._description, self._encoded = description, encoded
+            self.allowed_bridges = list(allowed_bridges)
+            self._layout = None
+        elif self._problems:
+            self._layout = None
+        self.repair()
+        if _HOST in self._problems and not self._description.networks:
+            raise self._problems[_HOST]
+        return {id: problem for id, problem in self._problems.items() if id != _HOST}
+
+    def remove_all(self) -> None:
+        """Remove every link, rule and process of the guest networks."""
+        self.apply(HostDescription().model_dump_json(), [])
+
+    def renew(self, deadlines: Mapping[int, float]) -> None:
+        """Set the ends of gateway leases, and start or withdraw gateways accordingly."""
+        self._gateways.renew(deadlines)
+        before, self._deadlines = self._deadlines, self._deadlines | dict(deadlines)
+        moment = now()
+        self._deadlines = {id: end for id, end in self._deadlines.items() if end > moment}
+        self._save(self._saved_deadlines, self._deadlines)
+        if self._next_repair is None:
+            return
+        if self._deadlines.keys() != {id for id, end in before.items() if end > moment}:
+            self.repair()
+        else:
+            self._schedule(self._next_repair)
+
+    def repair(self) -> None:
+        """Undo whatever changed behind the service's back, and withdraw expired gateways."""
+        description = self._description
+        everything = [_HOST, *(network.id for network in description.networks)]
+        private = [_HOST, *(network.id for network in description.private_networks())]
+        # Scheduled first, so that not even a defect below ends the repairs or makes them spin.
+        self._next_repair = now() + REPAIR_INTERVAL_SECONDS
+        unsafe: dict[int, VmError] = {}
+        others: dict[int, VmError] = {}
+        self._unsafe = unsafe
+        # Each step runs whatever became of the others: an expired gateway must go in any case.
+        with recording(unsafe, *everything):
+            self._sync_links()
+        with recording(unsafe, *everything):
+            self._filter.sync(description)
+        with recording(unsafe, *private):
+            others |= self._gateways.sync(description)
+        if (layout := self._layout) is not None:
+            for port in [port for port in layout.detached if port.network not in unsafe]:
+                with recording(others, port.network):
+                    attach_port(port, layout.attachments[port.network])
+                    layout.detached.remove(port)
+            others = layout.warnings | others | layout.problems
+        self._report(others | unsafe)
+        if description.networks or self._problems:
+            self._schedule(now() + REPAIR_INTERVAL_SECONDS)
+        else:
+            self._retire()
+
+    def _sync_links(self) -> None:
+        self._changes = self._changes or LinkChanges()
+        if self._changes.take() or self._layout is None or now() >= self._links_due:
+            self._layout = None
+            self._layout = sync_links(self._description, self.allowed_bridges, self.wireguard)
+            self._links_due = now() + LINK_CHECK_INTERVAL_SECONDS
+
+    def _schedule(self, latest: float) -> None:
+        expiry = self._gateways.next_expiry()
+        soonest = latest if expiry is None else max(expiry, now() + MIN_PAUSE_SECONDS)
+        self._next_repair = min(latest, soonest)
+
+    def _retire(self) -> None:
+        self._next_repair, self._encoded = None, ""
+        if self._changes is not None:
+            self._changes.close()
+            self._changes = None
+        self._saved.unlink(missing_ok=True)
+        self.lock.release()
+
+    def _report(self, problems: dict[int, VmError]) -> None:
+        for text in set(map(str, problems.values())) - set(map(str, self._problems.values())):
+            log.warning("%r", text)
+        self._problems = problems
+
+    def _save(self, path: Path, content: object) -> None:
+        try:
+            write_atomically(
+                path, json.dumps({"kernel": _kernel_id(), "content": content}).encode()
+            )
+        except OSError as exc:
+            # The change takes effect all the same, so a successor must not restore what preceded it.
+            log.warning("cannot save %s, so a restart needs the node: %s", path, exc)
+            with contextlib.suppress(OSError):
+                os.truncate(path, 0)
+
+    def private_network(self, id: int) -> PrivateNetwork:
+        """Return the described private network with this id. Raises VmInvalidError."""
+        for network in self._description.private_networks():
+            if network.id == id:
+                return network
+        raise VmInvalidError(f"this host has no private network with the id {id}")
+
+    def open_port(self, mac: str, queues: int) -> PortDescriptors:
+        """Create the tap of a described port. It joins its bridge only once it is filtered."""
+        what = f"cannot connect the NIC {mac[:17]}"
+        port = next((port for port in self._description.ports if port.mac == mac), None)
+        if port is None or all(one.id != port.network for one in self._description.networks):
+            raise VmInvalidError(what, why="the NIC is in none of this host's guest networks")
+        if not 1 <= queues <= MAX_QUEUES:
+            raise VmInvalidError(what, why=f"a NIC has 1 to {MAX_QUEUES} queues")
+        self.repair()
+        if self._layout is None or port.network in self._unsafe:
+            raise self._unsafe[port.network]
+        if port.network in self._layout.problems:
+            raise self._layout.problems[port.network]
+        with contextlib.ExitStack() as undo:
+            taps = tap.create_queues(port_name(mac), queues)
+            for descriptor in taps:
+                undo.callback(os.close, descriptor)
+            self._filter.limit_port(port)
+            attach_port(port, self._layout.attachments[port.network])
+            if not tap.exists(port_name(mac)):
+                raise VmUnavailableError(what, why="its tap device was deleted")
+            undo.pop_all()
+        return PortDescriptors(taps, tap.open_vhosts(queues))
+
+
+def _gateway_ids(description: HostDescription) -> set[int]:
+    return {network.id for network in description.private_networks() if network.gateway}
+
+
+def _check_unique(description: HostDescription) -> None:
+    for noun, values in (
+        ("network id", [str(network.id) for network in description.networks]),
+        ("MAC address", [port.mac for port in description.ports]),
+    ):
+        for value, count in Counter(values).most_common(1):
+            if count > 1:
+                raise VmInvalidError(
+                    "cannot apply the guest networks", why=f"the {noun} {value} is used twice"
+                )
+
+
+def _kernel_id() -> str:
+    """Identify this boot and network namespace; what was saved in another one is void."""
+    boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    return f"{boot} {os.readlink('/proc/thread-self/ns/net')}"
+
+
+def _load(path: Path) -> Any:
+    with contextlib.suppress(FileNotFoundError, ValueError):
+        saved = json.loads(path.read_bytes())
+        if saved["kernel"] == _kernel_id():
+            return saved["content"]
+    return None
