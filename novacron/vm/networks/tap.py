@@ -93,7 +93,8 @@ def open_vhosts(count: int) -> tuple[int, ...]:
     descriptors: list[int] = []
     try:
         for _ in range(count):
-            descriptors.append(os.open(_VHOST_DEVICE, os.O_RDWR | os.O_CLOEXEC))
+            descriptor = os.open(_VHOST_DEVICE, os.O_RDWR | os.O_CLOEXEC)
+            descriptors.append(descriptor)
     except OSError:
         for descriptor in descriptors:
             os.close(descriptor)

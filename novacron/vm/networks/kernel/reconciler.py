@@ -167,11 +167,15 @@ class Reconciler:
         self._next_repair = min(latest, soonest)
 
     def _retire(self) -> None:
+        self._saved.unlink(missing_ok=True)
+        self.close()
+
+    def close(self) -> None:
+        """Stop maintaining the networks, and leave them as they are."""
         self._next_repair, self._encoded = None, ""
         if self._changes is not None:
             self._changes.close()
             self._changes = None
-        self._saved.unlink(missing_ok=True)
         self.lock.release()
 
     def _report(self, problems: dict[int, VmError]) -> None:

@@ -1,0 +1,96 @@
+"""What guest networks need of a full kernel: VLANs, WireGuard and vhost-net."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import socket
+import stat
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from bench.lab.netns import Lab
+from novacron.vm.networks.description import Lan, Peer
+from tests.lab.guest.commands import run
+from tests.vm.networks.reconciled_hosts import Host, port, private
+
+_ALL_PROTOCOLS = 3
+_VHOST_GET_FEATURES = 0x8008AF00
+
+
+@pytest.fixture
+def hosts(tmp_path: Path) -> Iterator[tuple[Host, Host]]:
+    """Two hosts, joined by cable0 between 10.77.0.1 and 10.77.0.2."""
+    run("modprobe", "-a", "tun", "vhost_net")  # elsewhere, udev creates their devices beforehand
+    with Lab() as lab:
+        a, b = Host(lab, "a", tmp_path), Host(lab, "b", tmp_path)
+        lab.veth(a.namespace, b.namespace)
+        yield a, b
+
+
+def test_vlans_are_apart_and_cross_between_both_kinds_of_bridge(hosts: tuple[Host, Host]) -> None:
+    filtering, plain = hosts
+    for host, option in (filtering, 1), (plain, 0):
+        host.namespace.configure(
+            f"link add br0 up type bridge vlan_filtering {option}", "link set cable0 master br0"
+        )
+    filtering.namespace.run(["bridge", "vlan", "add", "vid", "19-21", "dev", "cable0"])
+    vlans = {1: None, 2: 20, 3: 30}
+    lans = [Lan(id=id, name="lan", bridge="br0", vlan=vlan) for id, vlan in vlans.items()]
+    ports = [port(1, 1), port(2, 2), port(1, 3), port(2, 4)]
+    [(id, problem)] = filtering.apply(networks=lans, ports=ports[:2]).items()
+    assert (id, "no uplink" in problem.why) == (3, True)
+    assert plain.apply(networks=lans[:2], ports=ports[2:]) == {}
+    untagged_a, tagged_a = map(filtering.plug, ports[:2])
+    untagged_b, tagged_b = map(plain.plug, ports[2:])
+
+    def received(payload: bytes) -> list[bool]:
+        return [one.has_received(payload) for one in (untagged_a, tagged_a, untagged_b, tagged_b)]
+
+    assert received(untagged_a.reach(untagged_b)) == [False, False, True, False]
+    assert received(tagged_a.reach(tagged_b)) == [False, False, False, True]
+    assert received(tagged_b.reach(tagged_a)) == [False, True, False, False]
+    tagged_a.reach(tagged_b, bytes(1500 - 16), unicast=True)
+
+
+def test_an_encrypted_network_has_nothing_in_clear_text_on_the_wire(
+    hosts: tuple[Host, Host],
+) -> None:
+    addresses, ports = ("10.77.0.1", "10.77.0.2"), (port(1, 1), port(1, 2))
+    peers = [
+        Peer(address=address, wireguard_key=host.reconciler.wireguard.public_key)
+        for host, address in zip(hosts, addresses, strict=True)
+    ]
+    networks = [private(1, encrypted=True)]
+    for host, address, own in zip(hosts, addresses, ports, strict=True):
+        assert host.apply(address=address, peers=peers, networks=networks, ports=[own]) == {}
+    a, b = hosts
+    assert stat.S_IMODE((a.directory / "wireguard.key").stat().st_mode) == 0o600
+    web, db = a.plug(ports[0], queues=2), b.plug(ports[1])
+    assert (len(web.taps), len(web.vhosts)) == (2, 2)
+    assert any(fcntl.ioctl(web.vhosts[1], _VHOST_GET_FEATURES, bytes(8)))
+
+    with a.namespace.entered():
+        wire = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)
+    with wire:
+        wire.bind(("cable0", _ALL_PROTOCOLS))
+        web.reach(db, b"secret")
+        db.reach(web, b"secret".ljust(1370 - 16), unicast=True)
+        a.namespace.configure("link set ncwg down")
+        web.send(b"secret")
+        web.send(b"secret", db.mac)
+        a.restart()
+        web.reach(db, b"secret", unicast=True)
+        wire.setblocking(False)
+        packets = []
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                packets.append(wire.recv(65536))
+    assert max(map(len, packets)) > 1370 + 100, "the largest frame crossed in one packet"
+    assert not any(b"secret" in packet or web.mac in packet for packet in packets)
+
+    assert a.apply(address=addresses[0], networks=networks, ports=ports[:1]) == {}
+    assert a.tunnel_entries("ncx1") == set()
+    assert a.namespace.run(["wg", "show", "ncwg", "peers"]) == ""

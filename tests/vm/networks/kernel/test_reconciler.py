@@ -1,0 +1,208 @@
+"""Links, tunnels and taps follow the description, whatever happens to them."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from bench.lab.netns import Lab
+from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
+from novacron.vm.networks.description import Lan, Peer, port_name
+from novacron.vm.networks.kernel import commands, reconciler, tunnels
+from novacron.vm.networks.tap import TapExistsError
+from tests.prerequisites import require_root
+from tests.vm.networks.reconciled_hosts import Host, port, private
+
+FLOOD = "00:00:00:00:00:00"
+WEB, DB, OTHER = port(1, 1), port(1, 2), port(2, 3)
+ALONE: dict[str, Any] = {"address": "192.0.2.1", "networks": [private(1)], "ports": [WEB, DB]}
+
+
+@pytest.fixture
+def lab() -> Iterator[Lab]:
+    require_root("creates network namespaces")
+    with Lab() as lab:
+        yield lab
+
+
+@pytest.fixture
+def host(lab: Lab, tmp_path: Path) -> Host:
+    return Host(lab, "a", tmp_path)
+
+
+def indexes(host: Host) -> dict[str, int]:
+    return {name: link["ifindex"] for name, link in host.links().items()}
+
+
+@pytest.mark.slow
+def test_a_private_network_spans_hosts_and_is_repaired(
+    lab: Lab, host: Host, tmp_path: Path
+) -> None:
+    far = Host(lab, "b", tmp_path)
+    cable = lab.veth(host.namespace, far.namespace)
+    peers = [Peer(address=cable.address_a), Peer(address=cable.address_b)]
+    both = {"networks": [private(1), private(2)], "peers": peers}
+    assert host.apply(address=cable.address_a, ports=[WEB], **both) == {}
+    assert far.apply(address=cable.address_b, ports=[DB, OTHER], **both) == {}
+    web, db, other = host.plug(WEB), far.plug(DB, queues=4), far.plug(OTHER)
+    assert not other.has_received(web.reach(db, bytes(1370 - 16)))
+    db.reach(web, unicast=True)
+
+    for damage in (
+        "ip link delete ncb1",
+        "ip link delete ncx1",
+        "ip link set ncx1 down",
+        f"ip link set {port_name(WEB.mac)} master ncb2",
+        f"bridge fdb del {FLOOD} dev ncx1 dst {cable.address_b}",
+    ):
+        host.namespace.run(damage.split())
+        host.repair()
+        assert not other.has_received(web.reach(db)), damage
+
+    tables = host.namespace.run(["nft", "list", "tables"]).splitlines()
+    host.namespace.run(["nft", "flush", "ruleset"])
+    host.repair()
+    assert (
+        sorted(host.namespace.run(["nft", "list", "tables"]).splitlines()) == sorted(tables) != []
+    )
+
+    db.reach(web)
+    assert (DB.mac, cable.address_b) in host.tunnel_entries("ncx1")
+    before = indexes(host)
+    both["peers"] = [Peer(address="192.0.2.9")]
+    assert host.apply(address=cable.address_a, ports=[WEB], **both) == {}
+    assert host.tunnel_entries("ncx1") == {(FLOOD, "192.0.2.9")}
+    assert indexes(host) == before
+
+
+def test_the_host_takes_no_address_and_the_bridge_keeps_its_own(host: Host) -> None:
+    host.namespace.sysctl({"net.ipv6.conf.default.disable_ipv6": 0})
+    host.apply(**ALONE)
+    mac = host.links()["ncb1"]["address"]
+    host.plug(WEB)
+    host.namespace.configure("link set ncx1 mtu 1300")
+    links = host.links()
+    assert (links["ncb1"]["address"], links["ncb1"]["mtu"]) == (mac, 1370)
+    assert links["ncb1"]["linkinfo"]["info_data"]["mcast_snooping"] == 0
+    for name in "ncb1", "ncx1", port_name(WEB.mac):
+        assert links[name]["addr_info"] == []
+        options = [
+            f"/proc/sys/net/ipv6/conf/{name}/{one}" for one in ("accept_ra", "addr_gen_mode")
+        ]
+        assert host.namespace.run(["cat", *options]).split() == ["0", "1"]
+
+    host.apply(**ALONE | {"networks": [private(1, mtu=1400)]})
+    assert {link["mtu"] for name, link in host.links().items() if name != "lo"} == {1400}
+
+
+def test_a_successor_changes_nothing_and_repairs_without_the_node(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    host.apply(**ALONE)
+    web, db = host.plug(WEB), host.plug(DB)
+    before = host.links()
+    host.restart()
+    assert indexes(host) == {name: link["ifindex"] for name, link in before.items()}
+    assert host.links()[port_name(DB.mac)]["address"] == before[port_name(DB.mac)]["address"]
+    host.namespace.configure("link delete ncb1")
+    host.restart()
+    web.reach(db)
+
+    monkeypatch.setattr(reconciler, "_kernel_id", lambda: "after a reboot")
+    host.restart()
+    assert host.reconciler.seconds_to_repair() is None
+
+
+def test_only_what_novacron_made_is_used_or_removed(host: Host) -> None:
+    host.namespace.configure(
+        "link add ncb2 type bridge", "link add theirs type vxlan id 3 dstport 4789"
+    )
+    foreign = indexes(host)
+    problems = host.apply(**ALONE | {"networks": map(private, (1, 2, 3)), "ports": [WEB, OTHER]})
+    assert problems.keys() == {2, 3}
+    assert "ncb2" in problems[2].what
+    assert "theirs" in problems[3].why
+    with pytest.raises(VmConflictError, match="ncb2"):
+        host.plug(OTHER)
+    host.plug(WEB).close()
+
+    assert host.apply() == {}
+    assert indexes(host) == foreign
+    assert host.namespace.run(["nft", "list", "tables"]) == ""
+    assert host.reconciler.seconds_to_repair() is None
+
+
+def test_no_tap_is_on_a_bridge_without_its_filter(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    host.apply(**ALONE)
+    host.plug(WEB)
+    tap, find_program = port_name(WEB.mac), commands.find_program
+    host.namespace.run(["nft", "flush", "ruleset"])
+    host.namespace.configure(f"link set {tap} nomaster")
+    with monkeypatch.context() as patch:
+        patch.setattr(commands, "find_program", lambda n: None if n == "nft" else find_program(n))
+        with pytest.raises(VmUnavailableError, match="nftables"):
+            host.plug(DB)
+        links = host.links()
+        assert "master" not in links[tap]
+        assert port_name(DB.mac) not in links
+    host.repair()
+    assert host.links()[tap]["master"] == "ncb1"
+
+    host.apply(**ALONE | {"ports": []})
+    assert "master" not in host.links()[tap]
+
+
+def test_a_port_is_described_and_has_one_tap(host: Host) -> None:
+    host.apply(**ALONE)
+    for refused, queues in (OTHER, 1), (WEB, 0), (WEB, 9):
+        with pytest.raises(VmInvalidError):
+            host.plug(refused, queues)
+    web = host.plug(WEB, queues=2)
+    details = host.links()[port_name(WEB.mac)]["linkinfo"]["info_data"]
+    assert (details["numqueues"], details["user"]) == (2, "root")
+    with pytest.raises(TapExistsError):
+        host.plug(WEB, queues=2)
+    web.close()
+    host.plug(WEB)
+    with pytest.raises(VmInvalidError, match="twice"):
+        host.apply(**ALONE | {"ports": [WEB, WEB]})
+
+
+def test_an_encrypted_network_never_falls_back_to_clear_text(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tunnels, "is_supported", lambda: False)
+    peers = [Peer(address="192.0.2.2"), Peer(address="2001:db8::2")]
+    assert "2001:db8::2" in host.apply(**ALONE, peers=peers)[1].what
+    assert host.tunnel_entries("ncx1") == {(FLOOD, "192.0.2.2")}
+    problems = host.apply(**ALONE | {"networks": [private(1, encrypted=True)]}, peers=peers)
+    assert "WireGuard" in problems[1].why
+    assert "ncx1" not in host.links()
+
+
+def test_a_lan_is_an_allowed_bridge_of_the_host_which_stays_as_it_is(host: Host) -> None:
+    host.namespace.configure(
+        "link add br0 up type bridge",
+        "link add uplink mtu 9000 master br0 up type veth peer name far",
+    )
+    before = host.links()["br0"]
+    names = {1: "br0", 3: "later", 4: "uplink", 5: "ncb2"}
+    lans = [Lan(id=id, name="lan", bridge=name) for id, name in names.items()]
+    fields = {"networks": [private(2), *lans], "ports": [WEB, DB]}
+    host.apply(**fields)
+    whys = {id: problem.why for id, problem in host.apply(**fields).items()}
+    assert whys.keys() == {3, 4, 5}
+    assert ("not exist" in whys[3], "not a Linux" in whys[4], "guest" in whys[5]) == (True,) * 3
+    host.plug(WEB).reach(host.plug(DB), bytes(8000))
+    after = host.links()["br0"]
+    assert (after["mtu"], after["address"]) == (9000, before["address"])
+
+    assert host.apply(("br1",), **fields)[1].key == "vm.bridges"
+    ports = json.loads(host.namespace.run(["ip", "-json", "link", "show", "master", "br0"]))
+    assert [one["ifname"] for one in ports if one] == ["uplink"]
