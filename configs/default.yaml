@@ -599,7 +599,8 @@ vm:
   # The pools in vm.pools that every node mounts.
   # Accepts a list in brackets, each text, at most 64 of them.
   shared_pools: []
-  # Host bridges that VMs may be attached to.
+  # Host bridges that VMs may be attached to with --bridge. If any are listed, lan networks may
+  # use only these.
   # Accepts a list in brackets, each text, at most 64 of them.
   bridges: []
   # Total memory of VMs, as a multiple of the host's memory minus vm.reserved_memory_bytes.
@@ -619,8 +620,9 @@ vm:
   # which outlives the node.
   # Accepts text, or null.
   launcher: null
-  # Socket of the service that creates tap devices for vm.bridges. Unset: the node creates them
-  # itself, which requires root or CAP_NET_ADMIN.
+  # Socket of the service that runs guest networks and creates tap devices. Unset: a node that
+  # runs as root starts its own for guest networks, and creates the tap devices for vm.bridges
+  # itself.
   # Accepts text, or null.
   network_service: null
   # User that QEMU runs as when the node runs as root. Unset: novacron-vm if it exists,

@@ -113,11 +113,11 @@ class Reconciler:
 
     def renew(self, deadlines: Mapping[int, float]) -> None:
         """Set the ends of gateway leases, and start or withdraw gateways accordingly."""
-        self._gateways.renew(deadlines)
         before, self._deadlines = self._deadlines, self._deadlines | dict(deadlines)
         moment = now()
         self._deadlines = {id: end for id, end in self._deadlines.items() if end > moment}
         self._save(self._saved_deadlines, self._deadlines)
+        self._gateways.renew(deadlines)
         if self._next_repair is None:
             return
         if self._deadlines.keys() != {id for id, end in before.items() if end > moment}:
