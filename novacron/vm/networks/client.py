@@ -33,7 +33,7 @@ class NetworkServiceClient:
     async def ping(self) -> Status:
         """Return the network service's version and allowed bridges."""
         result, _ = await self.request(Ping())
-        return Status._read(result)
+        return Status(result["version"], result["bridges"])
 
     async def open_tap(self, bridge: str) -> int:
         """Create a tap on *bridge* and return its descriptor for the caller to close."""

@@ -91,7 +91,7 @@ async def test_the_service_outlives_node_and_crash_but_not_its_data_directory(
         web.reach(db)
 
     add_bridge("br0")
-    restarted = node(first, bridges=["br1"])
+    restarted = node(first, bridges=("br1",))
     with pytest.raises(VmInvalidError, match="allows only br1"):
         await restarted.check_lan(Lan(id=2, name="lan", bridge="br0"))
     assert await node(first).check_lan(Lan(id=2, name="lan", bridge="br0")) == 1500

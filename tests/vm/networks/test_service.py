@@ -49,7 +49,7 @@ async def test_a_tap_belongs_to_who_asked_for_it_and_outlives_the_service(path: 
         first = await network.open_tap("br0")
     with service(path, *BR0):
         second = await network.open_tap("br0")
-        assert await network.ping() == messages.Status(__version__, ["br0"])
+        assert (await network.ping())[:2] == (__version__, ["br0"])
         assert [tap["master"] for tap in taps()] == ["br0", "br0"]
         os.close(first)
         os.close(second)
