@@ -19,6 +19,8 @@ RANK_DELAY_SECONDS: Final = 0.4
 MAX_DELAYED_RANKS: Final = 3
 RELUCTANT_DELAY_SECONDS: Final = 1.5
 """The further head start of all willing candidates over the others."""
+UNDECIDED_DELAY_SECONDS: Final = 1.5
+"""The time for all nodes to set a new network up; else the fastest would get every gateway."""
 
 
 def lease_seconds(*, can_fail_over: bool, is_stopping: bool) -> float:
@@ -60,10 +62,13 @@ def claim_delays(
     own_id: str,
     vacant: Iterable[GuestNetwork],
     nodes: Mapping[str, NodeRecord],
-    owners: Iterable[str],
+    owners: Mapping[str, str],
 ) -> dict[str, float]:
-    """Return the seconds to leave each *vacant* gateway to better nodes, if this one may claim it."""
-    delays, planned = {}, list(owners)
+    """Return the seconds to leave each *vacant* gateway to better nodes, if this one may claim it.
+
+    *owners* are node ids by network name, and include the lost ones.
+    """
+    delays, planned = {}, list(owners.values())
     for network in sorted(vacant, key=lambda one: one.name):
         ranked = rank_candidates(network, nodes, planned)
         planned += ranked[:1]
@@ -71,5 +76,9 @@ def claim_delays(
             delay = RANK_DELAY_SECONDS * min(ranked.index(own_id), MAX_DELAYED_RANKS)
             if is_willing(nodes[ranked[0]], network) and not is_willing(nodes[own_id], network):
                 delay += RELUCTANT_DELAY_SECONDS
+            if network.name not in owners and not all(
+                network.id in node.ready or network.name in node.problems for node in nodes.values()
+            ):
+                delay += UNDECIDED_DELAY_SECONDS
             delays[network.name] = delay
     return delays

@@ -227,7 +227,7 @@ class GatewayOwnership:
         nodes = {id: one for id, one in self._host.peer_records().items() if id not in lost}
         if own := self._catalog.nodes.get(self._own.id):
             nodes[self._own.id] = own
-        delays = gateway_core.claim_delays(self._own.id, vacant.values(), nodes, owners.values())
+        delays = gateway_core.claim_delays(self._own.id, vacant.values(), nodes, owners)
         now = self._now()
         self._vacant_since = {name: self._vacant_since.get(name, now) for name in delays}
         waits = {

@@ -13,10 +13,13 @@ from novacron.orchestration.networks import gateway_core
 from novacron.orchestration.networks.records import GATEWAYS, NETWORKS, NODES, NodeRecord
 from novacron.orchestration.peers import Node
 from novacron.vm.errors import VmConflictError
+from novacron.vm.networks.kernel.conntrack import Connection, Flow
 from tests.orchestration.networks.simulation import private_network, simulate
 from tests.sampling import share
 
 OUTSIDE = {"outside_addresses": ("192.0.2.80",)}
+FLOW = Flow(source="10.1.0.5", source_port=1, destination="198.51.100.1", destination_port=2)
+CONNECTION = Connection(protocol="udp", original=FLOW, reply=FLOW, replied=True, timeout_seconds=9)
 
 
 def others(world, node):
@@ -35,9 +38,10 @@ def test_candidates_rank_by_fitness_cordon_and_load():
     network = private_network()
     ranked = gateway_core.rank_candidates(network, nodes, ["busy"])
     assert ranked == ["idle", "busy", "cordoned", "failed"]
-    delays = [gateway_core.claim_delays(id, [network], nodes, ["busy"])["net1"] for id in ranked]
+    owners = {"net2": "busy"}
+    delays = [gateway_core.claim_delays(id, [network], nodes, owners)["net1"] for id in ranked]
     assert delays == sorted(set(delays))
-    assert gateway_core.claim_delays("without", [network], nodes, []) == {}
+    assert gateway_core.claim_delays("without", [network], nodes, owners) == {}
 
 
 def test_gateways_spread_and_those_of_a_dead_host_move_within_fifteen_seconds():
@@ -94,7 +98,7 @@ def test_a_single_node_keeps_its_gateway_even_when_it_is_killed():
     async def story(world):
         owner = await world.create()
         owner.kill()
-        await trio.sleep(1e7)
+        await trio.sleep(80_000)
         assert world.gateway() is owner
 
     simulate(story, nodes=1)
@@ -150,12 +154,10 @@ def test_a_failing_gateway_moves_on_and_is_not_handed_back_and_forth():
 
 
 def test_a_handover_that_any_node_requests_carries_the_connections():
-    from novacron.vm.networks.kernel.conntrack import Connection
-
     @simulate
     async def story(world):
         owner = await world.create(**OUTSIDE)
-        owner.service.connections = connections = [Connection.model_validate(CONNECTION)]
+        owner.service.connections = connections = [CONNECTION]
         target, third = others(world, owner)
         await third.gateways.hand_over("NET1", target.id)
         assert world.gateway() is target
@@ -194,7 +196,7 @@ def test_the_gateway_of_a_deleted_network_goes():
 
 @pytest.mark.parametrize("fault", ["kill", "cut"])
 @pytest.mark.parametrize("victim_is_owner", [True, False])
-@pytest.mark.parametrize("steps", share(range(0, 28), 4))
+@pytest.mark.parametrize("steps", share(range(28), 9, 1))
 def test_a_fault_at_any_step_of_a_handover_leaves_one_gateway(fault, victim_is_owner, steps):
     @simulate
     async def story(world):
@@ -222,7 +224,7 @@ def test_a_fault_at_any_step_of_a_handover_leaves_one_gateway(fault, victim_is_o
         assert world.gateway() is not None
 
 
-@pytest.mark.parametrize("seed", share(range(60), 3))
+@pytest.mark.parametrize("seed", share(range(200), 50))
 def test_whatever_befalls_the_nodes_there_is_never_a_second_gateway(seed):
     async def trouble(world, node):
         fault = world.random.choice(["kill", "power", "stop", "cut", "freeze", "hand over"])

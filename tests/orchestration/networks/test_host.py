@@ -58,7 +58,9 @@ def test_an_arriving_vm_has_its_firewall_until_its_qemu_is_gone():
     async def story(world):
         await world.create()
         node = world.nodes[0]
-        await node.host.open_port(WEB.model_copy(update={"firewall": Firewall(inbound="deny")}), NIC)
+        await node.host.open_port(
+            WEB.model_copy(update={"firewall": Firewall(inbound="deny")}), NIC
+        )
         node.guests[WEB.id] = object()
         for other in world.nodes[1:]:
             other.kill()

@@ -69,7 +69,10 @@ def test_a_peer_has_its_gateways_ports_but_never_an_outside_address():
 
 def test_an_invalid_record_spoils_only_itself_and_a_firewall_fails_closed():
     description, invalid, faults = describe(
-        networks={"net2": private_network(2, subnets=("nonsense",)), "net3": private_network(3, id=1)},
+        networks={
+            "net2": private_network(2, subnets=("nonsense",)),
+            "net3": private_network(3, id=1),
+        },
         nics={"52:54:00:00:00:02": WEB.model_copy(update={"vm_name": "a\nb"})},
         peers={"b": NodeRecord(name="b", address="192.0.2.2", wireguard_key="x")},
         firewall=Firewall(rules=(FirewallRule(action="deny", peer_cidr="nonsense"),)),

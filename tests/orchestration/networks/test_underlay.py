@@ -6,6 +6,9 @@ import pytest
 
 from bench.lab.netns import Lab
 from novacron.orchestration.networks import underlay
+from tests.lab.privilege import needs_lab
+
+pytestmark = needs_lab
 
 
 @pytest.fixture(scope="module")
