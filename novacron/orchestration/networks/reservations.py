@@ -38,12 +38,11 @@ from novacron.orchestration.networks.ledger import (
 )
 from novacron.orchestration.networks.nic_publisher import NicPublisher
 from novacron.orchestration.networks.published_ports import checked_ports
-from novacron.orchestration.networks.records import NETWORKS, GuestNetwork, NicRecord
+from novacron.orchestration.networks.records import NETWORKS, NICS, GuestNetwork, NicRecord
 from novacron.orchestration.requests import CreateVm, NewNic
 from novacron.orchestration.vms.blueprint import new_mac, with_published_ports
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.record import Record
-from novacron.stored import new_id
 from novacron.tasks.queue import Tasks
 from novacron.vm.devices.pci import NIC_SLOTS
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError, VmNotFoundError
@@ -83,15 +82,17 @@ class NicReservations:
         """Return *request* with a NIC in the default network, if it asks for no other."""
         with trio.move_on_after(LOAD_SECONDS):
             await self._catalog.load()
-        for wanted in request.nics:
-            if wanted.network.lower() != USER_NETWORK:
-                await self.find_network(wanted.network)
         defaults = [one for one in self._catalog.networks.values() if one.default]
         if request.nics or request.bridge or not defaults:
             return request
         # Restoring a backup may bring an earlier default back.
         newest = max(defaults, key=lambda one: one.created_at)
         return request.model_copy(update={"nics": (NewNic(network=newest.name),)})
+
+    async def check_request(self, request: CreateVm) -> None:
+        """Raise VmError if no node could give a new VM its NICs, before images are fetched."""
+        if request.nics:
+            await self.plan(Vm(name=request.name, memory_bytes=request.memory_bytes), request)
 
     def has_private_network(self, request: CreateVm) -> bool:
         networks = (self._catalog.networks.get(one.network.lower()) for one in request.nics)
@@ -147,6 +148,9 @@ class NicReservations:
             await self._catalog.load()
         current = self._inventory.vms.get(vm.id)
         has = {_identity(nic) for nic in current.nics} if current else set()
+        for now in current.nics if current and not exactly else ():
+            if now.network:  # It may have got other addresses since a snapshot recorded it.
+                vm = _with_nic(vm, now, now)
         drafts = [
             _Draft(nic, fixed_mac=exactly, fixed_addresses=exactly)
             for nic in vm.nics
@@ -241,6 +245,7 @@ class NicReservations:
                 if not network.subnets:
                     remedy = "omit --ip to use the LAN's DHCP, or create the network with --subnet"
                 raise VmInvalidError(what, why=why, remedy=remedy)
+            await self._check_address_free(vm, network, address)
         return Nic(
             kind=network.kind,
             network=network.name,
@@ -253,6 +258,16 @@ class NicReservations:
             anti_spoofing=request.anti_spoofing,
             limit_bits_per_second=request.limit_bits_per_second,
         )
+
+    async def _check_address_free(self, vm: Vm, network: GuestNetwork, address: str) -> None:
+        """Raise TakenError early. The replica may be behind, so it only tells whom to look up."""
+        claim = self._catalog.claims.get(address_key(network.name, address))
+        for mac in list(claim.holders.values()) if claim else ():
+            await self.publisher.settle([mac])
+            collections = await self._catalog.collections()
+            holder, _ = await collections.read(NICS, mac, within=QUORUM_SECONDS)
+            if holder is not None and holder.vm_id != vm.id and address in holder.addresses:
+                raise taken_error(vm.name, address, "address", holder.vm_name)
 
     def _why_unusable(self, address: str, network: GuestNetwork) -> str:
         for other in self._catalog.networks.values():
@@ -312,9 +327,7 @@ class NicReservations:
                     raise
                 lost.add(exc.taken)
             else:
-                # Snapshots must not mistake it for the NIC that they recorded.
-                renumbered = vm.id in self._inventory.vms and _identity(nic) != _identity(draft.nic)
-                return nic.model_copy(update={"id": new_id()}) if renumbered else nic
+                return nic
         raise StateUnavailableError(
             f"cannot reserve an address for {vm.name}",
             why="too many concurrent reservations from other nodes",

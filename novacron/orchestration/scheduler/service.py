@@ -120,6 +120,7 @@ class Scheduler:
         if here or not self._peers.all_nodes():
             neighbours = await self._neighbours.query_changes()
             await self._vms.check_name(request.name)
+            request = await self._vms.resolve_networks(request)
             request = request if here else self._resolve_affinity(request, ())
             model = await self._resolve_cpu_model(request.cpu_model, neighbours)
             return await self._create_vm_on_this_node(
@@ -152,7 +153,7 @@ class Scheduler:
         """Normalise a create request for all nodes, and rank the hosts for it."""
         neighbours = await self._neighbours.query_changes()
         await self._vms.check_name(request.name)
-        request = await self._vms.with_default_network(request)
+        request = await self._vms.resolve_networks(request)
         model = await self._resolve_cpu_model(request.cpu_model, neighbours)
         own = await self._own.status()
         request = self._resolve_affinity(request, neighbours)
@@ -255,10 +256,13 @@ class Scheduler:
 
     def _no_capacity_error(self, name: str, decision: PlacementDecision) -> NovaCronError:
         names = self._node_names()
+        remedy = "request fewer resources, or relax a constraint"
+        if all("lacks network" in why for why in decision.excluded.values()):
+            remedy = "find the cause with `novacron network show`"
         return VmCapacityError(
             f"no node can host {name}",
             why="; ".join(f"{names.get(id, id)}: {why}" for id, why in decision.excluded.items()),
-            remedy="request fewer resources, or relax a constraint",
+            remedy=remedy,
         )
 
     def _log_placement_decision(self, name: str, decision: PlacementDecision) -> None:

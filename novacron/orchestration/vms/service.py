@@ -150,16 +150,18 @@ class VmService:
         if request.cpu_model is not None:
             model = await checked_cpu_model(self._hypervisor, request.cpu_model)
             request = request.model_copy(update={"cpu_model": model})
-        request = await self.with_default_network(request)
+        request = await self._reservations.with_default_network(request)
         vm = build_vm(request, self._inventory, machine_type or facts.qemu.machine_type)
         vm = await self._reservations.plan(vm, request)
         await self._admission.admit(vm, Purpose.CREATE, runs=request.start)
         async with self._reservations.creating(vm, request) as vm:
             return await self._provisioner.create(vm, start=request.start, caller=caller)
 
-    async def with_default_network(self, request: CreateVm) -> CreateVm:
-        """Return *request* with the default network, if any. VmNotFoundError for a missing one."""
-        return await self._reservations.with_default_network(request)
+    async def resolve_networks(self, request: CreateVm) -> CreateVm:
+        """Return *request* with the default network, if any. Raises VmError for an invalid NIC."""
+        request = await self._reservations.with_default_network(request)
+        await self._reservations.check_request(request)
+        return request
 
     def publishes_on_gateway(self, request: CreateVm) -> bool:
         """Return whether a private network's gateway, not the VM's host, publishes its ports."""

@@ -11,7 +11,14 @@ from novacron.cluster.state.store import Delete
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.networks import nic_publisher, published_ports, reservations
 from novacron.orchestration.networks.records import NICS
-from novacron.orchestration.requests import CloneVm, CreateVm, EditVm, MigrateVm, NewNic
+from novacron.orchestration.requests import (
+    CloneVm,
+    CreateVm,
+    EditVm,
+    MigrateVm,
+    NewNic,
+    RestoreTrashEntry,
+)
 from novacron.orchestration.vms.admission import Purpose
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError
 from novacron.vm.spec import Nic, Publish, Vm
@@ -166,7 +173,13 @@ async def test_copies_and_earlier_states_never_duplicate_an_address(
             await delete_vm(a, name)
         await until_reserved(a, {"web": ["10.20.0.4"]})
         await restore(parts, "before")
-        await until_reserved(a, {"web": ["10.20.0.9"]})
+        assert parts.inventory.find_vm("web").nics == (restored,)
+
+        entry, *_ = await parts.trash_store.add_vm(parts.inventory.find_vm("web"), "fail-over")
+        await ended(
+            parts, await parts.trash.restore(RestoreTrashEntry(entry=entry.id, name="old"), "")
+        )
+        await until_reserved(a, {"web": ["10.20.0.4"], "old": ["10.20.0.5"]})
 
 
 @pytest.mark.slow
