@@ -89,6 +89,9 @@ class GatewayLease:
     async def renew(self) -> None:
         """Send a heartbeat, and pass the new deadline of this node's gateways to the service."""
         async with self._lock:
+            if self._enforced_deadline != self._deadline:
+                # No heartbeat until the service responds: its gateways expire, and need a new node.
+                await self._pass_deadlines()
             await self._send_heartbeat()
             await self._confirm_ownership()
 

@@ -231,6 +231,7 @@ class GatewayHandover:
             )
         await (await self._wait_for_lease()).stand_by([name])
         self._wake()
+        await self._require_working_gateway(name)
         return Empty()
 
     async def _import_connections(self, caller: str, request: _Connections) -> Empty:
@@ -250,15 +251,18 @@ class GatewayHandover:
 
     async def _activate(self, caller: str, request: _OfGateway) -> Empty:
         await (await self._wait_for_lease()).activate()
-        # Only an active gateway shows whether it works.
-        await self._host.sync(refresh=True)
-        if why := self._host.gateway_problems.get(request.network):
-            raise VmUnavailableError(
-                f"the gateway of network {request.network} fails on {self._own.name}",
-                why=why,
-                remedy="fix that host; meanwhile the gateway moves on to a node where it works",
-            )
+        await self._require_working_gateway(request.network)
         return Empty()
+
+    async def _require_working_gateway(self, network: str) -> None:
+        """Some problems show once the gateway is described, others only when it is active."""
+        await self._host.sync(refresh=True)
+        if why := self._host.gateway_problems.get(network):
+            raise VmUnavailableError(
+                f"the gateway of network {network} does not work on {self._own.name}",
+                why=why,
+                remedy=f"fix that host; `novacron network show {network}` shows where the gateway is",
+            )
 
     async def _wait_for_lease(self) -> GatewayLease:
         with trio.move_on_after(STEP_TIMEOUT_SECONDS / 2):

@@ -30,6 +30,7 @@ async def test_the_farewell_of_a_node_that_is_no_voter_arrives(tmp_path):
             OrchestrationSettings(), VmSettings(), None, None, None, network, None
         )
         orchestration._parts, orchestration.failover = object(), engine
+        orchestration.gateways = SimpleNamespace(leave=trio.lowlevel.checkpoint)
         units = {
             one.name: SimpleNamespace(name=one.name, phase=one.phase, serving=True, component=one)
             for one in (network, orchestration)

@@ -119,7 +119,7 @@ class Service:
 
     def __init__(self, node):
         self._node = node
-        self.gateway_failure = ""
+        self.gateway_failure, self.is_down = "", False
         self.power_off()
 
     def power_off(self):
@@ -144,6 +144,8 @@ class Service:
 
     async def renew_gateways(self, deadlines):
         await self._node.step()
+        if self.is_down:
+            raise VmUnavailableError("cannot reach the network service")
         self.deadlines |= deadlines
         self._node.world.check()
 

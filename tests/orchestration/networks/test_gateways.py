@@ -85,6 +85,16 @@ def test_a_stopped_node_keeps_its_gateway_and_shortens_the_lease_when_it_is_back
         await world.wait_for_gateway(other_than=owner)
 
 
+def test_a_node_whose_network_service_is_down_loses_its_gateway():
+    @simulate
+    async def story(world):
+        owner = await world.create()
+        owner.service.is_down = True
+        successor = await world.wait_for_gateway(other_than=owner, within=20)
+        owner.service.is_down = False
+        await world.assert_gateway_stays(successor, 10)
+
+
 def test_a_host_that_shuts_down_gets_no_long_lease():
     @simulate
     async def story(world):
