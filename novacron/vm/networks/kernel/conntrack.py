@@ -19,6 +19,7 @@ from pydantic import Field
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.networks.description import Address, PortNumber, PrivateNetwork, Strict
 from novacron.vm.networks.kernel.commands import TIMEOUT_SECONDS, CommandError
+from novacron.vm.networks.kernel.gateway_plan import GatewayPlan
 from novacron.vm.networks.kernel.host_interfaces import read_interfaces
 
 MAX_CONNECTIONS: Final = 10_000
@@ -68,7 +69,8 @@ def export_connections(network: PrivateNetwork) -> list[Connection]:
     own = _own_addresses(network)
     found = [
         connection
-        for connection in _translated_connections(network)
+        for connection in _connections()
+        if _belongs(connection, network)
         if connection.tcp_state not in (_TIME_WAIT, _CLOSE) and _can_move(connection, own)
     ]
     found.sort(key=lambda c: (c.tcp_state != _ESTABLISHED, not c.replied, -c.timeout_seconds))
@@ -90,13 +92,44 @@ def import_connections(network: PrivateNetwork, connections: Iterable[Connection
                 _replace(link, connection)
 
 
-def refresh_connections(network: PrivateNetwork) -> None:
-    """Make entries from an earlier term accept their connections, which have moved on since."""
+def refresh_connections(plan: GatewayPlan) -> None:
+    """Bring the entries in line with a gateway that starts or changes. Raises VmUnavailableError.
+
+    NAT is decided by a connection's first packet, and a steady UDP flow never has another.
+    """
+    own = _own_addresses(plan.network)
     with _connect() as link:
-        for connection in _translated_connections(network):
-            if connection.protocol == "tcp":
-                change = _flow(_ORIGINAL, "tcp", connection.original) + _tcp_info(None)
-                _change(link, _NEW, 0, connection, change, errno.ENOENT)
+        for connection in _connections(untranslated_udp=True):
+            key = _flow(_ORIGINAL, connection.protocol, connection.original)
+            if _is_outdated(connection, plan, own):
+                _change(link, _DELETE, 0, connection, key, errno.ENOENT)
+            elif connection.protocol == "tcp" and _belongs(connection, plan.network):
+                # If it is from an earlier term, its connection has left the window since.
+                _change(link, _NEW, 0, connection, key + _tcp_info(None), errno.ENOENT)
+
+
+def _is_outdated(connection: Connection, plan: GatewayPlan, own: set[Address]) -> bool:
+    original, reply = connection.original, connection.reply
+    if original.destination in own or original.destination in plan.outside:
+        targets = [
+            (forward.target, forward.target_port)
+            for forward in plan.forwards
+            if (forward.protocol, forward.port) == (connection.protocol, original.destination_port)
+            if forward.target.version == original.destination.version
+            if forward.listen.is_unspecified or forward.listen == original.destination
+        ]
+        if _is_guest(reply.source, plan.network):
+            return (reply.source, reply.source_port) not in targets
+        return bool(targets) and reply.source == original.destination
+    # What remains are the guests' own connections, and those to an address that is gone.
+    if _is_guest(reply.source, plan.network):
+        return original.destination != reply.source
+    return (
+        _belongs(connection, plan.network)
+        and original.destination == reply.source
+        and reply.destination not in own
+        and reply.destination not in plan.outside
+    )
 
 
 def _is_guest(address: Address, network: PrivateNetwork) -> bool:
@@ -115,7 +148,8 @@ def _own_addresses(network: PrivateNetwork) -> set[Address]:
     """Return the addresses that stay with this host; those of a gateway move."""
     outside = network.gateway.outside_addresses if network.gateway else ()
     interfaces = [interface for interface in read_interfaces() if not interface.is_guest_bridge]
-    return {address.ip for i in interfaces for address in i.addresses} - set(outside)
+    addresses = [address for interface in interfaces for address in interface.addresses]
+    return {a.ip for a in addresses if a.ip not in outside or a.network.num_addresses > 1}
 
 
 def _can_move(connection: Connection, own: set[Address]) -> bool:
@@ -123,14 +157,15 @@ def _can_move(connection: Connection, own: set[Address]) -> bool:
     return not any(flow.destination in own for flow in flows)
 
 
-def _translated_connections(network: PrivateNetwork) -> Iterator[Connection]:
+def _connections(*, untranslated_udp: bool = False) -> Iterator[Connection]:
+    """Yield the host's translated connections."""
     with _connect() as link:
         for message in _exchange(link, _GET, _DUMP, socket.AF_UNSPEC, b""):
             entry = _parse(message[4:])
-            if int.from_bytes(entry[_STATUS]) & _NAT and _ZONE not in entry:
-                connection = _read_connection(entry)
-                if connection is not None and _belongs(connection, network):
-                    yield connection
+            translated = int.from_bytes(entry[_STATUS]) & _NAT
+            wanted = translated or (untranslated_udp and _PROTOCOL_INFO not in entry)
+            if wanted and _ZONE not in entry and (connection := _read_connection(entry)):
+                yield connection
 
 
 def _read_connection(entry: dict[int, bytes]) -> Connection | None:

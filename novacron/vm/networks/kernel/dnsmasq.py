@@ -27,6 +27,7 @@ from novacron.vm.networks.kernel.isolation import ROUTER_LIFETIME_SECONDS
 _LEASE: Final = "7d"
 _RENEWAL_SECONDS: Final = 3600  # so that changed options reach the guests
 _PUBLIC_DIRECTORY: Final = Path("/run/novacron-dnsmasq")
+_ABANDONED_SECONDS: Final = 3600
 _POLL_SECONDS: Final = 0.005
 # Ends its process group when dnsmasq ends, the uptime passes the number in the file `until`, or
 # that file is gone. Its standard input holds the lock that shows that the group exists.
@@ -48,6 +49,12 @@ def files_directory(state_directory: Path) -> Path:
     path = state_directory.resolve()
     if all(parent.stat().st_mode & 0o001 for parent in path.parents if parent.exists()):
         return path
+    # Those of killed nodes; a running gateway keeps writing to its directory.
+    for abandoned in list(_PUBLIC_DIRECTORY.glob("*/dnsmasq-*")):
+        with contextlib.suppress(OSError):
+            if abandoned.stat().st_mtime < time.time() - _ABANDONED_SECONDS:
+                shutil.rmtree(abandoned)
+                abandoned.parent.rmdir()
     return _PUBLIC_DIRECTORY / hashlib.sha256(os.fsencode(path)).hexdigest()[:16]
 
 

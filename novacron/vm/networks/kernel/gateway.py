@@ -90,7 +90,7 @@ class Gateways:
         if _now() >= self._docker_checked_at + _RECHECK_SECONDS:
             with _noting(problems, *(network.id for network in description.private_networks())):
                 docker.sync_forward_rules(wanted=_has_bridges(description))
-                self._docker_checked_at = _now()
+                self._docker_checked_at = _now() if _has_bridges(description) else math.inf
         return problems
 
     def renew(self, deadlines: Mapping[int, float]) -> None:
@@ -144,10 +144,13 @@ class Gateways:
         for plan in plans:
             network = plan.network.id
             with _noting(problems, network):
-                if network not in previous or not _is_in_place(plan, by_name):
+                old = previous.get(network)
+                if old is None or not _is_in_place(plan, by_name):
                     self._activate(plan, plans, by_name[plan.bridge])
                     pending[network] = [_now() + delay for delay in _ANNOUNCEMENT_DELAYS_SECONDS]
-                elif overdue:
+                elif (plan.forwards, set(plan.outside)) != (old.forwards, set(old.outside)):
+                    conntrack.refresh_connections(plan)
+                if overdue:
                     self._write_addresses([plan])
                 self._active[network] = plan
                 self._announcements[network] = _announce(plan, pending.get(network, []))
@@ -283,7 +286,7 @@ class Gateways:
                 write_sysctl(f"ipv6/conf/{plan.bridge}/{name}", value)
         self._forwarding.enable(plans)
         self._write_leases(plans)
-        conntrack.refresh_connections(plan.network)
+        conntrack.refresh_connections(plan)
         if not _has_gateway_mac(bridge):
             commands = [f"address flush dev {plan.bridge}"] if bridge.addresses else []
             _ip([*commands, f"link set {plan.bridge} address {gateway_mac(plan.network.id)}"])

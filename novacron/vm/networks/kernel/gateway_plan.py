@@ -18,7 +18,7 @@ from novacron.vm.networks.description import (
     PrivateNetwork,
     bridge_name,
 )
-from novacron.vm.networks.kernel.host_interfaces import Interface
+from novacron.vm.networks.kernel.host_interfaces import Interface, read_sysctl
 
 LINK_LOCAL: Final = IPv6Interface("fe80::1/64")
 """The guests' IPv6 default router, on whichever node it is."""
@@ -35,7 +35,7 @@ class GatewayPlan:
     forwards: tuple[Forward, ...]
     """The usable published ports."""
     problem: VmError | None
-    """Why an outside address or a published port is left out."""
+    """Why IPv6, an outside address or a published port is left out."""
 
     @property
     def bridge(self) -> str:
@@ -59,6 +59,16 @@ def plan_gateway(
     """Place the outside addresses, none of which may be *taken*, and check the published ports."""
     problems: list[VmError] = []
     outside = {}
+    routers = tuple(router for router in network.routers if router.version == 4)
+    if routers != network.routers and not read_sysctl(f"ipv6/conf/{bridge_name(network.id)}/mtu"):
+        network = network.model_copy(update={"routers": routers})
+        problems.append(
+            VmInvalidError(
+                f"the gateway of network {network.name} serves only IPv4",
+                why="this host's kernel has no IPv6, or the network's MTU is below 1280",
+                remedy="boot without ipv6.disable=1, or raise the MTU",
+            )
+        )
     for address in gateway.outside_addresses:
         interface = _interface_for(address, interfaces)
         if interface is not None and address not in taken:

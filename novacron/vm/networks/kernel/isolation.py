@@ -26,7 +26,8 @@ from novacron.vm.networks.kernel.nftables import chain_text, set_text
 
 ROUTER_LIFETIME_SECONDS: Final = 9000  # the most that a router advertisement may state
 
-_FROM_BRIDGE_MARK: Final = 0x2000
+# A priority that no unprivileged socket can have. A mark would affect routing, and bypass its cache.
+_FROM_BRIDGE: Final = "4e43:1"
 _VNI: Final = "@th,96,24"
 _LEASE: Final = "flags dynamic,timeout"  # dynamic: the elements outlast a change of the table
 # Clouds serve the host's credentials at link-local addresses, and at one that is not.
@@ -106,7 +107,7 @@ def bridge_text(description: HostDescription) -> list[str]:
     private = {network.id for network in description.private_networks()}
     secondary = [p.mac for p in description.ports if p.network in private and not p.default_route]
     leaving = [
-        f'oifname "{VXLAN_PREFIX}*" meta mark set meta mark | {_FROM_BRIDGE_MARK}',
+        f'oifname "{VXLAN_PREFIX}*" meta priority set {_FROM_BRIDGE}',
         # All guests get the same advertisement. For a NIC that must not provide the default route,
         # the router lifetime moves to the field of the reachable time, which keeps the checksum.
         "icmpv6 type nd-router-advert oifname @no_default_route ether saddr @gateways "
@@ -145,8 +146,8 @@ def _tunnel_rules(description: HostDescription) -> tuple[list[str], list[str]]:
     if every := matching(False, True):
         # Any process, and any guest on QEMU's user network, sends with the address that peers trust.
         leaving += [
-            f"{every} meta mark & {_FROM_BRIDGE_MARK} == 0 drop",
-            f"{every} meta mark set meta mark ^ {_FROM_BRIDGE_MARK}",
+            f"{every} meta priority != {_FROM_BRIDGE} drop",
+            f"{every} meta priority set none",
         ]
     return arriving, leaving
 

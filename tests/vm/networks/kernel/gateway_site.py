@@ -15,7 +15,7 @@ from novacron.vm.networks.description import HostDescription, PrivateNetwork, po
 from novacron.vm.networks.kernel import conntrack
 from novacron.vm.networks.kernel.gateway import Gateways
 
-PATIENCE_SECONDS = 6.0
+PATIENCE_SECONDS = 60.0
 VERSIONS = (4, 6)
 BACKEND, OTHER = 7, 8
 

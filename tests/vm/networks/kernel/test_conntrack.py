@@ -21,6 +21,7 @@ from tests.vm.networks.kernel.gateway_site import (
     counter,
     eventually,
     exchange,
+    forward,
     gateway,
     lan,
     network,
@@ -156,3 +157,20 @@ def test_only_movable_connections_of_the_network_are_copied(
         conntrack.import_connections(other, exported)
     monkeypatch.setattr(conntrack, "MAX_CONNECTIONS", 1)
     assert [connection.protocol for connection in site.a.export()] == ["tcp"]
+
+
+def test_steady_udp_flows_follow_a_change(site: Site) -> None:
+    first, second = site.guest(site.a, 5), site.guest(site.a, 6)
+    site.a.serve(network(BACKEND, gateway()))
+    client = site.listen(site.outside, 5000, socket.SOCK_DGRAM)
+    for receiver, guests in ((site.a.namespace, []), (first, [5]), (second, [6])):
+        listener = site.listen(receiver, 5000, socket.SOCK_DGRAM)
+        forwards = [forward(4, 5000, guest, 5000, "udp") for guest in guests]
+        site.a.describe(network(BACKEND, gateway(forwards=forwards)))
+        client.sendto(b"x", (f"::ffff:{lan(4, 11)}", 5000))
+        assert listener.recv(1) == b"x"
+    sender = site.listen(first, 6000, socket.SOCK_DGRAM)
+    for address in (lan(6, 100), lan(6, 101)):
+        site.a.describe(network(BACKEND, gateway(outside_addresses=[address])))
+        sender.sendto(b"x", (lan(6, 1), 5000))
+        assert client.recvfrom(1)[1][0] == address

@@ -255,8 +255,11 @@ def test_unusable_addresses_are_reported_and_the_rest_works(site: Site) -> None:
         ),
     ):
         assert why in site.a.describe(network(BACKEND, gateway(**fields)))[BACKEND].why
-    _, server = site.connect(web, lan(4, 1), 9000, site.listen(site.outside, 9000))
+    client, server = site.connect(web, lan(4, 1), 9000, site.listen(site.outside, 9000))
     assert peer_of(server) == lan(4, 11)
+    site.a.namespace.configure("link set ncb7 mtu 1200")
+    assert "1280" in site.a.describe(network(BACKEND, gateway()))[BACKEND].why
+    exchange(client, server)
 
 
 @with_br_netfilter
