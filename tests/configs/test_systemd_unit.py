@@ -84,6 +84,10 @@ def test_the_clock_may_still_be_read_after_the_privileged_calls_are_taken_away()
     assert filters[2].split() == ["adjtimex", "clock_adjtime"]
 
 
+def test_the_node_may_run_ip_which_insists_on_dropping_capabilities() -> None:
+    assert "capset" in settings()["SystemCallFilter"][2:]
+
+
 def test_the_node_has_time_to_stop_in_order() -> None:
     from novacron.config.schema import StopSettings
 
