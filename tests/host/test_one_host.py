@@ -79,6 +79,24 @@ def test_a_vm_on_a_bridge_has_a_tap(host: Host) -> None:
     wait_for(lambda: not host.run("ip link show master br0"), "the tap to go")
 
 
+def test_a_guest_reaches_the_hosts_loopback_only_if_its_vm_allows_it(host: Host, db: str) -> None:
+    def knock() -> str:
+        guests.wait_for_agent(host, db)
+        wait_for(lambda: "default" in in_guest(host, db, "ip route"), "the guest's network")
+        return in_guest(host, db, "nc 10.0.2.2 7400 </dev/null 2>&1 && echo connected; true")
+
+    assert "refused" in knock()
+    assert host.json("vm show db")["host_loopback_why"] == ""
+    host.novacron("vm edit db --host-loopback")
+    host.novacron("vm restart db")
+    assert "connected" in knock()
+    host.novacron("vm edit db --no-host-loopback")
+    assert "restart" in host.json("vm show db")["host_loopback_why"]
+    host.novacron("vm restart db")
+    host.run("sudo systemctl restart novacron novacron-network")
+    assert "refused" in knock()
+
+
 def test_a_vm_is_snapshotted_restored_exported_and_restarted(host: Host, db: str) -> None:
     def write(word: str) -> None:
         in_guest(host, db, f"echo {word} | tee /tmp/word >/dev/vda; sync")

@@ -47,6 +47,7 @@ from novacron.tasks.queue import Tasks
 from novacron.vm.devices.pci import NIC_SLOTS
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.networks.drivers import USER_NETWORK
+from novacron.vm.qemu import loopback_guard
 from novacron.vm.spec import Nic, Publish, Vm
 
 LOAD_SECONDS: Final = 3.0
@@ -236,7 +237,8 @@ class NicReservations:
                     why="the user network has no fixed addresses, rate limits or anti-spoofing",
                     remedy="omit these options, or use a network from `novacron network list`",
                 )
-            return Nic(mac=mac, slot=slot, host_loopback=False)
+            # One QEMU serves all user NICs of a VM, so they share the setting.
+            return Nic(mac=mac, slot=slot, host_loopback=not loopback_guard.is_wanted(vm))
         network = await self.find_network(name)
         addresses = {one.version: str(one) for one in parse_one_per_version(request.ips, what)}
         for address in addresses.values():

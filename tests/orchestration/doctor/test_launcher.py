@@ -2,6 +2,8 @@
 
 import ctypes
 import os
+import sys
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -9,6 +11,7 @@ import trio
 from novacron.config.vm import VmSettings
 from novacron.orchestration.doctor import launcher as checks
 from novacron.orchestration.doctor.launcher import ProbeResult
+from novacron.vm.qemu import loopback_guard
 from novacron.vm.qemu.launcher import Launcher
 
 
@@ -64,6 +67,15 @@ async def test_a_host_with_limits_and_without_landlock(launcher, monkeypatch):
     monkeypatch.setattr(checks, "probe", unconfined)
     assert (await checks.check_landlock_enforced(launcher)).code == "landlock.off"
     assert (await checks.check_cgroup_limits(launcher)).status == "ok"
+
+
+async def test_the_loopback_guard_is_loaded_for_a_trial(launcher, monkeypatch, tmp_path):
+    hypervisor = SimpleNamespace(last_qemu=SimpleNamespace(path=sys.executable))
+    assert (await checks.check_loopback_guard(launcher, hypervisor)).status == "ok"
+    (tmp_path / "damaged").write_text("no library")
+    for name in "absent", "damaged":
+        monkeypatch.setattr(loopback_guard, "LIBRARY", tmp_path / name)
+        assert (await checks.check_loopback_guard(launcher, hypervisor)).code == "loopback.open"
 
 
 async def test_a_probe_that_hangs_is_killed(launcher):

@@ -39,7 +39,7 @@ async def test_each_fault_of_a_broken_host_is_named_once(data):
         "quorum": "quorum.component_down",
         "peers": "peers.versions",
         "bridge absent0": "bridge.missing",
-        **dict.fromkeys(("kvm", "vm", "cgroups", "landlock"), "launcher.needed"),
+        **dict.fromkeys(("kvm", "vm", "cgroups", "landlock", "loopback"), "launcher.needed"),
     }
     assert {check: found[check] for check in expected} == expected
 
