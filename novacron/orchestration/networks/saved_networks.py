@@ -34,6 +34,7 @@ class SavedNetworks:
         self._inventory = inventory
         self._records = records
         self._saved: dict[str, GuestNetwork] = {}
+        self._refusals: dict[str, str] = {}
         self._wakeup = trio.Event()
         inventory.observers.append(self._on_vm_change)
 
@@ -95,7 +96,9 @@ class SavedNetworks:
             try:
                 await change_network(self._catalog, name, partial(self._restored, name))
             except VmConflictError as exc:
-                log.error("%s: %s", exc.what, exc.why)
+                if self._refusals.get(name) != exc.why:
+                    log.error("%s: %s", exc.what, exc.why)
+                self._refusals[name] = exc.why
 
     def _restored(
         self, name: str, networks: Mapping[str, GuestNetwork], nics: Sequence[NicRecord]
