@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Callable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
@@ -24,6 +24,9 @@ from novacron.orchestration.networks.records import GATEWAYS, NETWORKS, GuestNet
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
+
+if TYPE_CHECKING:
+    from novacron.vm.networks.kernel.conntrack import Connection
 
 log = logging.getLogger("novacron.orchestration")
 
@@ -181,6 +184,7 @@ class GatewayHandover:
             await PREPARE.call(
                 self._peers, target.id, request, timeout_seconds=STEP_TIMEOUT_SECONDS
             )
+            _connection_model()
             await lease.renew()
             if name not in lease.owned:
                 raise _owner_changed_error(name)
@@ -229,16 +233,15 @@ class GatewayHandover:
                 else self._host.problems.get(name, "it does not have the network"),
                 remedy=f"choose another node; see `novacron network show {name}`",
             )
+        _connection_model()
         await (await self._wait_for_lease()).stand_by([name])
         self._wake()
         await self._require_working_gateway(name)
         return Empty()
 
     async def _import_connections(self, caller: str, request: _Connections) -> Empty:
-        from novacron.vm.networks.kernel.conntrack import Connection
-
         try:
-            connections = [Connection.model_validate(one) for one in request.connections]
+            connections = [_connection_model().model_validate(one) for one in request.connections]
         except ValueError as exc:
             raise VmUnavailableError(
                 f"{self._own.name} cannot read the connections of network {request.network}",
@@ -277,6 +280,14 @@ class GatewayHandover:
 
 
 _NO_TARGET: Final = "no other node has the network"
+
+
+def _connection_model() -> type[Connection]:
+    """Load the model of connections; both ends do so early, so that it does not widen the gap."""
+    from novacron.vm.networks.kernel.conntrack import Connection
+
+    Connection.model_rebuild()
+    return Connection
 
 
 def _move(network: GuestNetwork, node: Node | None, why: str) -> JsonObject:
