@@ -199,7 +199,7 @@ async def test_calls_are_answered_as_the_served_document_says(node: Node) -> Non
             for method in calls.keys() & ({"get", "put"} if path != SESSION_PATH else calls.keys()):
                 if "{boot_id}" in path or path.endswith("openapi.json"):
                     continue
-                url = path.format(**NAMES, model="bandwidth")
+                url = path.format(**NAMES, model="bandwidth", network="backend")
                 response = await client.request(method, url, content=b"x" * (method == "put"))
                 assert response.is_success, (url, response.text)
                 check_response(document, response)
