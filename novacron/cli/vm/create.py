@@ -99,7 +99,7 @@ def register(actions: Subparsers) -> None:
     )
     add_nic_options(network)
     network.add_argument(
-        "--bridge", metavar="BRIDGE", help="host bridge to attach the only NIC to, unfiltered"
+        "--bridge", metavar="BRIDGE", help="host bridge to attach the first NIC to, unfiltered"
     )
     _add_host_loopback_option(network)
 
@@ -225,10 +225,10 @@ def create_vm(args: argparse.Namespace) -> int:
             remedy="add --kernel",
         )
     nics = given_nics(args)
-    if nics and args.bridge:
+    if args.bridge and nics and "network" not in nics[0]:
         raise ArgumentError(
             f"cannot create {args.name}",
-            why=f"--bridge cannot be combined with {args.nic_options[0][0]}",
+            why=f"{args.nic_options[0][0]} applies to a guest network, not to --bridge",
             remedy=f"create a lan with `novacron network create NAME --bridge {args.bridge}`, and use --network NAME",
         )
     disk = args.disk

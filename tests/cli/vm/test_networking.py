@@ -72,7 +72,7 @@ def test_nic_options_belong_to_the_preceding_only_or_default_network(
     ("options", "says"),
     [
         ("--ip 10.0.0.5 --network a --network b", "after its --network"),
-        ("--network a --bridge br0", "--bridge"),
+        ("--rate-limit 1Gbit --bridge br0", "--bridge"),
         ("--ip 10.0.0.5", "none is the default"),
         ("--network a --mac 52:54:00", "invalid MAC"),
     ],

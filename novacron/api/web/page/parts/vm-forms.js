@@ -86,7 +86,7 @@ export async function createVm(chosen) {
         select("Storage pool", "pool", named(pools), "local"),
       ),
       networks.length > 0 && pair(select("Second network", "network2", [["", "None"], ...choices]), addressField("Its IP addresses", "ips2")),
-      field("Bridge", "bridge", { placeholder: "None", hint: "A host bridge instead of a network, unfiltered" }),
+      field("Bridge", "bridge", { placeholder: "None", hint: "A host bridge for the first NIC, unfiltered" }),
       loopbackCheckbox(false),
       field("Cloud-init user data", "user_data", { tag: "textarea", parse: (text) => `${text}\n` }),
       pair(select("Kernel", "kernel", ofKind("boot")), select("Initrd", "initrd", ofKind("boot"))),
