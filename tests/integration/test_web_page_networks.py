@@ -9,6 +9,7 @@ import pytest
 
 from bench.browser import Browser
 from bench.lab.netns import Lab
+from novacron.api.operations import responses
 from tests.integration.test_web_page import MARKUP, done, log_in, look, submit, visit
 from tests.integration.test_web_page import browser as browser
 from tests.integration.two_nodes import LocalNode, two_nodes
@@ -69,6 +70,10 @@ def test_networks_nics_and_firewalls_need_no_terminal(node: LocalNode, browser: 
     browser.wait_for_text("1 allow inbound tcp:5432 network:backend")
     browser.wait_for_text("deny inbound, allow outbound")
     look(browser, "vm-network")
+    responses.Vm.model_validate(node.ask("vms/db"))
+    responses.VmFirewall.model_validate(node.ask("vms/db/firewall"))
+    responses.NetworkList.model_validate(node.ask("networks"))
+    responses.GuestNetwork.model_validate(node.ask("networks/backend"))
     browser.click("Remove rule")
     submit(browser, "Remove")
     browser.wait_for_text("No rules")

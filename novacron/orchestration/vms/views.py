@@ -36,7 +36,10 @@ def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> JsonObject:
         "why": guest.why if guest else power.waiting.get(vm.id, ""),
         "image": vm.image,
         "addresses": _addresses(vm, guest),
-        "publish": [port.model_dump() for nic in vm.nics for port in nic.publish],
+        # Earlier releases stored ports for bridged NICs, on which nothing listens.
+        "publish": [
+            port.model_dump() for nic in vm.nics if nic.kind != "bridge" for port in nic.publish
+        ],
         "networks": list(dict.fromkeys(nic.network for nic in vm.nics if nic.network)),
         "uptime_seconds": None if started is None else max(0.0, time.time() - started),
         "started_at": started,
