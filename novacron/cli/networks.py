@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import argparse
+import re
 import sys
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 from novacron.cli.actions import (
@@ -17,7 +19,7 @@ from novacron.cli.actions import (
 from novacron.cli.client import client_for
 from novacron.cli.output.tables import cell, pairs, print_result, table
 from novacron.cli.stored import ArgumentError, Subparsers
-from novacron.cli.vm.arguments import parse_addresses, parse_network_name
+from novacron.cli.vm.arguments import parse_addresses, parse_integer, parse_network_name
 from novacron.cli.vm.create import format_port
 from novacron.cli.vm.network_summary import on_gateway
 
@@ -117,13 +119,20 @@ def _register_create(actions: Subparsers) -> None:
     )
     create.add_argument(
         "--mtu",
-        type=int,
+        type=partial(parse_integer, 576, 65000),
         metavar="BYTES",
         help="MTU (default: the largest that all nodes can carry)",
     )
     lan = create.add_argument_group("lan")
-    lan.add_argument("--bridge", metavar="BRIDGE", help="the hosts' existing bridge")
-    lan.add_argument("--vlan", type=int, metavar="ID", help="VLAN id (default: untagged)")
+    lan.add_argument(
+        "--bridge", type=_parse_bridge, metavar="BRIDGE", help="the hosts' existing bridge"
+    )
+    lan.add_argument(
+        "--vlan",
+        type=partial(parse_integer, 1, 4094),
+        metavar="ID",
+        help="VLAN id (default: untagged)",
+    )
     private = create.add_argument_group("private network")
     _add_editable_options(create, private)
     private.add_argument(
@@ -176,6 +185,14 @@ def _add_list_option(
     )
 
 
+def _parse_bridge(text: str) -> str:
+    if not re.fullmatch(r"[A-Za-z0-9_.-]{1,15}", text.strip()):
+        raise argparse.ArgumentTypeError(
+            f"invalid interface name {text!r}: choose a bridge from `ip link show type bridge`"
+        )
+    return text.strip()
+
+
 def _given_fields(args: argparse.Namespace, *fields: str) -> dict[str, Any]:
     return {field: value for field in fields if (value := getattr(args, field)) is not None}
 
@@ -214,12 +231,12 @@ def _format_kind(network: Network) -> str:
 
 
 def _problems(network: Network) -> list[str]:
-    """Return a line for each node that lacks *network*, and one if it lacks a gateway."""
+    """Return a line for each node with a problem, and one if *network* lacks a gateway."""
     name = cell(network["name"])
     lines = [
-        f"{cell(node['name'])} lacks {name}: {cell(node['why'])}"
+        f"{cell(node['name'])} {'has a problem with' if node['ready'] else 'lacks'} {name}: {cell(node['why'])}"
         for node in network["nodes"]
-        if not node["ready"]
+        if node["why"]
     ]
     if network["kind"] == "private" and network["gateway_node"] is None:
         lines.append(f"{name} has no gateway node, so no DHCP, DNS or NAT; see `novacron doctor`")
@@ -239,7 +256,7 @@ def show_network(args: argparse.Namespace) -> int:
         "yes (WireGuard)" if network["encrypted"] else f"no: {why}" if why else "no"
     )
     fields |= {one: network[one] for one in ("mtu", "default", "created_at")}
-    nodes = [[one["name"], "ready" if one["ready"] else one["why"]] for one in network["nodes"]]
+    nodes = [[one["name"], one["why"] or "ready"] for one in network["nodes"]]
     nics = [
         [
             one["vm"],

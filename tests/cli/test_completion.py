@@ -98,6 +98,12 @@ def test_machines_of_other_nodes_are_completed(complete: Complete, rest: Answers
     assert {"web", "wear"} == set(complete("bash", "novacron vm start we", "").split())
 
 
+def test_networks_are_completed(complete: Complete, rest: Answers) -> None:
+    rest.by_path["/api/v1/networks"] = (200, {"networks": [{"name": "backend"}]})
+    for line in ("network show b", "vm create web --network b"):
+        assert complete("bash", f"novacron {line}", "").split() == ["backend"]
+
+
 def test_a_node_that_refuses_costs_no_message(complete: Complete, rest: Answers) -> None:
     rest.by_path["/api/v1/vms"] = (503, {"detail": "not yet"})
     assert complete("bash", "novacron vm start ", "").strip() == ""

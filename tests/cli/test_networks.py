@@ -51,6 +51,13 @@ def test_create_sends_only_what_was_given_and_warns_of_nodes_that_lack_it(
     assert "\x1b" not in err
 
 
+@pytest.mark.parametrize("option", ["--vlan 4095", "--mtu 100", "--bridge br/0", "--dns ,"])
+def test_create_names_an_invalid_option(network: Run, option: str) -> None:
+    status, _, err = network(f"create lan {option}")
+    assert status == 2
+    assert option.split()[0] in err
+
+
 def test_list_is_the_default_and_names_problems(network: Run, rest: Answers) -> None:
     listed = {"networks": [network_view(nodes=LACKING, gateway_node=None)]}
     rest.by_path[NETWORKS] = (200, listed)

@@ -106,6 +106,14 @@ def parse_name(text: str) -> str:
     )
 
 
+def parse_integer(minimum: int, maximum: int, text: str) -> int:
+    if not text.isdecimal() or not minimum <= int(text) <= maximum:
+        raise argparse.ArgumentTypeError(
+            f"{text!r}: expected an integer from {minimum} to {maximum}"
+        )
+    return int(text)
+
+
 def parse_network_name(text: str) -> str:
     """Validate a network's name, and return it in lower case."""
     return parse_name(text.strip()).lower()

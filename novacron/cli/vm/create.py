@@ -17,6 +17,7 @@ from novacron.cli.storage.upload import resolve_image
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.cli.task_progress import Task, TaskRunner
 from novacron.cli.vm.arguments import (
+    parse_bits_per_second,
     parse_image_name,
     parse_name,
     parse_ports,
@@ -158,6 +159,11 @@ def register(actions: Subparsers) -> None:
     edit.add_argument("name", metavar="NAME", help="VM name")
     _add_vm_hardware_options(edit)
     _add_host_loopback_option(edit)
+    yield_abbreviations(
+        edit.add_argument(
+            "--network", dest="network_bps", type=_parse_abbreviated_rate, help=argparse.SUPPRESS
+        )
+    )
     edit.add_argument("--eject", action="store_true", help="eject the ISO")
     add_options(edit.add_argument_group("placement, from the next migration"), "placement")
     add_options(edit.add_argument_group("policy"), "policy")
@@ -205,6 +211,16 @@ def _add_host_loopback_option(parser: argparse._ActionsContainer) -> None:
         help="let a guest on the user network reach the host's loopback",
     )
     yield_abbreviations(option)
+
+
+def _parse_abbreviated_rate(text: str) -> int:
+    """Parse ``vm edit --network``, which abbreviates ``--network-rate`` but may be meant otherwise."""
+    try:
+        return parse_bits_per_second(text)
+    except argparse.ArgumentTypeError:
+        raise argparse.ArgumentTypeError(
+            "change a VM's networks with `novacron vm nic add` and `novacron vm nic remove`"
+        ) from None
 
 
 def _parse_disk_size_or_none(text: str) -> int:

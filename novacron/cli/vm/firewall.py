@@ -10,6 +10,7 @@ from novacron.cli.actions import add_node_action, add_quiet_option, quote_segmen
 from novacron.cli.client import client_for
 from novacron.cli.output.tables import cell, print_result, table
 from novacron.cli.stored import Subparsers
+from novacron.cli.vm.arguments import parse_integer
 
 Firewall = Mapping[str, Any]
 
@@ -95,9 +96,7 @@ def register(actions: Subparsers) -> None:
 
 
 def _parse_rule_number(text: str) -> int:
-    if not text.strip().isdecimal() or int(text) < 1:
-        raise argparse.ArgumentTypeError(f"invalid rule number {text!r}: rules are counted from 1")
-    return int(text)
+    return parse_integer(1, 1000, text)
 
 
 def _check_usage(args: argparse.Namespace) -> None:
@@ -122,7 +121,7 @@ def _check_usage(args: argparse.Namespace) -> None:
         try:
             _parse_rule_number(args.operand)
         except argparse.ArgumentTypeError as exc:
-            error(str(exc))
+            error(f"invalid rule number {exc}")
 
 
 def run_firewall_command(args: argparse.Namespace) -> int:

@@ -11,6 +11,7 @@ from typing import Any, Literal, get_args, get_origin
 from novacron.cli import sizes
 from novacron.cli.vm.arguments import (
     parse_bits_per_second,
+    parse_integer,
     parse_interval,
     parse_label,
     parse_ready,
@@ -57,12 +58,7 @@ def _argparse_options(one: Declaration) -> dict[str, Any]:
 
 
 def _parse_bounded_integer(limits: Mapping[str, int], text: str) -> int:
-    minimum, maximum = limits.get("ge", 0), limits.get("le", limits.get("lt", 2**53) - 1)
-    if not text.isdecimal() or not minimum <= int(text) <= maximum:
-        raise argparse.ArgumentTypeError(
-            f"{text!r}: expected an integer from {minimum} to {maximum}"
-        )
-    return int(text)
+    return parse_integer(limits.get("ge", 0), limits.get("le", limits.get("lt", 2**53) - 1), text)
 
 
 def _parse_cpu_model(text: str) -> str:

@@ -95,6 +95,13 @@ def test_released_abbreviations_work_and_send_nothing_new(vm: Run, rest: Answers
     assert not [path for path, _ in rest.asked if "networks" in path]
 
 
+def test_edit_points_from_networks_to_nics(vm: Run, rest: Answers) -> None:
+    rest.by_path[WEB] = (200, vm_view(restart_needed=False))
+    assert "vm nic add" in vm("edit web --network backend")[2]
+    assert vm("edit web --network 8Mbit")[0] == 0
+    assert rest.patched == [(WEB, {"network_bps": 8 * 10**6})]
+
+
 def test_the_loopback_can_be_opened_and_closed(vm: Run, rest: Answers) -> None:
     rest.by_path[WEB] = (200, vm_view(restart_needed=False))
     vm("create web --disk 1G --host-loopback")

@@ -22,7 +22,9 @@ class NetworkNode(Response):
 
     name: str
     ready: bool = Field(description="Whether the node can run VMs on the network.")
-    why: str = Field(description="Why the node lacks the network; otherwise empty.")
+    why: str = Field(
+        description="Why the node lacks the network or fails as its gateway; otherwise empty."
+    )
 
 
 class GuestNetwork(Response):

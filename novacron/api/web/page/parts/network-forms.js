@@ -2,7 +2,7 @@
 
 import { call, path, post, user } from "./api.js";
 import { parseList } from "./format.js";
-import { checkbox, confirm, field, nameField, openForm, pair, select } from "./forms.js";
+import { checkbox, confirm, field, openForm, pair, select } from "./forms.js";
 import { actionButton } from "./widgets.js";
 
 export const networkPath = (network) => path`/networks/${network.name}`;
@@ -12,9 +12,9 @@ export const adminButton = (...details) => user.role === "admin" && actionButton
 
 export const formatKind = ({ kind, bridge, vlan }) => (kind === "lan" ? `LAN on ${bridge}${vlan ? `, VLAN ${vlan}` : ""}` : "Private");
 
-/** Return a sentence for each node that lacks the network, and one if it lacks a gateway. */
+/** Return a sentence for each node with a problem, and one if the network lacks a gateway. */
 export const networkProblems = ({ name, kind, nodes, gateway_node }) => [
-  ...nodes.filter((node) => !node.ready).map((node) => `${node.name} lacks ${name}: ${node.why}`),
+  ...nodes.filter((node) => node.why).map((node) => `${node.name} ${node.ready ? "has a problem with" : "lacks"} ${name}: ${node.why}`),
   ...(kind === "private" && !gateway_node ? [`${name} has no gateway node, so no DHCP, DNS or NAT`] : []),
 ];
 
@@ -32,7 +32,7 @@ const privateFields = (network) => [
 ];
 
 const openCreateForm = (title, ...fields) =>
-  openForm(title, "Create", [nameField(), fields, defaultCheckbox()], async (request) => {
+  openForm(title, "Create", [field("Name", "name", { required: true, hint: "Letters, digits and hyphens" }), fields, defaultCheckbox()], async (request) => {
     const { name } = await post("/networks", request);
     location.hash = path`/networks/${name}`;
   });
@@ -42,7 +42,7 @@ export const createPrivateNetwork = () =>
     "Create private network",
     listField("Subnets", "subnets", null, { required: true, hint: "IPv4, IPv6 or both, for example 10.20.0.0/24, fd00:20::/64" }),
     listField("Gateway addresses", "gateways", null, { placeholder: "The first of each subnet" }),
-    pair(select("Encryption", "encryption", [["auto", "If all nodes can"], ["on", "Required"], ["off", "Off"]]), mtuField()),
+    pair(select("Encryption", "encryption", [["auto", "Automatic"], ["on", "Required"], ["off", "Off"]]), mtuField()),
     privateFields({ nat: true }),
   );
 
