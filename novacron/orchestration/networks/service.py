@@ -169,7 +169,7 @@ class NetworkAdministration:
     def _describe(self, network: GuestNetwork, nic_count: int) -> JsonObject:
         private = network.kind == "private"
         gateway = self._catalog.gateways.get(network.name) if private else None
-        nodes = [(node.name, self._why_lacking(network, node)) for node in self._nodes()]
+        nodes = sorted(self._nodes(), key=lambda node: node.name)
         return network.model_dump(mode="json", include=set(GuestNetwork.model_fields)) | {
             "domain": f"{network.name}.{DNS_SUFFIX}" if private else None,
             "gateway_node": gateway.node_name if gateway else None,
@@ -178,7 +178,17 @@ class NetworkAdministration:
             else "a lan's traffic crosses the LAN as it is",
             "nic_count": nic_count,
             "nics": [],
-            "nodes": [{"name": name, "ready": not why, "why": why} for name, why in sorted(nodes)],
+            "nodes": [self._describe_node(network, node) for node in nodes],
+        }
+
+    def _describe_node(self, network: GuestNetwork, node: Node) -> JsonObject:
+        if why := self._why_lacking(network, node):
+            return {"name": node.name, "ready": False, "why": why}
+        failure = self._catalog.nodes[node.id].gateway_problems.get(network.name, "")
+        return {
+            "name": node.name,
+            "ready": True,
+            "why": failure and f"cannot be the gateway: {failure}",
         }
 
     def _nodes(self) -> Sequence[Node]:
