@@ -14,7 +14,8 @@ from setuptools.command.build_py import build_py
 from setuptools.errors import SetupError
 
 LAUNCHER = "novacron/vm/novacron-launcher"
-LOOPBACK_GUARD = "novacron/vm/novacron-loopback-guard.so"
+# The second dot keeps Python from taking it for an extension module.
+LOOPBACK_GUARD = "novacron/vm/novacron-loopback-guard.1.so"
 WEB = Path("novacron/api/web")
 # Browsers load these as they are.
 LIBRARIES = {

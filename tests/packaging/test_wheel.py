@@ -44,7 +44,7 @@ def test_every_tracked_file_of_the_package_is_in_the_wheel(wheel: Path) -> None:
     assert not tracked - packed
     assert any(name.startswith("novacron/_native/_nc.") for name in packed)
     assert "novacron/vm/novacron-launcher" in packed
-    assert "novacron/vm/novacron-loopback-guard.so" in packed
+    assert "novacron/vm/novacron-loopback-guard.1.so" in packed
     assert not [name for name in packed if name.split("/")[0] in {"tests", "bench", "native"}]
 
 

@@ -17,7 +17,7 @@ from novacron.vm.errors import VmError
 from novacron.vm.qemu.launcher import Launch, Launcher
 from novacron.vm.spec import Hardware
 
-LIBRARY: Final = Path(__file__).parents[1] / "novacron-loopback-guard.so"
+LIBRARY: Final = Path(__file__).parents[1] / "novacron-loopback-guard.1.so"
 MARKER: Final = "loopback-guarded"
 """The file that the library creates in QEMU's working directory."""
 FIRST_LAUNCHER_VERSION: Final = 5
