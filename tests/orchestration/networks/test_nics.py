@@ -1,0 +1,241 @@
+"""NICs and firewalls change while VMs run, and follow them. The taps are real, but unfiltered."""
+
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from bench.lab.netns import Lab
+from novacron.orchestration.network_requests import (
+    AddFirewallRule,
+    AddNic,
+    EditFirewall,
+    EditNic,
+    OfNic,
+    RemoveFirewallRule,
+)
+from novacron.orchestration.networks.host import HostNetworks
+from novacron.orchestration.requests import EditVm, MigrateVm, OfVm
+from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError, VmUnavailableError
+from novacron.vm.live import nic_hot_plug
+from tests.lab.privilege import needs_lab
+from tests.orchestration.networks.reserving import add_network, add_vm, nodes, until_reserved
+from tests.orchestration.qemu_host import (
+    boot,
+    create,
+    ended,
+    failure,
+    restore,
+    shell,
+    state,
+    take,
+    until,
+)
+from tests.vm.networks.taps import Switch
+
+
+@pytest.fixture(autouse=True)
+def kernel(monkeypatch):
+    """Keeps the network service away from this host; counts how often it would be told."""
+    found = SimpleNamespace(syncs=0, error=None)
+
+    async def sync(self):
+        found.syncs += 1
+        if found.error:
+            raise found.error
+
+    async def open_port(self, vm, nic):
+        raise VmUnavailableError("no tap")
+
+    monkeypatch.setattr(HostNetworks, "sync", sync)
+    monkeypatch.setattr(HostNetworks, "open_port", open_port)
+    return found
+
+
+@pytest.fixture
+def switch(monkeypatch, kernel):
+    with Lab() as lab:
+        found = Switch(lab)
+        monkeypatch.setattr(HostNetworks, "open_port", found.open_port)
+        yield found
+
+
+async def add(parts, network, **more):
+    return await ended(parts, await parts.nics.add(AddNic(vm="web", network=network, **more), "t"))
+
+
+async def remove(parts, nic):
+    return await ended(parts, await parts.nics.remove(OfNic(vm="web", nic=nic), "t"))
+
+
+async def migrate(parts, to):
+    await ended(parts, await parts.migration.migrate(MigrateVm(vm="web", to=to), "t"))
+
+
+async def add_lan(member, name="office", subnet="10.9.0.0/24", **more):
+    await add_network(member, name, subnet, bridge=f"br-{name}", **more)
+
+
+async def test_nics_of_a_stopped_vm(new_data_directory, tmp_path):
+    async with nodes("a", new_data_directory, tmp_path) as [a]:
+        parts = a.parts
+        for number, name in enumerate(("backend", "other", "third")):
+            await add_network(a, name, f"10.2{number}.0.0/24")
+        await add_lan(a, gateways=("10.9.0.1",))
+        await create(parts, "web", start=False, publish=[{"host_port": 18080, "guest_port": 80}])
+        with pytest.raises(VmConflictError, match="already has"):
+            await add(parts, "user")
+        with pytest.raises(VmConflictError, match="18080"):
+            await remove(parts, "user")
+        await parts.vms.edit(EditVm(vm="web", publish=()))
+
+        await add(parts, "office", ips=["10.9.0.5"])
+        assert parts.inventory.find_vm("web").nics[1].static.gateways == ()
+        await remove(parts, "USER")
+        assert parts.inventory.find_vm("web").nics[0].static.gateways == ("10.9.0.1",)
+
+        nic = (await add(parts, "Backend", ips=["10.20.0.5"]))["nic"]
+        listed = state(parts, "web")
+        assert listed["addresses"] == ["10.9.0.5", "10.20.0.5"]
+        assert listed["networks"] == ["office", "backend"]
+        await add(parts, "other")
+        await add(parts, "user")
+        with pytest.raises(VmConflictError, match="at most 4"):
+            await add(parts, "third")
+        with pytest.raises(VmNotFoundError, match="office"):
+            await remove(parts, "third")
+        with pytest.raises(VmInvalidError):
+            await parts.nics.edit(EditNic(vm="web", nic="user", anti_spoofing=False))
+
+        for reference in nic["mac"].upper().replace(":", "-"), "other", "office":
+            await remove(parts, reference)
+        await until_reserved(a, {})
+
+
+async def test_a_failed_hot_plug_leaves_nothing(new_data_directory, tmp_path):
+    async with nodes("a", new_data_directory, tmp_path) as [a]:
+        await add_network(a)
+        before = await create(a.parts, "web")
+        task = await a.parts.nics.add(AddNic(vm="web", network="backend"), "t")
+        assert "no tap" in str(await failure(a.parts, task))
+        assert a.parts.inventory.find_vm("web").nics == before.nics
+        assert (await a.parts.hypervisor.hardware(before)).nics == before.nics
+        await until_reserved(a, {})
+
+
+async def test_a_firewall_is_saved_and_applied(new_data_directory, tmp_path, kernel):
+    async with nodes("ab", new_data_directory, tmp_path) as [a, b]:
+        firewalls = a.parts.firewalls
+
+        async def allow(traffic, peer, vm="db"):
+            return await firewalls.add_rule(AddFirewallRule(vm=vm, traffic=traffic, peer=peer))
+
+        await add_network(a)
+        await add_vm(a, "db", "10.20.0.5")
+        await add_vm(b, "web", "10.20.0.6")
+        await create(a.parts, "plain", start=False)
+        await until_reserved(a, {"db": ["10.20.0.5"], "web": ["10.20.0.6"]})
+        peers = ["WEB", "web", "Network:Backend", "10.1.0.5/24", "fd00::1", "any"]
+        for peer in peers:
+            view = await allow("5432/TCP", peer)
+        assert kernel.syncs == len(peers)
+        shown = ["web", "network:backend", "10.1.0.0/24", "fd00::1", None]
+        assert [rule["peer"] for rule in view["rules"]] == shown
+        assert (view["inbound"], view["outbound"]) == ("deny", "allow")
+
+        for peer, vm, error, term in [
+            ("plain", "db", VmInvalidError, "no reserved address"),
+            ("backend", "db", VmNotFoundError, "no VM"),
+            ("network:none", "db", VmNotFoundError, "does not exist"),
+            (None, "plain", VmInvalidError, "guest networks"),
+        ]:
+            with pytest.raises(error, match=term):
+                await allow("tcp", peer, vm)
+        with pytest.raises(VmNotFoundError):
+            await firewalls.remove_rule(RemoveFirewallRule(vm="db", rule=6))
+
+        await b.parts.vms.edit(EditVm(vm="web", name="front"))
+        await until_reserved(a, {"db": ["10.20.0.5"], "front": ["10.20.0.6"]})
+        view = await firewalls.remove_rule(RemoveFirewallRule(vm="db", rule=2))
+        assert [rule["peer"] for rule in view["rules"]][:2] == ["front", "10.1.0.0/24"]
+
+        kernel.error = VmUnavailableError("the service is down")
+        with pytest.raises(VmUnavailableError, match="not yet in effect"):
+            await firewalls.edit(EditFirewall(vm="db", reset=True))
+        assert a.parts.inventory.find_vm("db").firewall is None
+
+
+@needs_lab
+async def test_a_migrated_vm_is_announced_only_once_it_runs(new_data_directory, tmp_path, switch):
+    async with nodes("ab", new_data_directory, tmp_path) as [a, b]:
+        await add_lan(a)
+        vm = await add_vm(a, "web", network="office", start=True)
+        await a.parts.vms.pause(OfVm(vm="web"))
+        task = await a.parts.nics.remove(OfNic(vm="web", nic="office"), "t")
+        assert "paused" in str(await failure(a.parts, task))
+        with switch.listen_for_announcements() as listener:
+            await migrate(a.parts, "b")
+            with pytest.raises(BlockingIOError):
+                listener.recv(100)
+            # QEMU has queued its announcements, and sends them as it resumes.
+            await b.parts.vms.resume(OfVm(vm="web"))
+            with trio.fail_after(90):
+                await trio.lowlevel.wait_readable(listener)
+            assert listener.recv(100)[6:12].hex(":") == vm.nics[0].mac
+
+
+@needs_lab
+@pytest.mark.slow
+async def test_a_guest_keeps_changed_nics_through_migration_and_restore(
+    new_data_directory, tmp_path, switch, monkeypatch
+):
+    async def guest_runs(parts, line):
+        deadline = trio.current_time() + 90
+        while not (await shell(parts, f"{line} && echo yes; true")).endswith("yes"):
+            assert trio.current_time() < deadline, await shell(parts, "ip address; ip route; ps")
+            await trio.sleep(0.2)
+
+    async with nodes("ab", new_data_directory, tmp_path) as [a, b]:
+        a.hosts.findings = {name: {"vhost_net": True} for name in "ab"}  # for several queues
+        await add_lan(a, mtu=1400, gateways=("10.9.0.1",))
+        await add_lan(a, "other", None)
+        nics = [{"network": "other"}, {"network": "office", "ips": ["10.9.0.5"]}]
+        await boot(a.parts, nics=nics, cpus=2)
+        await guest_runs(a.parts, "ping -c1 -W1 10.9.0.1")
+        facts = "cd /sys/class/net/eth1; cat mtu; ls -d queues/rx-* | wc -l"
+        assert (await shell(a.parts, facts)).split() == ["1400", "2"]
+
+        # A removal that is cancelled after the guest has released the NIC plugs it in again.
+        unplug, unplugged = nic_hot_plug.unplug, trio.Event()
+
+        async def unplug_and_hang(*arguments):
+            await unplug(*arguments)
+            unplugged.set()
+            await trio.sleep_forever()
+
+        with monkeypatch.context() as patch:
+            patch.setattr(nic_hot_plug, "unplug", unplug_and_hang)
+            task = await a.parts.nics.remove(OfNic(vm="web", nic="other"), "t")
+            with trio.fail_after(120):
+                await unplugged.wait()
+        await a.parts.tasks.cancel(task.id)
+        assert (await a.parts.tasks.wait_ended(task.id)).state == "cancelled"
+        await guest_runs(a.parts, "test -e /sys/class/net/eth0")
+
+        await add(a.parts, "user")
+        await guest_runs(a.parts, "ip -4 address show eth2 | grep -q 10.0.2.15")
+        await remove(a.parts, "other")
+        await until(lambda: switch.tap_count() == 1, "the removal of the tap")
+        await a.parts.nics.edit(EditNic(vm="web", nic="office", limit_bits_per_second=10**6))
+        await take(a.parts, "limited", memory=True)
+        view = await a.parts.nics.edit(EditNic(vm="web", nic="office", limit_bits_per_second=0))
+        assert not view["restart_needed"]
+
+        await migrate(a.parts, "b")
+        await guest_runs(b.parts, "ping -c1 -W1 10.9.0.1")
+        await restore(b.parts, "limited")
+        await guest_runs(b.parts, "ping -c1 -W1 10.9.0.1")
+        vm = b.parts.inventory.find_vm("web")
+        assert [(nic.slot, nic.limit_bits_per_second) for nic in vm.nics] == [(4, 0), (5, 0)]
+        async with await b.parts.power.guests[vm.id].connect_port(80):
+            pass
