@@ -21,6 +21,7 @@ from novacron.vm.live import nic_hot_plug
 from tests.lab.privilege import needs_lab
 from tests.orchestration.networks.reserving import add_network, add_vm, nodes, until_reserved
 from tests.orchestration.qemu_host import (
+    MIB,
     boot,
     create,
     ended,
@@ -192,7 +193,7 @@ async def test_a_guest_keeps_changed_nics_through_migration_and_restore(
     async def guest_runs(parts, line):
         deadline = trio.current_time() + 90
         while not (await shell(parts, f"{line} && echo yes; true")).endswith("yes"):
-            assert trio.current_time() < deadline, await shell(parts, "ip address; ip route; ps")
+            assert trio.current_time() < deadline, await shell(parts, "ip address; ip route")
             await trio.sleep(0.2)
 
     async with nodes("ab", new_data_directory, tmp_path) as [a, b]:
@@ -200,7 +201,7 @@ async def test_a_guest_keeps_changed_nics_through_migration_and_restore(
         await add_lan(a, mtu=1400, gateways=("10.9.0.1",))
         await add_lan(a, "other", None)
         nics = [{"network": "other"}, {"network": "office", "ips": ["10.9.0.5"]}]
-        await boot(a.parts, nics=nics, cpus=2)
+        await boot(a.parts, nics=nics, cpus=2, memory_bytes=128 * MIB)
         await guest_runs(a.parts, "ping -c1 -W1 10.9.0.1")
         facts = "cd /sys/class/net/eth1; cat mtu; ls -d queues/rx-* | wc -l"
         assert (await shell(a.parts, facts)).split() == ["1400", "2"]

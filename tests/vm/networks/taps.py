@@ -18,7 +18,11 @@ class Switch:
 
     def __init__(self, lab):
         self.namespace = lab.namespace("switch")
-        self.namespace.configure("link add br0 up type bridge", "address add 10.9.0.1/24 dev br0")
+        # With a fixed MAC: it would take a tap's, which a restored guest remembers.
+        self.namespace.configure(
+            "link add br0 address 02:00:00:00:00:01 up type bridge",
+            "address add 10.9.0.1/24 dev br0",
+        )
         self._count = 0
 
     async def open_port(self, vm, nic):
