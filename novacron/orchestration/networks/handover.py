@@ -73,6 +73,7 @@ class GatewayHandover:
         self.shuts_down = False
         """Whether the host is about to power off, and so takes no gateway."""
         self._lock = trio.Lock()
+        host.wait_gateway_active = self._wait_active
         PREPARE.serve(peers, self._prepare)
         IMPORT.serve(peers, self._import_connections)
         ACTIVATE.serve(peers, self._activate)
@@ -256,6 +257,15 @@ class GatewayHandover:
         await (await self._wait_for_lease()).activate()
         await self._require_working_gateway(request.network)
         return Empty()
+
+    async def _wait_active(self, network: str, owner: str) -> None:
+        request = _OfGateway(network=network)
+        # The owner publishes its problem.
+        with contextlib.suppress(NovaCronError):
+            if owner == self._own.id:
+                await self._activate(owner, request)
+            else:
+                await ACTIVATE.call(self._peers, owner, request)
 
     async def _require_working_gateway(self, network: str) -> None:
         """Some problems show once the gateway is described, others only when it is active."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -77,6 +77,8 @@ class HostNetworks:
         """Why it lacks each of the others."""
         self.gateway_problems: dict[str, str] = {}
         """Why it fails, or last failed, as a network's gateway."""
+        self.wait_gateway_active: Callable[[str, str], Awaitable[None]] | None = None
+        """Given a network and its owner's id; a gateway is recorded before it works."""
         self._failed_gateways: dict[str, GuestNetwork] = {}
         self._gateways: frozenset[str] = frozenset()
         self._availability = {"cordoned": False, "shuts_down": False}
@@ -223,6 +225,9 @@ class HostNetworks:
             awaited = [one.node.id for one in surveys if one.reachable]
             while not self._is_applied(name, awaited):  # noqa: ASYNC110
                 await trio.sleep(POLL_SECONDS)
+            owner = self._catalog.gateways.get(name)
+            if owner is not None and owner.node in awaited and self.wait_gateway_active:
+                await self.wait_gateway_active(name, owner.node)
 
     def _is_applied(self, name: str, node_ids: Collection[str]) -> bool:
         network = self._catalog.networks.get(name)

@@ -5,10 +5,12 @@ from __future__ import annotations
 import pytest
 import trio
 
-from novacron.orchestration.networks.records import NICS, NODES, NicRecord
+from novacron.orchestration.networks.records import NETWORKS, NICS, NODES, NicRecord
+from novacron.orchestration.networks.survey import NodeSurvey
+from novacron.orchestration.peers import Node
 from novacron.vm.errors import VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Firewall, FirewallRule, Nic, Vm
-from tests.orchestration.networks.simulation import simulate
+from tests.orchestration.networks.simulation import private_network, simulate
 
 NIC = Nic(kind="private", network="net1", mac="52:54:00:00:00:01", ipv4="10.1.0.5")
 WEB = Vm(name="web", memory_bytes=0, nics=(NIC,))
@@ -28,13 +30,29 @@ def test_a_node_publishes_its_record_only_when_it_changes():
     async def story(world):
         await world.create()
         assert all(len(node.service.description.peers) == 2 for node in world.nodes)
-        await world.nodes[0].host.wait_applied("net1")
         written = len(world.memory.changes)
         world.nodes[0].kill()
         await world.nodes[0].start()
         await trio.sleep(25)
         assert len(world.memory.changes) == written
         assert len(world.nodes[1].records.view(NODES)) == 3
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_new_network_counts_as_applied_once_its_gateway_is_active(nodes):
+    async def story(world):
+        world.latency_seconds = 0.3
+        node = world.nodes[0]
+
+        async def survey(candidate):
+            return [NodeSurvey(Node(one.id, one.id), True) for one in world.nodes]
+
+        node.host.survey = survey
+        await node.records.commit((), [NETWORKS.put("net1", private_network())])
+        await node.host.wait_applied("net1")
+        assert world.gateway() is not None
+
+    simulate(story, nodes=nodes)
 
 
 def test_a_firewall_follows_the_addresses_of_its_peer():
