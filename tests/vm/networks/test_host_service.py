@@ -7,6 +7,8 @@ import json
 import os
 import shutil
 import socket
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -147,6 +149,22 @@ async def test_bad_requests_change_nothing_and_do_not_end_the_service(tmp_path: 
             os.close(descriptor)
         await client.ping()
     assert links() == set()
+
+
+async def test_the_service_exits_for_a_restart_once_its_files_have_changed(tmp_path: Path) -> None:
+    path, environment = tmp_path / "socket", tmp_path / "environment"
+    arguments = ["--restart-on", str(environment), "--allow", "root", str(path)]
+    command = [sys.executable, "-m", "novacron.vm.networks.service", *arguments]
+    with subprocess.Popen(command) as process:  # noqa: ASYNC220
+        try:
+            await until(path.exists)
+            await NetworkServiceClient(path).ping()
+            environment.touch()
+            with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as connection:
+                connection.connect(str(path))
+                assert process.wait(DEADLINE_SECONDS) == 0
+        finally:
+            process.kill()
 
 
 async def test_a_node_without_root_and_without_a_service_is_told_so(

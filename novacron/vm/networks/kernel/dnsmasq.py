@@ -11,6 +11,7 @@ import hashlib
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import time
 from collections.abc import Callable
@@ -133,15 +134,18 @@ class Dnsmasq:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._child: subprocess.Popen[bytes] | None = None
-        self._served: PrivateNetwork | None = None
+        self._served: tuple[PrivateNetwork, int] | None = None
 
     def sync(self, network: PrivateNetwork, gateway: Gateway, remaining_seconds: float) -> None:
         """Start, reload or restart it as needed. Raises VmUnavailableError if it does not start."""
         server = self._server()
-        if server is not None and network == self._served:
+        index = socket.if_nametoindex(bridge_name(network.id))
+        if server is not None and (network, index) == self._served:
             return
         self._served = None
         files = configuration(network, gateway)
+        # Its sockets are bound to the bridge's index, which changes when a deleted bridge is repaired.
+        files["dnsmasq.conf"] += f"# interface index {index}\n"
         old = {name: self._read(name) for name in files}
         # It remembers leases in memory, and would not give a released address to another NIC.
         released = set(old["dhcp-hostsfile"].split()) - set(files["dhcp-hostsfile"].split())
@@ -160,7 +164,7 @@ class Dnsmasq:
             self._start(network)
         else:
             os.kill(server, signal.SIGHUP)
-        self._served = network
+        self._served = network, index
 
     def extend(self, remaining_seconds: float) -> None:
         """Let it run for that long, even if no network service is left to stop it."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -11,7 +12,7 @@ import pytest
 
 from bench.lab.netns import Lab
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
-from novacron.vm.networks.description import Lan, Peer, port_name
+from novacron.vm.networks.description import Gateway, Lan, Peer, port_name
 from novacron.vm.networks.kernel import commands, reconciler, tunnels
 from novacron.vm.networks.tap import TapExistsError
 from tests.prerequisites import require_root
@@ -115,6 +116,33 @@ def test_a_successor_changes_nothing_and_repairs_without_the_node(
     monkeypatch.setattr(reconciler, "_kernel_id", lambda: "after a reboot")
     host.restart()
     assert host.reconciler.seconds_to_repair() is None
+
+
+@pytest.mark.slow
+def test_a_gateway_keeps_its_lease_and_its_server_across_a_restart(host: Host) -> None:
+    def renew(seconds: float) -> None:
+        with host.namespace.entered():
+            host.reconciler.renew({1: reconciler.now() + seconds})
+
+    def servers() -> list[str]:
+        return re.findall(r'"dnsmasq",pid=(\d+)', host.namespace.run(["ss", "-ulpn"]))[:1]
+
+    network = private(1).model_copy(update={"gateway": Gateway(nat=False)})
+    assert host.apply(networks=[network]) == {}
+    assert servers() == []
+    renew(1e9)
+    [first] = servers()
+    host.restart()
+    assert servers() == [first]
+    assert [one["local"] for one in host.links()["ncb1"]["addr_info"]] == ["10.20.1.1"]
+
+    host.namespace.configure("link delete ncb1")
+    host.repair()
+    assert servers() not in ([], [first]), "its sockets were bound to the deleted bridge"
+
+    renew(-1)
+    host.restart()
+    assert (servers(), host.links()["ncb1"]["addr_info"]) == ([], [])
 
 
 def test_only_what_novacron_made_is_used_or_removed(host: Host) -> None:
