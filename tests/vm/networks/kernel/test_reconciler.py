@@ -119,6 +119,8 @@ def test_a_successor_changes_nothing_and_repairs_without_the_node(
 
 
 @pytest.mark.slow
+# The successor adopts dnsmasq; here its predecessor is an object in the same process.
+@pytest.mark.filterwarnings("ignore:subprocess .* is still running:ResourceWarning")
 def test_a_gateway_keeps_its_lease_and_its_server_across_a_restart(host: Host) -> None:
     def renew(seconds: float) -> None:
         with host.namespace.entered():
