@@ -10,6 +10,7 @@ import errno
 import os
 import socket
 import struct
+import time
 from collections.abc import Iterable, Iterator
 from ipaddress import ip_address
 from typing import Annotated, Final, Literal
@@ -23,6 +24,8 @@ from novacron.vm.networks.kernel.gateway_plan import GatewayPlan
 from novacron.vm.networks.kernel.host_interfaces import read_interfaces
 
 MAX_CONNECTIONS: Final = 10_000
+_MAX_UNANSWERED: Final = 2_000  # so that a port scan does not crowd out the rest
+_READING_CPU_SECONDS: Final = 2.0
 
 # From linux/netlink.h and linux/netfilter/{nfnetlink_conntrack,nf_conntrack_common,nf_conntrack_tcp}.h.
 _NETLINK_NETFILTER: Final = 12
@@ -158,12 +161,18 @@ def _can_move(connection: Connection, own: set[Address]) -> bool:
 
 
 def _connections(*, untranslated_udp: bool = False) -> Iterator[Connection]:
-    """Yield the host's translated connections."""
+    """Yield the host's translated connections, as many as can be read without missing a renewal."""
+    deadline, unanswered = time.thread_time() + _READING_CPU_SECONDS, 0
     with _connect() as link:
         for message in _exchange(link, _GET, _DUMP, socket.AF_UNSPEC, b""):
+            if time.thread_time() > deadline:
+                return
             entry = _parse(message[4:])
-            translated = int.from_bytes(entry[_STATUS]) & _NAT
-            wanted = translated or (untranslated_udp and _PROTOCOL_INFO not in entry)
+            status = int.from_bytes(entry[_STATUS])
+            wanted = status & _NAT or (untranslated_udp and _PROTOCOL_INFO not in entry)
+            if wanted and not status & _SEEN_REPLY:
+                unanswered += 1
+                wanted = unanswered <= _MAX_UNANSWERED
             if wanted and _ZONE not in entry and (connection := _read_connection(entry)):
                 yield connection
 

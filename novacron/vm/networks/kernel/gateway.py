@@ -141,6 +141,7 @@ class Gateways:
         if rewritten or ended or (plans and overdue):
             self._write_leases(plans)
         by_name = {interface.name: interface for interface in interfaces}
+        changed = []
         for plan in plans:
             network = plan.network.id
             with _noting(problems, network):
@@ -148,8 +149,9 @@ class Gateways:
                 if old is None or not _is_in_place(plan, by_name):
                     self._activate(plan, plans, by_name[plan.bridge])
                     pending[network] = [_now() + delay for delay in _ANNOUNCEMENT_DELAYS_SECONDS]
+                    changed.append(plan)
                 elif (plan.forwards, set(plan.outside)) != (old.forwards, set(old.outside)):
-                    conntrack.refresh_connections(plan)
+                    changed.append(plan)
                 if overdue:
                     self._write_addresses([plan])
                 self._active[network] = plan
@@ -157,6 +159,9 @@ class Gateways:
         with _noting(problems, *self._active):
             self._forwarding.enable(plans)
         self._sync_servers(problems)
+        for plan in changed:  # last, because it takes long with many connections
+            with _noting(problems, plan.network.id):
+                conntrack.refresh_connections(plan)
         self._may_be_gateway = bool(plans)
 
     def _plan(
@@ -286,7 +291,6 @@ class Gateways:
                 write_sysctl(f"ipv6/conf/{plan.bridge}/{name}", value)
         self._forwarding.enable(plans)
         self._write_leases(plans)
-        conntrack.refresh_connections(plan)
         if not _has_gateway_mac(bridge):
             commands = [f"address flush dev {plan.bridge}"] if bridge.addresses else []
             _ip([*commands, f"link set {plan.bridge} address {gateway_mac(plan.network.id)}"])

@@ -107,6 +107,9 @@ def test_connections_resume_without_a_copy_also_over_stale_entries(site: Site) -
     web = site.guest(site.a, 5)
     site.a.serve(network(BACKEND, gateway()))
     inside, outside = site.listen(web, 80), site.listen(site.outside, 9000)
+    # Otherwise the kernel would forget the windows when the gateway turns tracking on again.
+    rule = "chain input { type filter hook input priority 0; ct state established accept; }"
+    site.a.namespace.run(["nft", f"table inet host {{ {rule}; }}"])
     pairs = []
     for version in VERSIONS:
         pairs += [

@@ -72,8 +72,11 @@ def offer(site: Site, guest: Namespace, client_mac: str) -> tuple[str, dict[int,
 
 
 def server_pid(host: Namespace) -> int:
-    (pid,) = set(re.findall(r"pid=(\d+)", host.run(["ss", "-lunp", "sport = 67"])))
-    return int(pid)
+    def only_pid() -> str | None:
+        pids = set(re.findall(r"pid=(\d+)", host.run(["ss", "-lunp", "sport = 67"])))
+        return pids.pop() if len(pids) == 1 else None  # it forks for a query over TCP
+
+    return int(eventually(only_pid))
 
 
 @with_br_netfilter
