@@ -33,11 +33,15 @@ def wait_for_counting(host: Shell, vm: str) -> int:
 
 def create_linux(host: Host, vm: str, options: str = "") -> None:
     """The small Linux, which has an agent and obeys the power button."""
+    start_linux(host, vm, options)
+    wait_for_agent(host, vm)
+
+
+def start_linux(host: Host, vm: str, options: str) -> None:
     for file, name in zip(build(print), ("kernel", "initrd"), strict=True):
         host.put(file, name)
     boot = f"--kernel kernel --initrd initrd --append {shlex.quote(APPEND)}"
     host.novacron(f"vm create {vm} {boot} --memory 192M {options}")
-    wait_for_agent(host, vm)
 
 
 def wait_for_agent(host: Shell, vm: str) -> None:

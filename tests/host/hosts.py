@@ -18,6 +18,7 @@ from typing import Any
 import psutil
 import yaml
 
+from bench.lab.netns import Namespace
 from tests.host import builds, manual
 from tests.host.builds import run
 
@@ -274,13 +275,22 @@ class Site:
         name, address = f"node-{'abcdef'[len(self.hosts)]}", f"192.0.2.{10 + len(self.hosts)}"
         host = Host(self, name, address)
         self.hosts.append(host)
+        self._plug_in(name, address)
+        host.boot()
+        return host
+
+    def add_client(self) -> Namespace:
+        """A machine on the hosts' switch, from which a test can connect."""
+        namespace = self.add_namespace("client")
+        self._plug_in("client", "192.0.2.100")
+        return Namespace(namespace)
+
+    def _plug_in(self, name: str, address: str) -> None:
         namespace = f"{self._prefix}-{name}"
         cable = ("type", "veth", "peer", "name", "eth0", "netns", namespace)
         run("ip", "-n", self._switch, "link", "add", name, "up", "master", "switch", *cable)
         run("ip", "-n", namespace, "address", "add", f"{address}/24", "dev", "eth0")
         run("ip", "-n", namespace, "link", "set", "eth0", "up")
-        host.boot()
-        return host
 
     def form_cluster(self) -> None:
         """Join the hosts as the installation guide says, with a shared pool and etcd."""

@@ -5,13 +5,16 @@ from __future__ import annotations
 import json
 import shlex
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 
 from tests.host import guests
+from tests.host.download import Download
 from tests.host.guests import wait_for_counting
 from tests.host.hosts import Host, Site, wait_for
 
+OUTSIDE_ADDRESS = "192.0.2.80"
 POST = """
 import ssl, sys, urllib.request as web
 request = web.Request(sys.argv[1], b"", {"Authorization": "Bearer " + open("api.token").read()})
@@ -42,6 +45,15 @@ def test_the_doctor_finds_etcd_and_the_shared_pool_in_order(hosts: list[Host]) -
     assert {"etcd", "quorum", "pool team"} <= hosts[1].passed_checks()
 
 
+def test_a_private_network_spans_the_hosts(hosts: list[Host]) -> None:
+    options = f"--subnet 10.20.0.0/24 --outside-address {OUTSIDE_ADDRESS}"
+    hosts[0].novacron(f"network create backend {options}")
+    # The next test reboots this host.
+    hosts[0].novacron(f"network edit backend --gateway-node {hosts[1].name}")
+    wait_for(lambda: OUTSIDE_ADDRESS in hosts[1].run("ip address"), "the outside address")
+    assert [node["why"] for node in hosts[2].json("network show backend")["nodes"]] == [""] * 3
+
+
 def test_a_vm_migrates_with_its_disk_and_leaves_before_a_reboot(
     site: Site, hosts: list[Host]
 ) -> None:
@@ -64,6 +76,33 @@ def test_a_vm_migrates_with_its_disk_and_leaves_before_a_reboot(
     assert guests.in_guest(second, "web", "memory check >/dev/null; head -n1 /dev/vda") == "moved"
     second.novacron("vm delete web --force")
     site.wait_for_voters()
+
+
+def test_web_finds_db_and_a_download_goes_on_while_each_node_is_drained(
+    site: Site, hosts: list[Host]
+) -> None:
+    first, rebooted, third = hosts
+    guests.start_linux(third, "db", f"--network backend --ip 10.20.0.5 --on {third.name}")
+    guests.start_linux(first, "web", f"--network backend --publish 0.0.0.0:80:80 --on {first.name}")
+    first.novacron("vm firewall db allow tcp:80 --from web")
+    page = "sudo novacron vm exec web -- wget -qO- http://db/cgi-bin/index.cgi"
+    wait_for(lambda: "This is db" in first.attempt(page).stdout, "web to find db")
+
+    with closing(Download(first, "web", site.add_client(), OUTSIDE_ADDRESS)) as download:
+        for host in first, rebooted, third:
+            host.novacron("node drain")
+            wait_for(lambda host=host: not host.qemu_pids(), f"the VMs to leave {host.name}")
+            assert host.json("network show backend")["gateway_node"] not in (host.name, None)
+            download.wait_for_more()
+            host.novacron("node uncordon")
+        download.finish()
+    assert "This is db" in first.run(page)
+
+    for command in "vm delete web --force", "vm delete db --force", "network delete backend":
+        first.novacron(command)
+    for host in hosts:
+        left = "ip -o link | grep ': nc' || pgrep dnsmasq || sudo nft list tables | grep novacron"
+        wait_for(lambda host=host, left=left: not host.succeeds(left), "the network to go")
 
 
 def test_a_failover_vm_outlives_restarts_and_an_upgrade(hosts: list[Host], db: str) -> None:
