@@ -41,7 +41,7 @@ def create_guests(cluster: Cluster) -> tuple[Guest, Guest]:
     return web, db
 
 
-def _migrate_probed(cluster: Cluster, web: Guest, to: Host) -> dict[str, float]:
+def migrate_probed(cluster: Cluster, web: Guest, to: Host) -> dict[str, float]:
     """Migrate *web*, and return the client's gap and the downtime in milliseconds."""
     with probing(cluster.outside, OUTSIDE_ADDRESS, ECHO_PORT) as replies:
         wait_until(lambda: len(replies) > 100, "replies to the probe", 0.05)
@@ -72,7 +72,7 @@ def measure_migrations(cluster: Cluster, web: Guest, db: Guest, count: int) -> d
         opened = len(connections.open)
         for number in range(count):
             following = cluster.hosts[(cluster.hosts.index(web.host) + 1) % len(cluster.hosts)]
-            samples.append(_migrate_probed(cluster, web, following))
+            samples.append(migrate_probed(cluster, web, following))
             lost.update(connections.check())
             print_progress(f"\rmigration {number + 1} of {count}")
     print_progress("\n")

@@ -100,7 +100,10 @@ def tables(host: Host) -> list[str]:
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Story]:
-    with open_cluster() as cluster, contextlib.closing(Connections()) as connections:
+    with (
+        open_cluster(record_vm_events=True) as cluster,
+        contextlib.closing(Connections()) as connections,
+    ):
         first, second, third = cluster.hosts
         import_boot_images(cluster)
         novacron(
@@ -152,7 +155,7 @@ def test_a_published_port_shows_the_client_and_nat_hides_the_guest(story: Story)
         )
     story.connections.connect(story.web, story.db, story.cluster.outside, OUTSIDE_ADDRESS)
     assert story.connections.sources == {OUTSIDE_ADDRESS}
-    assert f"{CLIENT}:" in story.web.run(f"netstat -tnW | grep ':{GUEST_PORTS[0]} '")
+    assert f"{CLIENT}:" in story.web.run(f"netstat -tn | grep ':{GUEST_PORTS[0]} '")
 
 
 def test_the_firewall_admits_only_the_named_peer(story: Story) -> None:
@@ -177,7 +180,9 @@ def test_ipv6_works_between_guests_and_from_outside(story: Story) -> None:
         listener = socket.create_server((CLIENT6, 9000), family=socket.AF_INET6)
     with listener:
         wait_until(lambda: reached(story.db, f"{CLIENT6} 9000"), "the outside by IPv6")
-        assert listener.accept()[1][0] == OUTSIDE_ADDRESS6
+        accepted, (source, *_) = listener.accept()
+        accepted.close()
+    assert source == OUTSIDE_ADDRESS6
 
 
 def test_guests_do_not_reach_the_ports_of_the_nodes(story: Story) -> None:
@@ -218,7 +223,9 @@ def test_a_running_guest_gets_a_nic_on_a_lan(story: Story) -> None:
 
 def test_connections_and_both_nics_survive_a_migration(story: Story) -> None:
     web, source = story.web, story.web.host
-    web.migrate(story.cluster.hosts[0])
+    web.spawn("udp-echo")
+    figures = continuity.migrate_probed(story.cluster, web, story.cluster.hosts[0])
+    assert min(figures["gap_ms"], figures["downtime_ms"]) > 0
     story.assert_no_connection_is_lost()
     wait_until(lambda: b"This is web" in fetch(story.cluster.outside, WEB_ON_LAN, 80), "the lan")
     wait_until(lambda: not any("ncp" in name for name in own_links(source)), "the old taps to go")
@@ -272,16 +279,6 @@ def test_a_dead_gateway_is_replaced(story: Story) -> None:
     wait_until(lambda: own_links(dead), "the network on the rebooted host")
 
 
-@soak_only
-@pytest.mark.timeout(0)
-def test_migration_after_migration_and_one_dead_gateway_after_another() -> None:
-    with open_cluster(record_vm_events=True) as cluster:
-        web, db = continuity.create_guests(cluster)
-        moves = continuity.measure_migrations(cluster, web, db, int(os.environ["KILLS"]))
-        assert moves["migration"]["lost"] == []
-        print(moves, continuity.measure_failovers(cluster, web, db, 5))
-
-
 def test_a_clone_gets_its_own_mac_and_addresses(story: Story) -> None:
     host = story.db.host
     novacron(host, "vm clone db copy")
@@ -314,3 +311,13 @@ def test_deleting_leaves_no_link_rule_or_process(story: Story) -> None:
         with contextlib.suppress(BenchError):
             wait_until(lambda: not leftovers(), "the networks to go")
         assert leftovers() == []
+
+
+@soak_only
+@pytest.mark.timeout(0)
+def test_migration_after_migration_and_one_dead_gateway_after_another() -> None:
+    with open_cluster(record_vm_events=True) as cluster:
+        web, db = continuity.create_guests(cluster)
+        moves = continuity.measure_migrations(cluster, web, db, int(os.environ["KILLS"]))
+        assert moves["migration"]["lost"] == []
+        print(moves, continuity.measure_failovers(cluster, web, db, 5))
