@@ -80,7 +80,7 @@ class _Pair:
         cable = lab.veth(*hosts)
         ends = cable.address_a, cable.address_b
         self.guests = lab.namespace("guest"), lab.namespace("guest")
-        self.gbps: list[float] = []
+        self.results: list[iperf3.Throughput] = []
         for number, (host, guest) in enumerate(zip(hosts, self.guests, strict=True)):
             own, other = ends[number], ends[1 - number]
             if vms:
@@ -107,7 +107,7 @@ class _Pair:
         result = iperf3.measure(
             1, seconds=seconds, address=str(_address(1)), client_prefix=client, server_prefix=server
         )
-        self.gbps.append(result.gbps)
+        self.results.append(result)
 
     def admits_closed_port(self) -> bool:
         """Return whether a connection that no rule allows reaches the other guest."""
@@ -147,7 +147,11 @@ def measure_throughput(directory: Path, vms: int, runs: int, seconds: float) -> 
         run_interleaved([partial(pair.measure, seconds) for pair in (ours, bare)], runs, warm_up=1)
         if ours.admits_closed_port():
             raise BenchError("the measured path is not filtered")
-    samples = {"gbps": ours.gbps[1:], "bare_gbps": bare.gbps[1:]}
+    samples = {
+        prefix + key: [getattr(result, key) for result in pair.results[1:]]
+        for key in ("gbps", "cpu_s_per_gib")
+        for prefix, pair in (("", ours), ("bare_", bare))
+    }
     return {
         "ratio_to_bare": round(median(samples["gbps"]) / median(samples["bare_gbps"]), 3),
         "throughput": {
