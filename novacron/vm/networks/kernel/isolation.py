@@ -52,7 +52,8 @@ def inet_text(
     ]
     # With br_netfilter, bridged frames pass these hooks. Tracked, they would count as invalid on a
     # VM's new node, and leave entries without NAT on a node that becomes the gateway.
-    untracked = f"iifname {ANY_BRIDGE} iifname . ether daddr != @gateways notrack"
+    not_routed = "iifname . ether daddr != @gateways " if plans else ""
+    untracked = f"iifname {ANY_BRIDGE} {not_routed}notrack"
     arriving, local, forwarded = [], [], ["iifname . oifname @same_bridge accept"]
     if plans:
         parts += [*_gateway_sets(description, plans), *_gateway_chains(plans, interface_names)]

@@ -32,10 +32,15 @@ _DROP_BRIDGE_CONTROL: Final = "ether daddr 01:80:c2:00:00:00/44 drop"  # STP, LA
 _TARGET: Final = "@th,64,128"  # of a neighbour solicitation or advertisement
 _DHCP_CLIENT: Final = "@th,288,48"
 _ROUTER_LINK_LOCAL: Final = IPv6Address("fe80::1")
+# Nearly all traffic, and no firewall judges it. The other rules would accept it too, but at a cost
+# of some percent of the throughput.
+_ESTABLISHED: Final = "meta l4proto tcp @th,104,8 & 0x2 == 0"
 _IP: Final = {4: "ip", 6: "ip6"}
 
 _SETS: Final = {
     "macs": "type ifname . ether_addr",
+    "senders_ip": "type ifname . ether_addr . ipv4_addr",
+    "senders_ip6": "type ifname . ether_addr . ipv6_addr",
     "routers": "type ifname",
     "dhcp_clients": f"typeof iifname . {_DHCP_CLIENT}",
     "addresses_ip": "type ifname . ipv4_addr",
@@ -126,15 +131,20 @@ _CHAINS: Final = {
     ],
     "check_source": ["iifname @routers goto check_router", "goto check_guest"],
     "from_guest": [
-        _DROP_TAGGED,
         _DROP_BRIDGE_CONTROL,
+        *(
+            f"ether type {ip} {_ESTABLISHED} iifname . ether saddr . {ip} saddr @senders_{ip} accept"
+            for ip in _IP.values()
+        ),
+        _DROP_TAGGED,
         "jump check_source",
         "tcp flags & syn == syn iifname vmap @clamps",
         "iifname @firewalled goto firewall_out",
     ],
     "to_guest": [
-        _DROP_TAGGED,
         "oifname != @known drop",
+        *(f"ether type {ip} {_ESTABLISHED} accept" for ip in _IP.values()),
+        _DROP_TAGGED,
         "tcp flags & syn == syn oifname vmap @clamps",
         "oifname @firewalled goto firewall_in",
     ],
@@ -221,6 +231,7 @@ def _elements(port: Port, network: PrivateNetwork | None) -> Iterator[tuple[str,
     yield "dhcp_clients", f" . 0x{port.mac.replace(':', '')}"
     for address in port.addresses:
         yield f"addresses_{_IP[address.version]}", f" . {address.exploded}"
+        yield f"senders_{_IP[address.version]}", f" . {port.mac} . {address.exploded}"
         if address.version == 6:
             yield "targets", f" . {int(address):#x}"
     if network is None:
