@@ -249,7 +249,12 @@ class Cluster:
             }
             module = recording if record else ("novacron.boot",)
             host = Host(root / name, namespace, address, own, module)
-            lab.enter(contextlib.ExitStack()).callback(host.kill_all)
+            # In memory: on a disk that all share, one host's writes would stall every etcd.
+            host.data.mkdir()
+            run(["mount", "-t", "tmpfs", "-o", "size=4g,mode=711", "tmpfs", str(host.data)])
+            cleanup = lab.enter(contextlib.ExitStack())
+            cleanup.callback(run, ["umount", "--lazy", str(host.data)])
+            cleanup.callback(host.kill_all)
             self.hosts.append(host)
 
     def form(self) -> None:
