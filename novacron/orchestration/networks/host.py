@@ -12,6 +12,7 @@ import trio
 from novacron.cluster.state.errors import StateError
 from novacron.observe import Gauge
 from novacron.orchestration.networks.catalog import NetworkCatalog
+from novacron.orchestration.networks.ledger import NicLedger
 from novacron.orchestration.networks.local_nics import LocalNic, LocalNics
 from novacron.orchestration.networks.records import (
     GATEWAYS,
@@ -332,7 +333,7 @@ class HostNetworks:
         networks, gateways = dict(self._catalog.networks), self._own_gateways()
         description, problems, faults = describe_host(
             networks,
-            self._catalog.nics,
+            NicLedger(self._catalog).in_force(),
             self.peer_records(),
             self._catalog.gateways,
             nics,

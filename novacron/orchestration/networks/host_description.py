@@ -130,6 +130,8 @@ class _Builder:
         hosts = []
         forwards: dict[object, Forward] = {}
         for mac, record in self._by_network[network.name]:
+            if not record.addresses:
+                continue
             with self.skipping(f"the reservation of NIC {mac}"):
                 host = Host(
                     name=record.vm_name,

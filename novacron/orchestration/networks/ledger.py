@@ -119,6 +119,23 @@ class NicLedger:
                 return record
         return None
 
+    def in_force(self) -> dict[str, NicRecord]:
+        """Return the replica's records by MAC, without the addresses and ports that others claim.
+
+        `cluster restore` brings back records whose addresses have since gone to other NICs.
+        """
+        return {mac: self._without_lost_claims(one) for mac, one in self._catalog.nics.items()}
+
+    def _without_lost_claims(self, record: NicRecord) -> NicRecord:
+        lost = {one for one in _claims_of(record) if self.holder(*one) not in (None, record)}
+        if not lost:
+            return record
+        addresses = (
+            one for one in record.addresses if (address_key(record.network, one), one) not in lost
+        )
+        ports = (one for one in record.publish if (port_key(one), one.host_address) not in lost)
+        return record.model_copy(update={"addresses": tuple(addresses), "publish": tuple(ports)})
+
     def is_written(self, mac: str, record: NicRecord) -> bool:
         """Return whether the replica has *record* with all its claims."""
         claims = self._catalog.claims
