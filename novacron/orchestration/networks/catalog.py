@@ -70,6 +70,14 @@ class NetworkCatalog:
         return "" if service is None else service.node_id
 
     @property
+    def is_complete(self) -> bool:
+        """Whether a record that the replica lacks does not exist, as far as this node can know."""
+        if self.state is None or self.state.is_standalone:
+            return True
+        service = self.state.started_service
+        return service is not None and service.collections.synchronized.is_set()
+
+    @property
     def nodes(self) -> Mapping[str, NodeRecord]:
         return self._view(NODES)
 
