@@ -110,6 +110,12 @@ class NicReservations:
             if nic.kind == "user":
                 nic = nic.model_copy(update={"host_loopback": request.host_loopback})
             vm = vm.model_copy(update={"nics": (*vm.nics, nic)})
+        if request.host_loopback and all(nic.kind != "user" for nic in vm.nics):
+            raise VmInvalidError(
+                f"cannot let {vm.name} reach the host's loopback",
+                why="the VM would have no NIC on the user network",
+                remedy="add --network user, or omit --host-loopback",
+            )
         vm = vm.model_copy(update={"nics": with_published_ports(vm.nics, ports)})
         for nic in vm.nics:
             if nic.kind == "private":
