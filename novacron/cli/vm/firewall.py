@@ -175,7 +175,11 @@ def _format_firewall(firewall: Firewall) -> str:
 
 
 def _format_policies(firewall: Firewall) -> str:
-    return f"policy: {cell(firewall['inbound'])} inbound, {cell(firewall['outbound'])} outbound"
+    line = f"policy: {cell(firewall['inbound'])} inbound, {cell(firewall['outbound'])} outbound"
+    filters = firewall["rules"] or "deny" in (firewall["inbound"], firewall["outbound"])
+    if filters and (unfiltered := firewall.get("unfiltered")):
+        line += f"; NOT filtered: the NIC on {cell(' and '.join(unfiltered))}"
+    return line
 
 
 def summarize_firewall(firewall: Firewall) -> list[str]:

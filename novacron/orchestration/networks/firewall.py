@@ -17,7 +17,7 @@ from novacron.orchestration.networks.port_settings import PortSettings
 from novacron.orchestration.requests import OfVm
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
-from novacron.vm.networks.drivers import managed_nics
+from novacron.vm.networks.drivers import driver_of, managed_nics
 from novacron.vm.spec import Firewall, FirewallRule, Vm
 
 if TYPE_CHECKING:
@@ -154,6 +154,7 @@ class Firewalls:
             "vm": vm.name,
             "inbound": firewall.inbound,
             "outbound": firewall.outbound,
+            "unfiltered": [one.network_name for one in map(driver_of, vm.nics) if not one.managed],
             "rules": [
                 {
                     "number": number,

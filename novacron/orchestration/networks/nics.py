@@ -128,6 +128,9 @@ class Nics:
                 # The guard is loaded when QEMU starts, unless an earlier NIC had opted out.
                 why = loopback_guard.why_open(vm, guest.directory)
                 warning = f"the guest can reach the host's loopback: {why}" if why else warning
+            if nic.kind == "user" and vm.firewall is not None:
+                unfiltered = "the VM's firewall does not filter the user network"
+                warning = "; ".join(filter(None, (unfiltered, warning)))
             await context.commit(result=_result(vm, nic, warning))
 
     async def _undo_add(self, undo: UndoAddNic) -> None:

@@ -156,6 +156,12 @@ def test_the_firewall_says_when_a_rule_changed_its_policy(vm: Run, rest: Answers
     assert "inbound connections are now denied" in vm("firewall web allow tcp:22")[1]
 
 
+def test_the_firewall_names_the_nics_that_bypass_it(vm: Run, rest: Answers) -> None:
+    assert "NOT filtered" not in vm("firewall web")[1]
+    rest.by_path[f"{WEB}/firewall"] = (200, firewall_view() | {"unfiltered": ["user"]})
+    assert "NOT filtered: the NIC on user" in vm("firewall web")[1]
+
+
 def test_firewall_policies_and_removal(vm: Run, rest: Answers) -> None:
     rest.by_path[f"{WEB}/firewall/rules/2"] = (200, firewall_view())
     for line in ("", "policy --in deny --out ALLOW", "reset", "remove 2"):

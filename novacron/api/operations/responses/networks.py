@@ -89,3 +89,6 @@ class VmFirewall(Response):
     inbound: Literal["allow", "deny"] = Field(description="Policy for connections to the VM.")
     outbound: Literal["allow", "deny"] = Field(description="Policy for connections from the VM.")
     rules: list[FirewallRuleView]
+    unfiltered: list[str] = Field(
+        [], description="The VM's NICs that the firewall does not filter: `user`, or a bridge."
+    )
