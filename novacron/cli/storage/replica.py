@@ -16,7 +16,7 @@ from novacron.cli.client import client_for
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import cell, print_result, table
 from novacron.cli.stored import Subparsers
-from novacron.cli.task_progress import Task, TaskRunner
+from novacron.cli.task_progress import Task, TaskRunner, with_notes
 from novacron.cli.times import format_relative, format_time
 from novacron.cli.vm.arguments import parse_name
 
@@ -81,7 +81,8 @@ def list_vm_replicas(args: argparse.Namespace) -> int:
 def create_vm_from_replica(args: argparse.Namespace) -> int:
     def describe_cloned_vm(task: Task) -> str:
         new, at = cell(args.new), format_time(task["result"]["copied_at"], precise=True)
-        return f"created {new} from {cell(args.replica)} as of {at}; start it with `novacron vm start {new}`"
+        line = f"created {new} from {cell(args.replica)} as of {at}; start it with `novacron vm start {new}`"
+        return with_notes(line, task)
 
     path = f"replicas/{quote_segment(args.replica)}/clone"
     with TaskRunner(args) as runner:

@@ -125,7 +125,8 @@ def restore_trash_entry(args: argparse.Namespace) -> int:
             return f"reattached disk {cell(result['disk'])} to {vm}"
         if "removed_disks" in result:
             return with_notes(f"restored the earlier disks of {vm}", task)
-        return f"restored as the new VM {vm}; start it with `novacron vm start {vm}`"
+        line = f"restored as the new VM {vm}; start it with `novacron vm start {vm}`"
+        return with_notes(line, task)
 
     path = f"trash/{quote_segment(args.entry)}/restore"
     body = {"name": args.name} if args.name else {}

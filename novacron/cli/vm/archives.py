@@ -19,7 +19,7 @@ from novacron.cli.output.tables import as_json, cell
 from novacron.cli.storage.upload import upload
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.cli.streams import StreamBrokenError, open_stream, run
-from novacron.cli.task_progress import TaskRunner
+from novacron.cli.task_progress import TaskRunner, with_notes
 from novacron.cli.vm.arguments import parse_name
 from novacron.standard_streams import discard_stdout
 
@@ -178,7 +178,8 @@ def import_vm(args: argparse.Namespace) -> int:
         task = upload(runner, "vms/import", {"name": args.name, "pool": args.pool}, args.file)
         return runner.run(
             [lambda client: {"task": task}],
-            lambda task: (
-                f"imported {cell(task['subject'])}; start it with `novacron vm start {cell(task['subject'])}`"
+            lambda task: with_notes(
+                f"imported {cell(task['subject'])}; start it with `novacron vm start {cell(task['subject'])}`",
+                task,
             ),
         )

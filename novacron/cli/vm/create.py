@@ -15,7 +15,7 @@ from novacron.cli.manual import yield_abbreviations
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.storage.upload import resolve_image
 from novacron.cli.stored import ArgumentError, Subparsers
-from novacron.cli.task_progress import Task, TaskRunner
+from novacron.cli.task_progress import Task, TaskRunner, with_notes
 from novacron.cli.vm.arguments import (
     parse_bits_per_second,
     parse_image_name,
@@ -328,7 +328,7 @@ def clone_vm(args: argparse.Namespace) -> int:
     with TaskRunner(args) as runner:
         return runner.run(
             [lambda client: client.post(f"vms/{quote_segment(args.name)}/clone", body)],
-            partial(_format_created, runner),
+            lambda task: with_notes(_format_created(runner, task), task),
         )
 
 

@@ -12,6 +12,7 @@ from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.clones import clone_record
 from novacron.orchestration.vms.guest_networks import Reservations
 from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_clone
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext, Tasks
@@ -105,6 +106,7 @@ class Replicas:
                 source = Volume(disk.pool, replica_files.replica_file(original.id, disk))
                 await driver_for(pools, disk.pool).copy_disk_from(copy.file, source)
         result = {"id": clone.id, "name": clone.name, "copied_at": round.at}
+        result |= as_warning(notes_on_clone(original, clone))
         async with self._admission.names.reserving(clone.name, clone.id):
             await task.commit(inventory.to_record(clone), result=result)
             inventory.cache(clone)

@@ -15,6 +15,7 @@ from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.capture import Capture, capture
 from novacron.orchestration.vms.guest_networks import Reservations
 from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_clone
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.power import VmPower
 from novacron.orchestration.vms.provisioner import UndoCreate
@@ -121,7 +122,8 @@ class Clones:
             await self._power.start(await self._inventory.update(clone.id, wanted="running"))
         clone = self._inventory.find_vm(clone.id)
         shown = summary(clone, self._power, "", self._hypervisor.accelerator_name)
-        await task.commit(result={"vm": shown, "frozen": captured.frozen})
+        warning = as_warning(notes_on_clone(source, clone))
+        await task.commit(result={"vm": shown, "frozen": captured.frozen} | warning)
 
     async def _copy_disk(self, task: TaskContext, source: Disk, copy: Disk) -> None:
         image = self._inventory.images.get(source.image) if source.image else None

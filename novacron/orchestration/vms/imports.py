@@ -11,6 +11,7 @@ from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.guest_networks import Reservations
 from novacron.orchestration.vms.images import ImageNames
 from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import
 from novacron.orchestration.vms.power import VmPower
 from novacron.orchestration.vms.views import summary
 from novacron.stored import new_id
@@ -82,12 +83,13 @@ class VmImports:
         received = archive.upload_from_dict(arguments.received)
         pool = self._pools.get(received.pool)
         await task.record_undo(RemoveImport(id=arguments.id, pool=pool.name))
+        notes: list[str] = []
         vm, unpacked_images = await archive.unpack(
             self._pools,
             received,
             pool,
             arguments.id,
-            partial(self._assign_identity, arguments.name),
+            partial(self._assign_identity, arguments.name, notes),
             lambda done, total: task.progress("unpacking", done, total, "bytes"),
         )
         # Unpacking is slow: the name may have been taken meanwhile.
@@ -118,14 +120,17 @@ class VmImports:
             await task.commit(
                 *map(self._inventory.image_to_record, named),
                 self._inventory.to_record(vm),
-                result={"vm": summary(vm, self._power, "", "")},
+                result={"vm": summary(vm, self._power, "", "")} | as_warning(notes),
             )
             for image in named:
                 self._inventory.cache_image(image)
             self._inventory.cache(vm)
 
-    async def _assign_identity(self, name: str, vm: Vm) -> Vm:
-        """Give an imported VM its name, unique addresses and, if it is a copy, a new instance id."""
+    async def _assign_identity(self, name: str, notes: list[str], vm: Vm) -> Vm:
+        """Give an imported VM its name, unique addresses and, if it is a copy, a new instance id.
+
+        What it loses is appended to *notes*.
+        """
         others = self._inventory.vms.values()
         original_is_here = any(instance_id(other) == vm.instance_id for other in others)
         replaces = name.lower() in ("", vm.name.lower()) and not original_is_here
@@ -139,7 +144,12 @@ class VmImports:
         instance = vm.instance_id if replaces else None
         vm = vm.model_copy(update={"name": name or vm.name, "nics": nics, "instance_id": instance})
         await self._admission.admit(vm, Purpose.IMPORT)
-        return await self._reservations.adopt(vm)
+        adopted = await self._reservations.adopt(vm)
+        notes += notes_on_import(vm, adopted)
+        if [nic.mac.lower() for nic in adopted.nics] != [nic.mac.lower() for nic in vm.nics]:
+            # The original is on another node, and cloud-init must configure the new MAC.
+            return adopted.model_copy(update={"instance_id": None})
+        return adopted
 
     def _find_identical_image(self, image: Image, pool: Pool) -> Image | None:
         """Return an existing image with the same content. A VM in a shared pool needs it there."""

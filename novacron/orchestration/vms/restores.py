@@ -12,6 +12,7 @@ import trio
 from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.guest_networks import Reservations
 from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_restore
 from novacron.orchestration.vms.overlays import MergeOverlays, Overlays
 from novacron.orchestration.vms.power import VmPower
 from novacron.orchestration.vms.power_commands import StartTask
@@ -171,7 +172,7 @@ class VmRestores:
                 one.name for one in writable_disks(vm) if one.id not in remaining_ids
             ],
             "trash": [one.summary() for one in trashed],
-        }
+        } | as_warning(notes_on_restore(vm, target.hardware or vm, restored))
         await self._inventory.modify(
             vm.id,
             lambda now: without_snapshot(now, target.id) if target.displaced else now,

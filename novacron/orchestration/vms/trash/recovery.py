@@ -11,6 +11,7 @@ from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.guest_networks import Reservations
 from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import
 from novacron.orchestration.vms.restores import VmRestores, vm_at_snapshot
 from novacron.orchestration.vms.trash.entries import Folder, TrashEntry, without_snapshot
 from novacron.orchestration.vms.trash.store import FOLDER_RECORD, TrashStore
@@ -70,7 +71,9 @@ class FolderRecovery:
         assert folder is not None
         assert entry.snapshot is not None
         pools = await self._store.require_pools(folder.directories)
-        vm = await self._reservations.adopt(await self.check(entry, vm_id, name))
+        unreserved = await self.check(entry, vm_id, name)
+        vm = await self._reservations.adopt(unreserved)
+        warning = as_warning(notes_on_import(unreserved, vm))
         await context.record_undo(UndoRevival(folder=folder.id, id=vm.id))
         home = volumes.directory_of(vm.id)
         for pool in pools:
@@ -91,7 +94,7 @@ class FolderRecovery:
                 await context.commit(
                     self._inventory.to_record(vm),
                     Remove(FOLDER_RECORD, folder.id),
-                    result={"id": vm.id, "name": vm.name, "trash": []},
+                    result={"id": vm.id, "name": vm.name, "trash": []} | warning,
                 )
                 self._inventory.cache(vm)
                 self._store.forget(folder.id)
