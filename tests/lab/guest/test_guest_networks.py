@@ -1,4 +1,4 @@
-"""What guest networks need of a full kernel: VLANs, WireGuard and vhost-net."""
+"""What guest networks need of a full kernel: VLANs, WireGuard, vhost-net, and Debian's netfilter."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ import pytest
 
 from bench.lab.netns import Lab
 from novacron.vm.networks.description import Lan, Peer
+from novacron.vm.networks.kernel.port_filter import PortFilter
 from tests.lab.guest.commands import run
+from tests.vm.networks.kernel import gateway_site as gs
+from tests.vm.networks.kernel.test_dnsmasq import offer, resolve
 from tests.vm.networks.reconciled_hosts import Host, port, private
 
 _ALL_PROTOCOLS = 3
@@ -94,3 +97,73 @@ def test_an_encrypted_network_has_nothing_in_clear_text_on_the_wire(
     assert a.apply(address=addresses[0], networks=networks, ports=ports[:1]) == {}
     assert a.tunnel_entries("ncx1") == set()
     assert a.namespace.run(["wg", "show", "ncwg", "peers"]) == ""
+
+
+def test_the_gateway_and_the_port_filter_work_on_debians_kernel(tmp_path: Path) -> None:
+    run("modprobe", "br_netfilter")  # which needs the most rules
+    with Lab() as lab, contextlib.closing(gs.Site(lab, tmp_path, br_netfilter=True)) as site:
+        a, b, web = site.a, site.b, site.guest(site.b, 5)
+        nic = gs.reservation("web", 5)
+        served, unserved = gs.network(gs.BACKEND, gs.gateway(hosts=[nic])), gs.network(gs.BACKEND)
+        filtered = {
+            "network": gs.BACKEND,
+            "mac": nic["mac"],
+            "addresses": nic["addresses"],
+            "inbound": "deny",
+            "limit_bits_per_second": 10**9,
+            "rules": [{"action": "allow", "direction": "in", "protocol": "any", "ports": (80, 80)}],
+        }
+        b.describe(unserved, ports=[filtered])
+        handles = set()
+        for _ in range(2):
+            with b.namespace.entered():
+                PortFilter().sync(b.description)
+            listed = b.namespace.run(["nft", "--handle", "list table bridge novacron"])
+            handles.add(listed.splitlines()[0])
+        assert len(handles) == 1, "a table that is rewritten in place keeps its flows"
+        a.serve(served)
+        assert offer(site, web, gs.mac(5))[0] == gs.private(4, 5)
+        assert resolve(site, web, "web") == socket.inet_aton(gs.private(4, 5))
+
+        inside, outside = site.listen(web, 80), site.listen(site.outside, 9000)
+        connections = []
+        for version in gs.VERSIONS:
+            address = gs.outside_address(version)
+            connections += [
+                site.connect(site.outside, address, 8080, inside),
+                site.connect(web, address, 8080, inside),
+                site.connect(web, gs.lan(version, 1), 9000, outside),
+            ]
+            assert gs.peer_of(connections[-1][1]) == address
+
+        # Only the firewall stops the first datagram, and only anti-spoofing the second.
+        allowed, denied = (site.listen(web, number, socket.SOCK_DGRAM) for number in (80, 81))
+        far = site.listen(site.outside, 7000, socket.SOCK_DGRAM)
+        b.namespace.configure("link add other up master ncb7 type veth peer name eth1")
+        b.namespace.configure(f"link set eth1 netns {site.outside.name}")
+        site.outside.configure("link set eth1 up", "address add 10.7.0.9/24 dev eth1")
+        for number in (81, 80):
+            site.send(site.outside, gs.private(4, 5), number, b"in")
+        assert (allowed.recv(100), gs.received(denied)) == (b"in", [])
+        web.configure("address add 10.7.0.6/24 dev eth0")
+        for source in ("10.7.0.6", "10.7.0.5"):
+            with site.open(web, source, socket.SOCK_DGRAM) as sender:
+                sender.bind((source, 0))
+                sender.sendto(source.encode(), ("10.7.0.9", 7000))
+        assert far.recv(100) == b"10.7.0.5"
+
+        assert b.describe(served, ports=[filtered]) == {}
+        a.describe(unserved)
+        exported = a.export()
+        assert sum(one.protocol == "tcp" for one in exported) == len(connections)
+        b.take(exported)
+        b.renew()
+        for client, server in connections:
+            gs.exchange(server, client)
+
+        b.renew(1)
+        gs.eventually(lambda: "10.7.0.1/" not in b.namespace.run(["ip", "address"]))
+        leased = ["nft", "list set inet novacron leased"]
+        gs.eventually(lambda: "ncb7" not in b.namespace.run(leased))
+        site.send(web, gs.lan(4, 1), 7000)
+        assert gs.received(far) == []
