@@ -52,7 +52,13 @@ BLOCKING = {
     "asyncio.run",
 }
 IN_A_WORKER = "runs in a worker thread, as its caller's docstring says"
+IN_THE_SERVICE = "the network service has no event loop; the node calls it in a worker thread"
 ALLOWED_BLOCKING = {
+    ("novacron/orchestration/networks/underlay.py", "socket.getaddrinfo"): IN_A_WORKER,
+    ("novacron/vm/networks/kernel/commands.py", "subprocess.run"): IN_THE_SERVICE,
+    ("novacron/vm/networks/kernel/dnsmasq.py", "subprocess.Popen"): IN_THE_SERVICE,
+    ("novacron/vm/networks/kernel/dnsmasq.py", "time.sleep"): IN_THE_SERVICE,
+    ("novacron/vm/networks/own_service.py", "subprocess.run"): "a shell that returns at once",
     ("novacron/environment/ports.py", "socket.getaddrinfo"): "numeric, or in a worker thread",
     ("novacron/database/sqlite/connection.py", "time.sleep"): IN_A_WORKER,
     ("novacron/database/postgresql/migrate.py", "time.sleep"): IN_A_WORKER,
