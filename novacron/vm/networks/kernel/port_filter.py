@@ -127,8 +127,10 @@ _CHAINS: Final = {
         "iifname . ip saddr @gateways_ip drop",
         "iifname . arp saddr ip @gateways_ip drop",
         "iifname . ip6 saddr @gateways_ip6 drop",
-        f"icmpv6 type nd-neighbor-advert iifname . {_TARGET} @gateway_targets drop",
+        "icmpv6 type nd-neighbor-advert goto check_router_target",
     ],
+    # Beside the ICMPv6 type, nft 1.1 would list the field in a form that it cannot load again.
+    "check_router_target": [f"iifname . {_TARGET} @gateway_targets drop"],
     "check_source": ["iifname @routers goto check_router", "goto check_guest"],
     "from_guest": [
         _DROP_BRIDGE_CONTROL,
