@@ -5,8 +5,10 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import pwd
 import select
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +29,15 @@ def private(id: int, *, encrypted: bool = False, mtu: int = 1370) -> PrivateNetw
 
 def port(network: int, number: int) -> Port:
     return Port(network=network, mac=f"52:54:00:00:00:{number:02x}", anti_spoofing=False)
+
+
+@contextlib.contextmanager
+def as_user(name: str) -> Iterator[None]:
+    os.seteuid(pwd.getpwnam(name).pw_uid)
+    try:
+        yield
+    finally:
+        os.seteuid(0)
 
 
 class Guest:

@@ -6,6 +6,8 @@ when the lease ends. A node without a gateway gets no rule that would turn on co
 
 from __future__ import annotations
 
+import functools
+import pwd
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import collapse_addresses, ip_network
@@ -25,6 +27,7 @@ from novacron.vm.networks.kernel.nat import ANY_BRIDGE, IP, TCP_OR_UDP
 from novacron.vm.networks.kernel.nftables import chain_text, set_text
 
 ROUTER_LIFETIME_SECONDS: Final = 9000  # the most that a router advertisement may state
+QEMU_USER: Final = "novacron-vm"  # on an installed host
 
 # A priority that no unprivileged socket can have. A mark would affect routing, and bypass its cache.
 _FROM_BRIDGE: Final = "4e43:1"
@@ -59,6 +62,9 @@ def inet_text(
         parts += [*_gateway_sets(description, plans), *_gateway_chains(plans, interface_names)]
         arriving.append(f"iifname {ANY_BRIDGE} goto guest_to_host")
         local.append("ip6 saddr @outside6 ip6 saddr != @leased_addresses drop")
+        if (uid := _uid(QEMU_USER)) is not None:
+            # QEMU would connect a guest on its user network from the address that passes firewalls.
+            local.append(f"oifname {ANY_BRIDGE} meta skuid {uid} ct status & dnat == 0 drop")
         forwarded += [
             f"iifname {ANY_BRIDGE} goto from_guest",
             f"oifname {ANY_BRIDGE} goto to_guest",
@@ -121,6 +127,14 @@ def bridge_text(description: HostDescription) -> list[str]:
         _hook("output", ["ether saddr @gateways ether saddr != @leased drop"]),
         _hook("postrouting", leaving),
     ]
+
+
+@functools.cache
+def _uid(user: str) -> int | None:
+    try:
+        return pwd.getpwnam(user).pw_uid
+    except KeyError:
+        return None
 
 
 def _hook(name: str, rules: Iterable[str], priority: int = -10) -> str:

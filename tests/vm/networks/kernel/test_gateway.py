@@ -9,6 +9,8 @@ import pytest
 from bench.lab.netns import Namespace
 from novacron.vm.networks.description import gateway_mac, port_name
 from novacron.vm.networks.kernel import gateway as gateway_module
+from novacron.vm.networks.kernel import isolation
+from novacron.vm.qemu.access import DEFAULT_USER
 from tests.vm.networks.kernel.gateway_fixtures import (
     require_programs,
     with_and_without_br_netfilter,
@@ -33,6 +35,7 @@ from tests.vm.networks.kernel.gateway_site import (
     received,
     reservation,
 )
+from tests.vm.networks.reconciled_hosts import as_user
 
 pytestmark = pytest.mark.slow
 UDP = socket.SOCK_DGRAM
@@ -125,6 +128,26 @@ def test_guests_nodes_and_the_outside_are_isolated(site: Site) -> None:
     site.send(web, lan(6, 1), 7000, b"allowed")
     assert listeners[2].recv(100) == b"allowed"
     assert [received(listener) for listener in listeners] == [[]] * 5
+
+
+def test_the_user_network_reaches_only_published_ports(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert isolation.QEMU_USER == DEFAULT_USER
+    monkeypatch.setattr(isolation, "QEMU_USER", "daemon")
+    web = site.guest(site.a, 5)
+    site.a.serve(network(BACKEND, gateway()))
+    listener = site.listen(web, 80)
+    for v in VERSIONS:
+        with site.a.namespace.entered(), as_user("daemon"):
+            family = socket.AF_INET if v == 4 else socket.AF_INET6
+            direct, published = socket.socket(family, UDP), socket.socket(family)
+        with direct, published:
+            with pytest.raises(PermissionError):
+                direct.sendto(b"x", (private(v, 5), 7000))
+            published.settimeout(60)
+            published.connect((lan(v, 11), 8080))
+            listener.accept()[0].close()
 
 
 def test_tunnels_accept_only_peers(site: Site) -> None:
