@@ -48,7 +48,7 @@ def respond(
         raise VmUnavailableError(
             "the network service cannot configure the host",
             why=str(exc),
-            remedy="give it CAP_NET_ADMIN; a container needs that too"
+            remedy="give it CAP_NET_ADMIN and CAP_NET_BIND_SERVICE; a container needs them too"
             if isinstance(exc, PermissionError)
             else "",
         ) from exc
@@ -98,6 +98,7 @@ def _check_sandbox() -> None:
 
 def _probe(reconciler: Reconciler, allowed: list[str]) -> Status:
     reconciler.lock.check_available()
+    reconciler.check_host()
     vhosts = tap.open_vhosts(1)
     for descriptor in vhosts:
         os.close(descriptor)

@@ -37,8 +37,8 @@ def taps() -> list[dict[str, Any]]:
 
 @contextmanager
 def service(path: Path, *node_arguments: str, **environment: str) -> Iterator[None]:
-    """With the one capability that its unit leaves it. Killed at the end, so its socket stays."""
-    confined = ["setpriv", "--bounding-set=-all,+net_admin", "--no-new-privs"]
+    """With no more capabilities than its unit. Killed at the end, so its socket stays."""
+    confined = ["setpriv", "--bounding-set=-all,+net_admin,+net_bind_service", "--no-new-privs"]
     program = [sys.executable, "-m", "novacron.vm.networks.service", "--allow", "daemon", str(path)]
     with subprocess.Popen(
         [*confined, *program, *node_arguments], cwd=REPOSITORY, env=os.environ | environment

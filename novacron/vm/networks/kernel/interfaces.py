@@ -5,12 +5,15 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
+import socket
 from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
 from novacron.record import Record
 from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.vm.networks.description import BRIDGE_PREFIX, PORT_PREFIX
 from novacron.vm.networks.kernel import netlink
 from novacron.vm.networks.kernel.commands import CommandError, run
 
@@ -18,6 +21,7 @@ LINK_GROUP: Final = 20035
 """Marks NovaCron's links. Unlike an alias, a group is set in the step that creates the link."""
 MIN_IPV6_MTU: Final = 1280
 _MODULES: Final = {"vlan": "8021q"}
+_OWN_NAME: Final = re.compile(f"{BRIDGE_PREFIX}[0-9]+|{PORT_PREFIX}[0-9a-f]{{12}}")
 
 
 class Interface(Record):
@@ -95,6 +99,17 @@ class Interfaces:
         stop_ipv6_autoconfiguration(link.name)
         master = f"master {link.master}" if link.master else "nomaster"
         ip(f"link set {link.name} {master}", f"link set {link.name} up")
+
+
+def check_prefixes_free() -> None:
+    """Raise VmConflictError if the rules for guests would match an interface of the host's own."""
+    for _, name in socket.if_nameindex():
+        if name.startswith((BRIDGE_PREFIX, PORT_PREFIX)) and not _OWN_NAME.fullmatch(name):
+            raise VmConflictError(
+                "this node cannot have guest networks",
+                why=f"their filters would cut off the host's interface {name}",
+                remedy=f"give it a name that starts with neither {BRIDGE_PREFIX} nor {PORT_PREFIX}",
+            )
 
 
 def _parse(link: dict[str, Any]) -> Interface:

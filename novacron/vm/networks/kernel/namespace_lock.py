@@ -8,11 +8,16 @@ from typing import Final
 
 from novacron.vm.errors import VmConflictError
 
-_NAME: Final = "novacron-guest-networks"
+_ADDRESS: Final = "127.78.67.1"
+_PORT: Final = 4  # unassigned
+_IP_FREEBIND: Final = 15
 
 
 class NamespaceLock:
-    """An abstract socket's name, which belongs to the namespace and ends with its process."""
+    """A UDP port on loopback, which belongs to the namespace and ends with its process.
+
+    Any user could take an abstract socket's name first; a port below 1024 needs a capability.
+    """
 
     def __init__(self) -> None:
         self._socket: socket.socket | None = None
@@ -21,9 +26,10 @@ class NamespaceLock:
         """Take the lock unless this object has it. Raises VmConflictError."""
         if self._socket is not None:
             return
-        holder = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        holder = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         try:
-            holder.bind(f"\0{_NAME}")
+            holder.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)  # loopback may be down
+            holder.bind((_ADDRESS, _PORT))
         except OSError as exc:
             holder.close()
             if exc.errno != errno.EADDRINUSE:
@@ -32,7 +38,7 @@ class NamespaceLock:
                 "this node cannot have guest networks",
                 why="another node on this host has them, and both would use the same interfaces",
                 remedy="run each node in a network namespace of its own; to find the other one: "
-                f"ss -xap | grep {_NAME}",
+                f"ss -uap sport = {_PORT}",
             ) from exc
         self._socket = holder
 

@@ -17,6 +17,7 @@ from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnava
 from novacron.vm.networks import tap
 from novacron.vm.networks.description import MAX_QUEUES, HostDescription, PrivateNetwork, port_name
 from novacron.vm.networks.kernel.gateway import Gateways
+from novacron.vm.networks.kernel.interfaces import check_prefixes_free
 from novacron.vm.networks.kernel.links import Layout, attach_port, recording, sync_links
 from novacron.vm.networks.kernel.namespace_lock import NamespaceLock
 from novacron.vm.networks.kernel.netlink import LinkChanges
@@ -66,6 +67,11 @@ class Reconciler:
         """Return how long until :meth:`repair` is due; None while there is nothing to maintain."""
         return None if self._next_repair is None else max(0.0, self._next_repair - now())
 
+    def check_host(self) -> None:
+        """Raise VmConflictError if a first network would harm the host; later ones add no harm."""
+        if not self._saved.exists():
+            check_prefixes_free()
+
     def restore(self) -> None:
         """Take over from a service that ran before, unless the host has rebooted since."""
         try:
@@ -84,6 +90,8 @@ class Reconciler:
         if (encoded, list(allowed_bridges)) != (self._encoded, self.allowed_bridges):
             description = HostDescription.model_validate_json(encoded)
             _check_unique(description)
+            if description.networks:
+                self.check_host()
             try:
                 self.lock.acquire()
             except VmConflictError:

@@ -14,9 +14,10 @@ from bench.lab.netns import Lab
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.networks.description import Gateway, Lan, Peer, port_name
 from novacron.vm.networks.kernel import commands, reconciler, tunnels
+from novacron.vm.networks.kernel.namespace_lock import NamespaceLock
 from novacron.vm.networks.tap import TapExistsError
 from tests.prerequisites import require_root
-from tests.vm.networks.reconciled_hosts import Host, port, private
+from tests.vm.networks.reconciled_hosts import Host, as_user, port, private
 
 FLOOD = "00:00:00:00:00:00"
 WEB, DB, OTHER = port(1, 1), port(1, 2), port(2, 3)
@@ -164,6 +165,20 @@ def test_only_what_novacron_made_is_used_or_removed(host: Host) -> None:
     assert indexes(host) == foreign
     assert host.namespace.run(["nft", "list", "tables"]) == ""
     assert host.reconciler.seconds_to_repair() is None
+
+
+@pytest.mark.parametrize("name", ["ncbr0", "ncpeer"])
+def test_an_interface_that_the_filters_would_match_is_not_cut_off(host: Host, name: str) -> None:
+    host.namespace.configure(f"link add {name} type bridge")
+    with pytest.raises(VmConflictError, match=name):
+        host.apply(**ALONE)
+    assert host.namespace.run(["nft", "list", "tables"]) == ""
+
+
+def test_only_a_privileged_process_can_take_the_lock(host: Host) -> None:
+    host.namespace.sysctl({"net.ipv4.ip_unprivileged_port_start": 1024})
+    with host.namespace.entered(), as_user("daemon"), pytest.raises(PermissionError):
+        NamespaceLock().acquire()
 
 
 def test_no_tap_is_on_a_bridge_without_its_filter(
