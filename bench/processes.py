@@ -23,6 +23,8 @@ from bench.harness import BenchError, child_environment
 GIB = 1024**3
 _POLL_SECONDS = 0.002
 _FIRST_PORT, _LAST_PORT = 10_000, 32_000
+_MAX_PORT_SHARES = 8
+"""A smaller share could run out, since no port is returned twice."""
 _allocated_ports: set[int] = set()
 
 
@@ -49,15 +51,26 @@ def first_line(argv: Sequence[str]) -> str:
     return (result.stdout or result.stderr).partition("\n")[0].strip()
 
 
+def _ports_of_worker() -> range:
+    """Return this pytest worker's share of the ports, or all of them outside a parallel run.
+
+    A port looks unused to other workers until its server has started, and while that restarts.
+    """
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    shares = min(int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")), _MAX_PORT_SHARES)
+    return range(_FIRST_PORT + worker % shares, _LAST_PORT, shares)
+
+
 def free_port(address: str = "127.0.0.1") -> int:
     """Return an unused TCP port, for a server that cannot bind port 0 or must keep its port.
 
     The port is released before use, so it is chosen below the ephemeral range (ip_local_port_range,
-    from 32768) and never returned twice in one process.
+    from 32768), never returned twice in one process, and not shared between pytest's workers.
     """
+    ports = _ports_of_worker()
     while True:
         # Not `random`: tests seed it identically in every process.
-        port = _FIRST_PORT + secrets.randbelow(_LAST_PORT - _FIRST_PORT)
+        port = secrets.choice(ports)
         if port in _allocated_ports:
             continue
         with socket.socket() as listener:

@@ -148,3 +148,13 @@ def test_a_failing_process_is_told_with_its_last_words() -> None:
 
 def test_a_free_port_can_be_bound() -> None:
     assert 0 < processes.free_port() < 65536
+
+
+def test_parallel_workers_never_get_the_same_port(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PYTEST_XDIST_WORKER_COUNT", "4")
+    shares = []
+    for number in range(4):
+        monkeypatch.setenv("PYTEST_XDIST_WORKER", f"gw{number}")
+        shares.append(set(processes._ports_of_worker()))
+        assert processes.free_port() in shares[-1]
+    assert len(set.union(*shares)) == sum(map(len, shares))

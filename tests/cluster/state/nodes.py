@@ -9,6 +9,7 @@ from typing import Any
 
 import trio
 
+from bench.processes import free_port
 from novacron.cluster.state.service import ClusterStateService
 from novacron.config.dwcp import AssSettings
 from novacron.data_directory import DataDirectory
@@ -21,7 +22,7 @@ class StateNode:
     def __init__(self, number: int, root: Path, **settings: Any) -> None:
         self.trust = TrustNode(number, root)
         self.id = self.trust.id
-        self.settings = AssSettings(port=0, **settings)
+        self._settings = settings
         self.service: ClusterStateService
         self._scope = trio.CancelScope()
         self._stopped = trio.Event()
@@ -44,7 +45,8 @@ class StateNode:
                         self.id,
                         self.trust.security,
                         self.trust.network,
-                        self.settings,
+                        # Not port 0: etcd binds it much later, when anybody may have got it.
+                        AssSettings(port=free_port(), **self._settings),
                         directory,
                         "127.0.0.1",
                     )

@@ -10,6 +10,7 @@ from typing import Any, cast
 import pytest
 import trio
 
+from bench.processes import free_port
 from novacron.cluster.members import CERTIFICATES
 from novacron.cluster.state.component import StateComponent
 from novacron.cluster.trust import authority_keys, messages
@@ -42,7 +43,7 @@ class Node(TrustNode):
         identity = cast(Any, Identity(self.id))
         settings = NetworkSettings(port=0, seeds=tuple(seed.address for seed in seeds))
         self.network = Network(self.security, identity, settings, cast(Any, self.view))
-        dwcp = DwcpSettings(ass=AssSettings(port=0))
+        dwcp = DwcpSettings(ass=AssSettings(port=free_port()))
         self.state = StateComponent(
             self.security, self.network, identity, dwcp, settings, self.directory
         )

@@ -1,9 +1,8 @@
 """A copy is a machine of its own: it survives its original, and differs in what must be unique."""
 
-import socket
-
 import pytest
 
+from bench.processes import free_port
 from novacron.orchestration.requests import (
     CloneVm,
     DeleteVm,
@@ -33,9 +32,7 @@ async def clone(parts, name, **more):
 
 @pytest.mark.slow
 async def test_a_running_machine_is_copied_as_it_is_and_as_it_was(host):
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = PublishedPort(host_port=free.getsockname()[1], guest_port=80)
+    port = PublishedPort(host_port=free_port(), guest_port=80)
     async with host.running() as parts:
         machine = await boot_with_disk(parts, publish=(port,))
         await shell(parts, "echo old >/mnt/disk; sync")

@@ -8,6 +8,7 @@ import socket
 import pytest
 import trio
 
+from bench.processes import free_port
 from novacron.database.host_records import Put
 from novacron.orchestration.requests import DeleteVm, EditVm, OfVm, PublishedPort, RestartVm, StopVm
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError, VmNotFoundError
@@ -178,10 +179,8 @@ async def test_an_edit_says_whether_it_waits_for_the_next_start(host):
 
 
 async def test_a_port_that_is_taken_is_refused_to_a_running_machine_too(host):
-    with socket.create_server(("127.0.0.1", 0)) as taken, socket.socket() as own:
-        own.bind(("127.0.0.1", 0))
-        free = own.getsockname()[1]
-        own.close()
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        free = free_port()
         async with host.running() as parts:
             await create(parts, "web", publish=[_port(free)])
             wanted = [_port(free), _port(taken.getsockname()[1])]
