@@ -13,7 +13,8 @@ from tests.integration.two_nodes import Pair, digest, left_over, sparse_image, s
 
 pytestmark = pytest.mark.slow
 
-SIZE = 32 * MIB
+SIZE = 96 * MIB
+"""Far more than is sent before an interruption, so that a late one still finds the transfer."""
 RATE = 8_000_000
 WINDOW = 4 * MIB
 SLOW_DISK = 2
@@ -46,7 +47,7 @@ def test_a_node_that_is_killed_in_mid_transfer_goes_on_after_its_restart(
 ) -> None:
     one, two = patient
     # Late enough that a transfer which began anew would be found by what it moves.
-    at = random.uniform(AGAIN + MIB, 0.8 * SIZE)
+    at = random.uniform(AGAIN + MIB, AGAIN + 6 * MIB)
     command = one.start_command("send", str(image), f"{two.peer}:", "--limit", str(RATE))
     try:
         view = one.wait_transfer(lambda view: view["bytes_done"] > at)
@@ -61,7 +62,7 @@ def test_a_node_that_is_killed_in_mid_transfer_goes_on_after_its_restart(
     assert command.returncode == 0, err
     if victim == 0:
         assert "reconnected" in err
-    assert out.startswith("sent 1 file, 32.0 MiB")
+    assert out.startswith("sent 1 file, 96.0 MiB")
     assert digest(two.transfers / "disk.img") == digest(image)
     assert left_over(two.data) == []
     assert not list((two.data / "dwcp" / "incoming").glob("*/*.journal"))
@@ -81,7 +82,7 @@ def test_a_node_stops_in_order_in_mid_transfer_and_goes_on_when_it_is_back(
     one, two = patient
     arguments = ("send", str(image), f"{two.peer}:", "--limit", str(RATE), "--detach")
     id = one.run(*arguments).strip()
-    two.wait_transfer(lambda view: view["bytes_done"] > SIZE // 4)
+    two.wait_transfer(lambda view: view["bytes_done"] > 2 * WINDOW)
     process = patient[leaver].process
     assert process is not None
     assert process.stop() == 0

@@ -16,7 +16,7 @@ def test_everything_is_told_of_a_transfer_its_links_and_who_changed_it(
 ) -> None:
     one, two = nodes
     image = sparse_image(tmp_path / "disk.img", 64 * MIB, (0, 24 * MIB))
-    id = one.run("send", str(image), f"{two.peer}:in/", "--limit", "4M", "--detach").strip()
+    id = one.run("send", str(image), f"{two.peer}:in/", "--limit", "500K", "--detach").strip()
     # The end is expected from two looks at the progress, which lie half a second apart.
     one.wait_transfer(lambda view: view["eta_seconds"] is not None)
     shown = json.loads(one.run("transfers", "show", id[:6], "--json"))
@@ -24,7 +24,7 @@ def test_everything_is_told_of_a_transfer_its_links_and_who_changed_it(
     assert (shown["direction"], shown["role"], shown["peer"]) == ("send", "sender", two.id)
     assert (shown["state"], shown["protocol"], shown["mover"]) == ("moving", 3, "tcp")
     assert (shown["bytes_total"], shown["files_total"]) == (64 * MIB, 1)
-    assert shown["limit_bps"] == 4_000_000
+    assert shown["limit_bps"] == 500_000
     assert shown["streams"] >= 1
     assert shown["eta_seconds"] is not None
     assert shown["errors"] == []

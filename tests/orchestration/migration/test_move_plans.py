@@ -20,12 +20,15 @@ def wrong(plan):
 
 
 async def plan_while_writing(parts, **more):
-    """A dry run that saw the guest write; a busy host may not run it during a measurement."""
+    """A dry run that saw the guest write, and the link carry clearly more than that.
+
+    A busy host may not run the guest during its measurement, or stall the probe of the link.
+    """
     for _ in range(10):
         plan = await parts.migration.dry_run(MigrateVm(vm="web", to="b", **more))
-        if plan["written_bytes_per_second"] > MIB:
+        if MIB < plan["written_bytes_per_second"] < plan["link_bytes_per_second"] / 2:
             return plan
-    raise AssertionError("no dry run measured the guest's writes")
+    raise AssertionError(f"no dry run measured the guest's writes and a faster link: {plan}")
 
 
 @pytest.mark.slow
@@ -46,7 +49,6 @@ async def test_a_busy_guest_is_measured(hosts):
         ]
         assert 32 * MIB < plan["memory_bytes"] < 256 * MIB
         assert 8 * MIB < plan["disk_bytes"] < 64 * MIB
-        assert plan["link_bytes_per_second"] > plan["written_bytes_per_second"]
         assert 0 < plan["seconds_low"] < plan["seconds"]
         assert plan["downtime_seconds"] > 0
         slow = await plan_while_writing(a, limit_bps=MIB // 256)
