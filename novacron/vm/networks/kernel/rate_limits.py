@@ -78,8 +78,11 @@ class RateLimits:
                 *("-batch", "-"),
                 stdin=f"qdisc replace dev {ifb} root handle 1: {bucket}\n"
                 f"qdisc replace dev {tap} root handle 1: {bucket}\n"
+                # Afresh, because replacing a u32 filter makes Linux 6.1 log a warning with a trace.
                 f"qdisc replace dev {tap} ingress\n"
-                f"filter replace dev {tap} ingress protocol all prio 1 handle 800::1 "
+                f"qdisc delete dev {tap} ingress\n"
+                f"qdisc add dev {tap} ingress\n"
+                f"filter add dev {tap} ingress protocol all prio 1 "
                 f"u32 match u32 0 0 action mirred egress redirect dev {ifb}\n",
             )
         except CommandError as exc:
