@@ -100,7 +100,7 @@ def test_an_encrypted_network_has_nothing_in_clear_text_on_the_wire(
 
 
 def test_the_gateway_and_the_port_filter_work_on_debians_kernel(tmp_path: Path) -> None:
-    run("modprobe", "br_netfilter")  # which needs the most rules
+    run("modprobe", "-a", "tun", "br_netfilter")  # the latter needs the most rules
     with Lab() as lab, contextlib.closing(gs.Site(lab, tmp_path, br_netfilter=True)) as site:
         a, b, web = site.a, site.b, site.guest(site.b, 5)
         nic = gs.reservation("web", 5)
