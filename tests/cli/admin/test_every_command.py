@@ -63,6 +63,8 @@ LINES = {
     "vm port": ["nothing 22"],
     "vm disk add": ["nothing data 1M"],
     "vm disk resize": ["nothing data 2M"],
+    "vm nic edit": ["nothing --rate-limit 1Mbit"],
+    "network edit": ["nothing --no-nat"],
     "trash purge": ["nothing", "--all"],
     "image import": ["./disk.raw --name {who} --sha256 ./SHA256SUMS"],
     "context add": ["{who} {rest} --token-file ./admin.token --ca-file ./ca.pem"],

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from novacron.durable import write_atomically
+from novacron.durable import make_directory, write_atomically
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.networks.description import DNS_SUFFIX, Gateway, PrivateNetwork, bridge_name
 from novacron.vm.networks.kernel.commands import TIMEOUT_SECONDS, require_program
@@ -153,7 +153,7 @@ class Dnsmasq:
             server = None
         if server is None:
             self._kill()
-        self._directory.mkdir(parents=True, exist_ok=True)
+        make_directory(self._directory)
         self._open_directories()
         for name, text in files.items():
             if text != old[name] or server is None:

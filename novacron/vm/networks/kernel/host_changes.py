@@ -8,7 +8,7 @@ import socket
 from pathlib import Path
 from typing import Final
 
-from novacron.durable import write_atomically
+from novacron.durable import make_directory, write_atomically
 
 _SO_NETNS_COOKIE: Final = 71
 
@@ -27,7 +27,7 @@ class HostChanges:
         """Call it before making a change, and after undoing one. Raises OSError."""
         if names != self.get(topic):
             topics = {**self._load(), topic: names}
-            self._path.parent.mkdir(parents=True, exist_ok=True)
+            make_directory(self._path.parent)
             write_atomically(self._path, json.dumps([_kernel_identity(), topics]).encode())
             self._topics = topics
 
