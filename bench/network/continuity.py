@@ -13,7 +13,7 @@ from bench.harness import BenchError, percentiles, print_progress
 from bench.network.cluster import OUTSIDE_ADDRESS, Cluster, Host, wait_until
 from bench.network.connections import GUEST_PORTS, PEER_PORTS, Connections
 from bench.network.guests import ECHO_PORT, Guest, import_boot_images
-from bench.network.probe import INTERVAL_SECONDS, longest_silence, probing
+from bench.network.probe import INTERVAL_SECONDS, deliveries, longest_silence, probing
 
 NETWORK = "backend"
 _SETTLE_SECONDS = 0.5
@@ -43,7 +43,10 @@ def create_guests(cluster: Cluster) -> tuple[Guest, Guest]:
 
 def migrate_probed(cluster: Cluster, web: Guest, to: Host) -> dict[str, float]:
     """Migrate *web*, and return the client's gap and the downtime in milliseconds."""
-    with probing(cluster.outside, OUTSIDE_ADDRESS, ECHO_PORT) as replies:
+    with (
+        deliveries(to.namespace, ECHO_PORT) as delivered,
+        probing(cluster.outside, OUTSIDE_ADDRESS, ECHO_PORT) as replies,
+    ):
         wait_until(lambda: len(replies) > 100, "replies to the probe", 0.05)
         began = time.time()
         result = web.migrate(to)
@@ -60,6 +63,7 @@ def migrate_probed(cluster: Cluster, web: Guest, to: Host) -> dict[str, float]:
         "gap_ms": gap * 1000,
         "downtime_ms": (resumed - stopped) * 1000,
         "gap_over_downtime_ms": (gap - (resumed - stopped)) * 1000,
+        "reroute_ms": (min(at for at in delivered if at > resumed) - resumed) * 1000,
         "reported_downtime_ms": result["downtime_seconds"] * 1000,
     }
 

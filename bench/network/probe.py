@@ -6,6 +6,7 @@ It uses UDP: over TCP a client would measure its retransmission timer, at least 
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import itertools
 import socket
 import struct
@@ -14,9 +15,12 @@ from collections.abc import Iterator, Sequence
 
 from bench.lab.netns import Namespace
 from bench.network.cluster import CLIENT
+from novacron.units import MIB
+from novacron.vm.networks.description import PORT_PREFIX
 
 INTERVAL_SECONDS = 0.002
-_SO_TIMESTAMPNS = 35
+_ETH_P_ALL = 3
+_SO_ATTACH_FILTER, _SO_RCVBUFFORCE, _SO_TIMESTAMPNS = 26, 33, 35
 _TIMESPEC = struct.Struct("ll")
 
 
@@ -51,6 +55,31 @@ def probing(
         finally:
             done.set()
             thread.join()
+
+
+@contextlib.contextmanager
+def deliveries(host: Namespace, port: int) -> Iterator[list[float]]:
+    """After the block, the list has the time at which *host* gave each probe to a VM's tap."""
+    # The tap does not exist yet, so listen on all interfaces, for IPv4 UDP to *port* alone.
+    instructions = [(0x28, 0, 0, 12), (0x15, 0, 5, 0x0800), (0x30, 0, 0, 23), (0x15, 0, 3, 17)]
+    instructions += [(0x28, 0, 0, 36), (0x15, 0, 1, port), (0x06, 0, 0, 64), (0x06, 0, 0, 0)]
+    program = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *i) for i in instructions))
+    times: list[float] = []
+    with host.entered():
+        capture = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(_ETH_P_ALL))
+    with capture:
+        header = struct.pack("HP", len(instructions), ctypes.addressof(program))
+        capture.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, header)
+        capture.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, 256 * MIB)
+        capture.setsockopt(socket.SOL_SOCKET, _SO_TIMESTAMPNS, 1)
+        capture.setblocking(False)
+        yield times
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                _, control, _, (interface, _, kind, _, _) = capture.recvmsg(64, 64)
+                if interface.startswith(PORT_PREFIX) and kind == socket.PACKET_OUTGOING:
+                    seconds, nanoseconds = _TIMESPEC.unpack(control[0][2])
+                    times.append(seconds + nanoseconds / 1e9)
 
 
 def longest_silence(replies: Sequence[float], begin: float, end: float) -> float:

@@ -75,6 +75,7 @@ def as_text(result: dict[str, Any]) -> str:
             ("downtime_ms", "downtime"),
             ("gap_ms", "client's gap"),
             ("gap_over_downtime_ms", "gap over downtime"),
+            ("reroute_ms", "of that, until probes reach the new tap"),
         ):
             lines.append(f"  {label}: median {moves[key]['p50']} ms, worst {moves[key]['max']} ms")
     if result["gateway_failover_s"] is not None:

@@ -443,7 +443,9 @@ class MigrationDestination:
 
     async def _resume_guest_or_stop_qemu(self, guest: Guest, *, running: bool) -> None:
         if running:
-            await overlays.recover_guest(guest)
+            # Until the announcement, the network sends the guest's traffic to the source.
+            await overlays.recover_guest(guest, on_resume=migration.ANNOUNCEMENT)
+            # Again, in case the guest had resumed before this node restarted.
             await migration.announce_self(guest)
             await guest.refresh_disks()
             if not (await guest.execute("query-status"))["running"]:

@@ -282,12 +282,15 @@ async def wait_completed(guest: Guest) -> None:
             await next_event.wait()
 
 
+# The first leaves at once. The repeats, 10 ms later and ever slower, span about a second.
+_ANNOUNCE_ROUNDS = {"initial": 10, "max": 250, "rounds": 10, "step": 25}
+ANNOUNCEMENT: JsonObject = {"execute": "announce-self", "arguments": _ANNOUNCE_ROUNDS}
+
+
 async def announce_self(guest: Guest) -> None:
     """Announce the VM's MAC addresses, so that network switches learn its new location."""
     with contextlib.suppress(VmError):
-        # The first leaves at once. The repeats, 10 ms later and ever slower, span about a second.
-        rounds = {"initial": 10, "max": 250, "rounds": 10, "step": 25}
-        await guest.execute("announce-self", rounds, within=IO_TIMEOUT_SECONDS)
+        await guest.execute("announce-self", _ANNOUNCE_ROUNDS, within=IO_TIMEOUT_SECONDS)
 
 
 def _raise_if_migration_failed(guest: Guest, found: dict[str, object]) -> None:

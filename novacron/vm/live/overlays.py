@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 import trio
 
+from novacron.component import JsonObject
 from novacron.vm.errors import VmError
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.storage.driver import OverlaySwitch
@@ -28,8 +29,11 @@ async def mark_paused(guest: Guest) -> bool:
     return True
 
 
-async def recover_guest(guest: Guest) -> None:
-    """Cancel any leftover migration, resume the VM if the node paused it, and reactivate disks."""
+async def recover_guest(guest: Guest, *, on_resume: JsonObject | None = None) -> None:
+    """Cancel any leftover migration, resume the VM if the node paused it, and reactivate disks.
+
+    QEMU gets the QMP message *on_resume* together with the command to resume.
+    """
     state = (await guest.execute("query-migrate")).get("status")
     if state in ("setup", "active", "device", "pre-switchover", "cancelling"):
         with contextlib.suppress(VmError):
@@ -42,7 +46,7 @@ async def recover_guest(guest: Guest) -> None:
         await trio.sleep(POLL_SECONDS / 25)
     mark = guest.directory / PAUSE_MARKER
     if await trio.to_thread.run_sync(mark.exists):
-        await guest.execute("cont", within=IO_TIMEOUT_SECONDS)
+        await guest.execute("cont", followed_by=on_resume, within=IO_TIMEOUT_SECONDS)
         await trio.to_thread.run_sync(lambda: mark.unlink(missing_ok=True))
     elif status == "postmigrate":
         await guest.reactivate_disks(IO_TIMEOUT_SECONDS)

@@ -403,7 +403,7 @@ class Guest:
         """
         self._reactivating = True
         try:
-            await self.execute("cont", followed_by="stop", within=timeout_seconds)
+            await self.execute("cont", followed_by={"execute": "stop"}, within=timeout_seconds)
             self._set_state_from_qemu_status(
                 (await self.execute("query-status", within=timeout_seconds))["status"]
             )

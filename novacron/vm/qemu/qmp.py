@@ -96,12 +96,12 @@ class QmpMonitor:
         within: float = TIMEOUT_SECONDS,
         descriptor: int | None = None,
         pid: int | None = None,
-        followed_by: str = "",
+        followed_by: Mapping[str, Any] | None = None,
     ) -> Any:
         """Send a QMP command, passing *descriptor* with it, and return its result.
 
         With QEMU's *pid*, the timeout *within* runs only while that process makes no progress. The
-        command *followed_by* is sent in the same write, and its result is ignored.
+        QMP message *followed_by* is sent in the same write, and its result is ignored.
 
         Raises:
           QmpError: QEMU rejected the command.
@@ -112,7 +112,7 @@ class QmpMonitor:
         message: JsonObject = {"execute": command, "id": number}
         if arguments:
             message["arguments"] = dict(arguments)
-        messages = [message, {"execute": followed_by}] if followed_by else [message]
+        messages = [message, dict(followed_by)] if followed_by else [message]
         lines = b"".join(json.dumps(one).encode() + b"\n" for one in messages)
         reply = self._waiting[number] = _Reply()
         began = trio.current_time()
