@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from hypothesis import settings
+from trio._core import _thread_cache
 from trio.testing import MockClock
 
 from novacron.data_directory import DataDirectory
@@ -106,6 +107,15 @@ def peer_methods(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
 def steered_clock() -> MockClock:
     """Trio's clock, at the real pace until :func:`tests.clocks.throttled` changes it."""
     return MockClock(rate=1)
+
+
+@pytest.fixture
+def own_trio_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For a test that runs Trio in another network namespace, where its worker threads then stay.
+
+    Trio would reuse them for later tests, and start their etcd or QEMU in that namespace.
+    """
+    monkeypatch.setattr(_thread_cache, "THREAD_CACHE", _thread_cache.ThreadCache())
 
 
 @pytest.fixture

@@ -144,7 +144,7 @@ class Connections:
             for kind, pair in ends.items():
                 ordered = pair if first == "guest" else pair[::-1]
                 self.open.append(Connection(f"{kind}, {first} first", *ordered))
-        if lost := self.check():
+        if lost := self.check(DEADLINE_SECONDS):
             raise BenchError(f"these connections never worked: {'; '.join(lost)}")
 
     def _outside_end(self, stream: socket.socket) -> OutsideEnd:

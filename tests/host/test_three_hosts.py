@@ -81,6 +81,9 @@ def test_a_vm_migrates_with_its_disk_and_leaves_before_a_reboot(
 def test_web_finds_db_and_a_download_goes_on_while_each_node_is_drained(
     site: Site, hosts: list[Host]
 ) -> None:
+    def gateway(asked: Host) -> str | None:
+        return asked.json("network show backend")["gateway_node"]
+
     first, rebooted, third = hosts
     guests.start_linux(third, "db", f"--network backend --ip 10.20.0.5 --on {third.name}")
     guests.start_linux(first, "web", f"--network backend --publish 0.0.0.0:80:80 --on {first.name}")
@@ -92,14 +95,16 @@ def test_web_finds_db_and_a_download_goes_on_while_each_node_is_drained(
         for host in first, rebooted, third:
             host.novacron("node drain")
             wait_for(lambda host=host: not host.qemu_pids(), f"the VMs to leave {host.name}")
-            assert host.json("network show backend")["gateway_node"] not in (host.name, None)
+            wait_for(lambda host=host: gateway(host) not in (host.name, None), "another gateway")
             download.wait_for_more()
             host.novacron("node uncordon")
         download.finish()
     assert "This is db" in first.run(page)
 
-    for command in "vm delete web --force", "vm delete db --force", "network delete backend":
-        first.novacron(command)
+    for vm in "web", "db":
+        first.novacron(f"vm delete {vm} --force")
+    wait_for(lambda: not first.json("network show backend")["nics"], "the addresses to be released")
+    first.novacron("network delete backend")
     for host in hosts:
         left = "ip -o link | grep ': nc' || pgrep dnsmasq || sudo nft list tables | grep novacron"
         wait_for(lambda host=host, left=left: not host.succeeds(left), "the network to go")

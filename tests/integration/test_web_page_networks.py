@@ -9,6 +9,7 @@ import pytest
 
 from bench.browser import Browser
 from bench.lab.netns import Lab
+from bench.network.cluster import wait_until
 from novacron.api.operations import responses
 from tests.integration.test_web_page import MARKUP, done, log_in, look, submit, visit
 from tests.integration.test_web_page import browser as browser
@@ -89,6 +90,7 @@ def test_networks_nics_and_firewalls_need_no_terminal(node: LocalNode, browser: 
     browser.click("Remove NIC")
     submit(browser, "Remove")
     browser.wait_for_text(" done", "#notices")
+    wait_until(lambda: not node.ask("networks/backend")["nics"], "the address to be released")
     visit(browser, "Networks")
     browser.click("backend")
     browser.click("Delete")

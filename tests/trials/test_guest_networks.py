@@ -1,10 +1,11 @@
-"""Two real guests on three nodes. The tests share them, and tell one story in their order."""
+"""Two real guests on three nodes. The steps are one test, since workers may split a file."""
 
 from __future__ import annotations
 
 import contextlib
 import json
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -42,7 +43,7 @@ from tests.integration.commands import run_here
 from tests.lab.privilege import needs_lab
 from tests.sampling import soak_only
 
-pytestmark = [needs_lab, pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [needs_lab, pytest.mark.slow]
 
 GATEWAY, DB, DB6, WEB6 = "10.20.0.1", "10.20.0.5", "fd20::5", "fd20::6"
 WEB_ON_LAN = "192.0.2.50"
@@ -73,6 +74,21 @@ def novacron(host: Host, line: str, *more: str) -> Any:
     return json.loads(done.out)
 
 
+def move_gateway(asked: Host, heir: Host) -> None:
+    """Repeat the command only if etcd has stalled, since a hand-over waits little for it."""
+    line = f"network edit backend --gateway-node {heir.name} --json"
+
+    def is_moved() -> bool:
+        with asked.namespace.entered():
+            done = run_here(*line.split(), *asked.options)
+        said = done.out + done.err
+        stalled = re.search(r"cannot (read|list|write) \S*gateways?/", said)
+        assert done.status == 0 or stalled, f"{line}\n{said}"
+        return done.status == 0
+
+    wait_until(is_moved, f"the gateway to move to {heir.name}")
+
+
 def fetch(client: Namespace, address: str = OUTSIDE_ADDRESS, port: int = 8080) -> bytes:
     """Return a guest's page, or nothing if it cannot be had at the moment."""
     with contextlib.suppress(OSError):
@@ -98,8 +114,8 @@ def tables(host: Host) -> list[str]:
     return host.namespace.run(["nft", "list", "tables"]).splitlines()
 
 
-@pytest.fixture(scope="module")
-def shared() -> Iterator[Story]:
+@pytest.fixture
+def story(own_trio_threads: None) -> Iterator[Story]:
     with (
         open_cluster(record_vm_events=True) as cluster,
         contextlib.closing(Connections()) as connections,
@@ -111,7 +127,7 @@ def shared() -> Iterator[Story]:
             "network create backend --subnet 10.20.0.0/24 --subnet fd20::/64 "
             f"--outside-address {OUTSIDE_ADDRESS} --outside-address {OUTSIDE_ADDRESS6}",
         )
-        novacron(first, f"network edit backend --gateway-node {first.name}")
+        move_gateway(first, first)
         ports = ["0.0.0.0:8080:80", "[::]:8080:80", f"0.0.0.0:{ECHO_PORT}:{ECHO_PORT}/udp"]
         ports += [f"0.0.0.0:{port}:{port}" for port in GUEST_PORTS]
         common = (
@@ -123,15 +139,10 @@ def shared() -> Iterator[Story]:
         ):
             novacron(first, f"vm create {line}", "--append", APPEND)
         yield Story(cluster, Guest(second, "web"), Guest(third, "db"), connections)
+        print(cluster.logs())  # shown if the test has failed
 
 
-@pytest.fixture
-def story(shared: Story) -> Iterator[Story]:
-    yield shared
-    print(shared.cluster.logs())  # shown if the test has failed
-
-
-def test_dhcp_gives_the_reserved_address_and_the_mtu(story: Story) -> None:
+def dhcp_gives_the_reserved_address_and_the_mtu(story: Story) -> None:
     assert story.db.wait_for_address() == DB
     assert story.web.wait_for_address() in story.web.view()["addresses"]
     mtu = story.db.host.request("networks/backend")["mtu"]
@@ -140,13 +151,13 @@ def test_dhcp_gives_the_reserved_address_and_the_mtu(story: Story) -> None:
     wait_until(lambda: story.web.succeeds(f"ping -c 1 -s {mtu - 28} {DB}"), "a large ping")
 
 
-def test_guests_find_each_other_by_name(story: Story) -> None:
+def guests_find_each_other_by_name(story: Story) -> None:
     for name in "db", "db.backend.internal":
         page = f"wget -qO- http://{name}/cgi-bin/index.cgi"
         assert "This is db" in wait_until(lambda page=page: story.web.run(page), name)
 
 
-def test_a_published_port_shows_the_client_and_nat_hides_the_guest(story: Story) -> None:
+def a_published_port_shows_the_client_and_nat_hides_the_guest(story: Story) -> None:
     story.assert_new_connections_work()
     for guest, peer in (story.web, "db"), (story.db, "web"):
         ports = "{}-{}".format(*PEER_PORTS)
@@ -158,7 +169,7 @@ def test_a_published_port_shows_the_client_and_nat_hides_the_guest(story: Story)
     assert f"{CLIENT}:" in story.web.run(f"netstat -tn | grep ':{GUEST_PORTS[0]} '")
 
 
-def test_the_firewall_admits_only_the_named_peer(story: Story) -> None:
+def the_firewall_admits_only_the_named_peer(story: Story) -> None:
     web, db, asked = story.web, story.db, story.cluster.hosts[0]
     novacron(asked, "vm firewall db allow tcp:80 --from 10.20.0.99")
     assert reached(web, f"{DB} 80") == []
@@ -168,11 +179,12 @@ def test_the_firewall_admits_only_the_named_peer(story: Story) -> None:
     assert "This is db" in db.run("wget -qO- http://127.0.0.1/cgi-bin/index.cgi")
 
 
-def test_ipv6_works_between_guests_and_from_outside(story: Story) -> None:
+def ipv6_works_between_guests_and_from_outside(story: Story) -> None:
     # The small guest has no DHCPv6 client.
     for guest, address in (story.web, WEB6), (story.db, DB6):
         guest.run(f"ip address add {address}/64 dev eth0")
-    assert DB6 in story.web.run("nslookup -type=aaaa db.backend.internal")
+    lookup = "nslookup -type=aaaa db.backend.internal"
+    assert DB6 in wait_until(lambda: story.web.run(lookup), "its name")
     wait_until(lambda: reached(story.web, f"{DB6} 80"), "db by IPv6")
     outside = story.cluster.outside
     wait_until(lambda: b"This is web" in fetch(outside, OUTSIDE_ADDRESS6), "the published port")
@@ -185,7 +197,7 @@ def test_ipv6_works_between_guests_and_from_outside(story: Story) -> None:
     assert source == OUTSIDE_ADDRESS6
 
 
-def test_guests_do_not_reach_the_ports_of_the_nodes(story: Story) -> None:
+def guests_do_not_reach_the_ports_of_the_nodes(story: Story) -> None:
     outside = story.cluster.outside
     nodes = [host.address for host in story.cluster.hosts]
     with outside.entered():
@@ -202,7 +214,7 @@ def test_guests_do_not_reach_the_ports_of_the_nodes(story: Story) -> None:
     assert found == [f"{ROUTER} {API_PORT}"]
 
 
-def test_a_third_node_opens_a_port_of_the_guest(story: Story) -> None:
+def a_third_node_opens_a_port_of_the_guest(story: Story) -> None:
     [third] = story.cluster.without(story.web.host, story.db.host)
     command = [sys.executable, "-m", "novacron", "vm", "port", "web", "80", *third.options]
     done = subprocess.run(
@@ -211,17 +223,18 @@ def test_a_third_node_opens_a_port_of_the_guest(story: Story) -> None:
     assert b"This is web" in done.stdout, done.stderr
 
 
-def test_a_running_guest_gets_a_nic_on_a_lan(story: Story) -> None:
+def a_running_guest_gets_a_nic_on_a_lan(story: Story) -> None:
     web = story.web
     novacron(web.host, f"network create lan --bridge {BRIDGE} --subnet {LAN} --gateway {ROUTER}")
     novacron(story.db.host, f"vm nic add web --network lan --ip {WEB_ON_LAN}")
     novacron(web.host, f"vm firewall web allow tcp:80 --from {ROUTER}")
-    wait_until(lambda: web.succeeds("ip link set eth1 up"), "the guest to see the NIC")
+    # The guest's DHCP client flushes the addresses before it brings the link up.
+    wait_until(lambda: web.succeeds("ip link show eth1 | grep -w UP"), "the guest to see the NIC")
     web.run(f"ip address add {WEB_ON_LAN}/32 dev eth1; ip route add {ROUTER} dev eth1")
     wait_until(lambda: b"This is web" in fetch(story.cluster.outside, WEB_ON_LAN, 80), "the lan")
 
 
-def test_connections_and_both_nics_survive_a_migration(story: Story) -> None:
+def connections_and_both_nics_survive_a_migration(story: Story) -> None:
     web, source = story.web, story.web.host
     web.spawn("udp-echo")
     figures = continuity.migrate_probed(story.cluster, web, story.cluster.hosts[0])
@@ -233,21 +246,22 @@ def test_connections_and_both_nics_survive_a_migration(story: Story) -> None:
     wait_until(lambda: not web.succeeds("ip link show eth1"), "the guest to lose the NIC")
 
 
-def test_connections_survive_a_handover_of_the_gateway(story: Story) -> None:
+def connections_survive_a_handover_of_the_gateway(story: Story) -> None:
     heir = story.cluster.hosts[1]
-    novacron(story.db.host, f"network edit backend --gateway-node {heir.name}")
+    move_gateway(story.db.host, heir)
     wait_until(lambda: story.cluster.gateway("backend") is heir, "the new gateway")
     story.assert_no_connection_is_lost()
     story.assert_new_connections_work()
 
 
-def test_traffic_goes_on_while_a_node_and_its_service_restart(story: Story) -> None:
+def traffic_goes_on_while_a_node_and_its_service_restart(story: Story) -> None:
     host = story.db.host
     host.stop()
     services = [pid for pid, line in host.processes(SERVICE).items() if "/bin/sh" not in line]
     assert services
     for pid in services:
-        os.kill(pid, signal.SIGKILL)
+        with contextlib.suppress(ProcessLookupError):  # a child that was about to run nft
+            os.kill(pid, signal.SIGKILL)
     # The agent of db cannot be asked without its node.
     wait_until(lambda: reached(story.web, f"{DB} 80"), "db while its node is down")
     host.start()
@@ -256,7 +270,7 @@ def test_traffic_goes_on_while_a_node_and_its_service_restart(story: Story) -> N
     story.assert_no_connection_is_lost()
 
 
-def test_flushed_rules_come_back(story: Story) -> None:
+def flushed_rules_come_back(story: Story) -> None:
     for host in story.cluster.hosts:
         before = sorted(tables(host))
         assert before
@@ -266,11 +280,11 @@ def test_flushed_rules_come_back(story: Story) -> None:
     assert not story.web.succeeds(f"ping -c 1 -W 2 {DB}")
 
 
-def test_a_dead_gateway_is_replaced(story: Story) -> None:
+def a_dead_gateway_is_replaced(story: Story) -> None:
     cluster = story.cluster
     cluster.wait_for_voters()
     [dead] = cluster.without(story.web.host, story.db.host)
-    novacron(dead, f"network edit backend --gateway-node {dead.name}")
+    move_gateway(dead, dead)
     dead.power_off()
     wait_until(lambda: cluster.gateway("backend", story.web.host) is not dead, "a new gateway")
     story.assert_new_connections_work()
@@ -279,7 +293,7 @@ def test_a_dead_gateway_is_replaced(story: Story) -> None:
     wait_until(lambda: own_links(dead), "the network on the rebooted host")
 
 
-def test_a_clone_gets_its_own_mac_and_addresses(story: Story) -> None:
+def a_clone_gets_its_own_mac_and_addresses(story: Story) -> None:
     host = story.db.host
     novacron(host, "vm clone db copy")
     nics = {nic["vm"]: nic for nic in host.request("networks/backend")["nics"]}
@@ -289,13 +303,15 @@ def test_a_clone_gets_its_own_mac_and_addresses(story: Story) -> None:
     assert nics["copy"]["addresses"][0] in wait_until(lambda: story.web.run(lookup), "its name")
 
 
-def test_deleting_leaves_no_link_rule_or_process(story: Story) -> None:
+def deleting_leaves_no_link_rule_or_process(story: Story) -> None:
     first = story.cluster.hosts[0]
     with first.namespace.entered():
         assert "web" in run_here("network", "delete", "backend", *first.options).err
     for vm in "web", "db", "copy":
         novacron(first, f"vm delete {vm} --force")
     for network in "backend", "lan":
+        path = f"networks/{network}"
+        wait_until(lambda path=path: not first.request(path)["nics"], "the release of the NICs")
         novacron(first, f"network delete {network}")
     for host in story.cluster.hosts:
 
@@ -311,6 +327,24 @@ def test_deleting_leaves_no_link_rule_or_process(story: Story) -> None:
         with contextlib.suppress(BenchError):
             wait_until(lambda: not leftovers(), "the networks to go")
         assert leftovers() == []
+
+
+def test_two_guests_from_the_first_address_to_the_deletion(story: Story) -> None:
+    dhcp_gives_the_reserved_address_and_the_mtu(story)
+    guests_find_each_other_by_name(story)
+    a_published_port_shows_the_client_and_nat_hides_the_guest(story)
+    the_firewall_admits_only_the_named_peer(story)
+    ipv6_works_between_guests_and_from_outside(story)
+    guests_do_not_reach_the_ports_of_the_nodes(story)
+    a_third_node_opens_a_port_of_the_guest(story)
+    a_running_guest_gets_a_nic_on_a_lan(story)
+    connections_and_both_nics_survive_a_migration(story)
+    connections_survive_a_handover_of_the_gateway(story)
+    traffic_goes_on_while_a_node_and_its_service_restart(story)
+    flushed_rules_come_back(story)
+    a_dead_gateway_is_replaced(story)
+    a_clone_gets_its_own_mac_and_addresses(story)
+    deleting_leaves_no_link_rule_or_process(story)
 
 
 @soak_only

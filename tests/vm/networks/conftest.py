@@ -14,7 +14,7 @@ _CLONE_NEWNET = 0x40000000
 
 
 @pytest.fixture
-def own_network() -> Iterator[None]:
+def own_network(own_trio_threads: None) -> Iterator[None]:
     """Moves this thread there, and so the threads and processes that it starts."""
     require_root("creates bridges and tap devices")
     if not os.path.exists("/dev/net/tun"):

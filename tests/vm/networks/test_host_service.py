@@ -34,11 +34,14 @@ DESCRIPTION = HostDescription(networks=[private(1)], ports=[WEB, DB])
 
 def processes(directory: Path) -> list[psutil.Process]:
     """The services that were started for nodes in *directory*, and their restart loops."""
-    return [
+    found = [
         process
-        for process in psutil.process_iter(["cmdline"])
+        for process in psutil.process_iter(["cmdline", "name", "ppid"])
         if any(word.startswith(f"{directory}/") for word in process.info["cmdline"] or ())
     ]
+    # A service's child looks like the service until it has become nft or ip.
+    services = {process.pid for process in found if process.info["name"] != "sh"}
+    return [process for process in found if process.info["ppid"] not in services]
 
 
 @pytest.fixture

@@ -192,6 +192,9 @@ class Site:
                 f"route add default via {private(4, 1, of)}",
                 "route add default via fe80::1 dev eth0",
             )
+            # The bridge drops frames until the kernel has noticed the carrier.
+            state = ["bridge", "link", "show", "dev", port_name(mac(number, of))]
+            eventually(lambda: "state forwarding" in host.namespace.run(state))
         return guest
 
     def open(self, where: Namespace, address: str, kind: int = socket.SOCK_STREAM) -> socket.socket:

@@ -142,6 +142,7 @@ def test_only_movable_connections_of_the_network_are_copied(
     other = network(OTHER, gateway(outside_addresses=[lan(4, 101)], forwards=[]))
     site.a.serve(network(BACKEND, gateway()), other)
     inside, outside = site.listen(web, 80), site.listen(site.outside, 9000)
+    site.a.namespace.sysctl({"net.netfilter.nf_conntrack_udp_timeout": 600})
     site.send(web, lan(4, 1), 9000)
     site.connect(site.outside, lan(4, 11), 8080, inside)  # bound to this host
     for client in (web, stranger, site.a.namespace):
