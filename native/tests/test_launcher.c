@@ -34,7 +34,7 @@ static int connect_to(void)
 
 static void send_with(int client, const void *bytes, size_t size, size_t descriptors)
 {
-    char control[CMSG_SPACE(64 * sizeof(int))] __attribute__((aligned(8))) = {0};
+    char control[CMSG_SPACE(128 * sizeof(int))] __attribute__((aligned(8))) = {0};
     struct iovec part = {.iov_base = (void *)(uintptr_t)bytes, .iov_len = size};
     struct msghdr message = {.msg_iov = &part, .msg_iovlen = 1};
 
@@ -102,8 +102,8 @@ static void test_nonsense_is_refused(void)
     CHECK(says("131072 bytes", longest, sizeof longest));
     memset(longest, 0, sizeof longest);
     CHECK(says("2047 fields", longest, 4000));
-    CHECK(strstr(ask(FIELDS("hello"), 17), "16 descriptors") != NULL);
-    CHECK(strstr(ask(FIELDS("hello"), 16), "ok") != NULL);
+    CHECK(strstr(ask(FIELDS("hello"), 81), "80 descriptors") != NULL);
+    CHECK(strstr(ask(FIELDS("hello"), 80), "ok") != NULL);
 }
 
 static void test_clients_that_say_or_hear_nothing_harm_nobody(void)

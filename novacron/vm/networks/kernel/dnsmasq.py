@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import glob
 import hashlib
 import os
 import shutil
@@ -51,7 +52,8 @@ def files_directory(state_directory: Path) -> Path:
     if all(parent.stat().st_mode & 0o001 for parent in path.parents if parent.exists()):
         return path
     # Those of killed nodes; a running gateway keeps writing to its directory.
-    for abandoned in list(_PUBLIC_DIRECTORY.glob("*/dnsmasq-*")):
+    # Path.glob would fail if another node removed its directory meanwhile.
+    for abandoned in map(Path, glob.glob(f"{_PUBLIC_DIRECTORY}/*/dnsmasq-*")):
         with contextlib.suppress(OSError):
             if abandoned.stat().st_mtime < time.time() - _ABANDONED_SECONDS:
                 shutil.rmtree(abandoned)
