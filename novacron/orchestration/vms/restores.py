@@ -183,7 +183,7 @@ class VmRestores:
 
     async def _reserve_earlier_nics(self, vm: Vm, target: Snapshot) -> Vm:
         """Return *vm* as at *target*, with the NICs that were removed since reserved again."""
-        # A guest that resumes from memory would go on using the addresses that it had.
+        # A guest that resumes from memory would keep using its old addresses.
         exactly = target.memory is not None
         try:
             return await self._reservations.adopt(vm_at_snapshot(vm, target), exactly=exactly)

@@ -364,7 +364,7 @@ def _os_errors() -> Iterator[None]:
 
 @contextlib.contextmanager
 def _noting(problems: dict[int, VmError], *networks: int) -> Iterator[None]:
-    """Record an error of the block as the problem of *networks*, so that the others go on."""
+    """Record an error of the block as the problem of *networks*, so that the others still work."""
     try:
         with _os_errors():
             yield

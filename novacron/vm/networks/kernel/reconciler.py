@@ -42,7 +42,7 @@ def now() -> float:
 class Reconciler:
     """The guest networks of this network namespace. Methods raise VmError or OSError.
 
-    What it was told is saved in *runtime_directory*, so that a successor goes on without the node.
+    The description is saved in *runtime_directory*, so that a restarted service needs no node.
     """
 
     def __init__(self, runtime_directory: Path, state_directory: Path) -> None:
