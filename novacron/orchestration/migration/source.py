@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections.abc import AsyncIterator, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -16,10 +15,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.database.host_records import Remove
-from novacron.dwcp import guest_memory
 from novacron.dwcp.pba.flows import MigrationFlow
-from novacron.environment.host_files import HostFiles as Host
-from novacron.environment.probes.hardware import probe_memory as ask_memory
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.pool_records import read_pool_records
 from novacron.orchestration.migration import metrics, promises
@@ -28,14 +24,13 @@ from novacron.orchestration.migration.dry_run import dry_run, estimate_load
 from novacron.orchestration.migration.files import files_to_send, send_image, send_snapshots
 from novacron.orchestration.migration.forecast import MigrationLoad
 from novacron.orchestration.migration.history import VmHistoryTransfer
+from novacron.orchestration.migration.memory_source import MemorySource
 from novacron.orchestration.migration.messages import (
-    FOUND,
     LEAVING,
     OFFER,
     PREPARE,
     TAKE,
     WITHDRAW,
-    FoundRequest,
     LeavingRequest,
     LeavingResponse,
     MigrationRef,
@@ -47,7 +42,7 @@ from novacron.orchestration.migration.mirrors import mirrors_of
 from novacron.orchestration.migration.offer import Offer, OfferedCpu
 from novacron.orchestration.migration.records import Migrate, Settle, Stay
 from novacron.orchestration.migration.shared_storage import SharedStorage
-from novacron.orchestration.peers import Node, Peers, memory_window_bytes
+from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.pools.sharing import PoolSharing
 from novacron.orchestration.requests import MigrateVm
 from novacron.orchestration.spec_versions import check_spec_supported
@@ -59,17 +54,15 @@ from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.orchestration.vms.restores import VmRestores
 from novacron.stored import new_id
-from novacron.tasks.progress import PrecopyEstimator
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.vm.devices.registry import drive_of, migration_blockers, writable_disks
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS, Hypervisor
 from novacron.vm.live import migration, mirroring, overlays
-from novacron.vm.live.migration import MigrationLimits, RamProgress
+from novacron.vm.live.migration import MigrationLimits
 from novacron.vm.qemu import command_line
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.features import query_guest_cpu
-from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm, next_generation
 from novacron.vm.storage import transfer
 from novacron.vm.storage.drivers import driver_for
@@ -82,8 +75,6 @@ SHUTDOWN_SECONDS = 120.0
 """Time for a guest to shut down before an offline migration; scaled up for large guests."""
 PREPARE_SECONDS = 3600.0
 """Time for the destination to create disks and start QEMU. Its liveness is polled separately."""
-CACHE_SHARE = 0.5
-"""Share of free memory that may cache sent pages, so that changes can be sent as deltas."""
 RETRY_SECONDS = 2.0
 
 
@@ -110,7 +101,7 @@ class MigrationSource:
         self._tasks = tasks
         self._provisioner = provisioner
         self._restores = restores
-        self._admission = admission
+        self._memory = MemorySource(inventory, admission, peers)
         self._peers = peers
         self._history = history
         self._node_name = node_name
@@ -384,7 +375,7 @@ class MigrationSource:
                 await self._power.stop(vm, force=True, timeout_seconds=0)
             else:
                 held = await overlays.mark_paused(guest)
-                memory = self._sending_memory(task, guest, node, move, terms, indexes, flow)
+                memory = self._memory.sending(task, guest, node, move, terms, indexes, flow)
                 result |= await sending.enter_async_context(memory)
             # From here on the destination may own the VM, so only its response counts.
             watch.stop_watching()
@@ -421,64 +412,6 @@ class MigrationSource:
                 log.error(text, exc, extra={"vm": vm.name})
             await task.commit(Remove("machine", vm.id), result=result)
             self._inventory.uncache(vm.id)
-
-    @contextlib.asynccontextmanager
-    async def _sending_memory(
-        self,
-        task: TaskContext,
-        guest: Guest,
-        node: Node,
-        move: Move,
-        terms: MigrationLimits,
-        indexes: Sequence[Path],
-        flow: MigrationFlow,
-    ) -> AsyncIterator[JsonObject]:
-        """Send the guest's memory, then yield with the guest paused and memory and disks in sync.
-
-        The streams close after the block, so that closing them adds no downtime.
-        """
-        await migration.prepare(guest, terms)
-        pace = PrecopyEstimator()
-
-        def report_progress(rounds: RamProgress) -> None:
-            if rounds.number > 1:
-                flow.begin_final_phase()
-            speed = pace.update(rounds.number, rounds.remaining_bytes, rounds.bytes_per_second)
-            done = rounds.total_bytes - rounds.remaining_bytes
-            text = f"sending memory, round {rounds.number}"
-            if rounds.slowed_percent > 1:
-                text += f", guest throttled by {rounds.slowed_percent} %"
-            task.progress(text, done, rounds.total_bytes, "bytes", speed)
-
-        async def poll_pages_read_from_images(read: int) -> int:
-            """Ask the destination how many memory pages it has read from its own images."""
-            request = FoundRequest(move=move.id, read=read)
-            return (await FOUND.call(self._peers, node.id, request)).read
-
-        free = (await trio.to_thread.run_sync(ask_memory, Host()))["available_bytes"]
-        size = self._inventory.find_vm(guest.id).memory_bytes
-        budget = min(size, int((free or 0) * CACHE_SHARE))
-        window = memory_window_bytes(self._peers.round_trips().get(node.id))
-        stream = await self._peers.open_stream(node.id, f"vm.memory.{move.id}", window)
-        with self._admission.reserving_migration_memory(budget):
-            async with (
-                stream,
-                guest_memory.send_memory(
-                    stream,
-                    budget,
-                    terms.limit_bps,
-                    indexes,
-                    poll_pages_read_from_images if indexes else None,
-                ) as memory_stream,
-            ):
-                try:
-                    await migration.send(guest, memory_stream, terms, report_progress)
-                    await mirroring.complete_mirrors(guest)
-                    await migration.finish(guest)
-                finally:
-                    metrics.BYTES.inc("memory", by=memory_stream.page_counts().wire_bytes)
-                counts = memory_stream.page_counts()
-                yield {"sent_bytes": counts.wire_bytes, "pages": counts._asdict()}
 
     async def _roll_back_migration(self, step: Stay) -> None:
         """Resume the VM here, or, after a handover, queue a task that asks the destination."""

@@ -1,0 +1,97 @@
+"""Sends a running guest's memory to the destination of its migration."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Sequence
+from pathlib import Path
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.dwcp import guest_memory
+from novacron.dwcp.pba.flows import MigrationFlow
+from novacron.environment.host_files import HostFiles as Host
+from novacron.environment.probes.hardware import probe_memory as ask_memory
+from novacron.orchestration.migration import metrics
+from novacron.orchestration.migration.messages import (
+    FOUND,
+    FoundRequest,
+)
+from novacron.orchestration.peers import Node, Peers, memory_window_bytes
+from novacron.orchestration.vms.admission import VmAdmission
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.tasks.progress import PrecopyEstimator
+from novacron.tasks.queue import TaskContext
+from novacron.vm.live import migration, mirroring
+from novacron.vm.live.migration import MigrationLimits, RamProgress
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Move
+
+CACHE_SHARE = 0.5
+"""Share of free memory that may cache sent pages, so that changes can be sent as deltas."""
+
+
+class MemorySource:
+    def __init__(self, inventory: Inventory, admission: VmAdmission, peers: Peers) -> None:
+        self._inventory = inventory
+        self._admission = admission
+        self._peers = peers
+
+    @contextlib.asynccontextmanager
+    async def sending(
+        self,
+        task: TaskContext,
+        guest: Guest,
+        node: Node,
+        move: Move,
+        terms: MigrationLimits,
+        indexes: Sequence[Path],
+        flow: MigrationFlow,
+    ) -> AsyncIterator[JsonObject]:
+        """Send the guest's memory, then yield with the guest paused and memory and disks in sync.
+
+        The streams close after the block, so that closing them adds no downtime.
+        """
+        await migration.prepare(guest, terms)
+        pace = PrecopyEstimator()
+
+        def report_progress(rounds: RamProgress) -> None:
+            if rounds.number > 1:
+                flow.begin_final_phase()
+            speed = pace.update(rounds.number, rounds.remaining_bytes, rounds.bytes_per_second)
+            done = rounds.total_bytes - rounds.remaining_bytes
+            text = f"sending memory, round {rounds.number}"
+            if rounds.slowed_percent > 1:
+                text += f", guest throttled by {rounds.slowed_percent} %"
+            task.progress(text, done, rounds.total_bytes, "bytes", speed)
+
+        async def poll_pages_read_from_images(read: int) -> int:
+            """Ask the destination how many memory pages it has read from its own images."""
+            request = FoundRequest(move=move.id, read=read)
+            return (await FOUND.call(self._peers, node.id, request)).read
+
+        free = (await trio.to_thread.run_sync(ask_memory, Host()))["available_bytes"]
+        size = self._inventory.find_vm(guest.id).memory_bytes
+        budget = min(size, int((free or 0) * CACHE_SHARE))
+        window = memory_window_bytes(self._peers.round_trips().get(node.id))
+        stream = await self._peers.open_stream(node.id, f"vm.memory.{move.id}", window)
+        with self._admission.reserving_migration_memory(budget):
+            async with (
+                stream,
+                guest_memory.send_memory(
+                    stream,
+                    budget,
+                    terms.limit_bps,
+                    indexes,
+                    poll_pages_read_from_images if indexes else None,
+                ) as memory_stream,
+            ):
+                try:
+                    await migration.send(guest, memory_stream, terms, report_progress)
+                    await mirroring.complete_mirrors(guest)
+                    await migration.finish(guest)
+                finally:
+                    metrics.BYTES.inc("memory", by=memory_stream.page_counts().wire_bytes)
+                counts = memory_stream.page_counts()
+                yield {"sent_bytes": counts.wire_bytes, "pages": counts._asdict()}
