@@ -11,7 +11,7 @@ from cffi import FFI
 
 MODULES = (
     *("err", "clock", "tcp", "verbs", "rdma", "crc", "crypto"),
-    *("codec", "delta", "zero", "cdc", "pages", "frame", "amst"),
+    *("codec", "delta", "zero", "cdc", "landing", "pages", "frame", "amst"),
 )
 """In the order their declarations depend on each other."""
 

@@ -2,7 +2,7 @@
  * deltas against their previous version and writes them directly into the destination's RAM.
  *
  * The sender parses the stream and sends batches of instructions; the receiver writes pages to the
- * destination QEMU's shared memory and forwards the rest. From the first unrecognised record on,
+ * destination QEMU's RAM (nc_landing.h) and forwards the rest. From the first unrecognised record on,
  * the stream is passed through: parsing affects savings, not correctness. Encryption is left to
  * the link's byte stream (nc_amst_encryption.c).
  *
@@ -30,6 +30,7 @@
 #include <stdint.h>
 
 #include "nc_err.h"
+#include "nc_landing.h"
 
 #define NC_PAGES_PAGE 4096
 
@@ -74,9 +75,9 @@ struct nc_pages_terms {
 int nc_pages_send(int from, int to, const struct nc_pages_terms *terms,
                   const struct nc_pages_images *images, struct nc_pages_counts *counts,
                   struct nc_err *err);
-/* Decode batches into `memory`, the guest's entire, initially zeroed RAM. PROTOCOL, INTEGRITY:
+/* Decode batches into the guest's `ram`, which is cleared first. PROTOCOL, INTEGRITY:
  * invalid input or a corrupt image; the guest is then unusable. */
-int nc_pages_receive(int from, int to, uint8_t *memory, uint64_t size,
+int nc_pages_receive(int from, int to, const struct nc_guest_ram *ram,
                      struct nc_pages_images *images, struct nc_pages_counts *counts,
                      struct nc_err *err);
 /* Write an index of an image's 4096-byte blocks to the empty `file`. The image is the NBD export

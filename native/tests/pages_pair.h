@@ -129,9 +129,10 @@ static inline void *send_side(void *argument)
 static inline void *receive_side(void *argument)
 {
     struct side *side = argument;
+    const struct nc_guest_ram ram = {.memory = side->memory, .size = MEMORY};
 
-    side->code = nc_pages_receive(side->from, side->to, side->memory, MEMORY, &side->images,
-                                  &side->counts, &side->err);
+    side->code =
+        nc_pages_receive(side->from, side->to, &ram, &side->images, &side->counts, &side->err);
     (void)shutdown(side->to, SHUT_WR);
     return NULL;
 }

@@ -218,36 +218,10 @@ static void the_codec_follows_what_holds_the_move_up(void)
     CHECK(first_step(0, 0.2, 2) == 0);                         /* QEMU */
 }
 
-/* With huge pages or without: the guest finds what was written, and zeros elsewhere. */
-static void pages_land_in_the_memory_of_the_guest(void)
-{
-    const uint32_t pages = 3 * 512 + 20;
-    const size_t size = (size_t)pages * PAGE;
-    uint8_t *memory = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
-    struct guest_ram landing;
-
-    if (memory == MAP_FAILED)
-        abort();
-    memset(memory, 0x5a, size);
-    nc_pages_ram_open(&landing, memory, size);
-    CHECK((uintptr_t)landing.memory % (2 << 20) == 0);
-    for (uint32_t i = 700; i < pages; i++) {
-        nc_pages_ram_prepare(&landing, i);
-        store32(landing.memory + (size_t)i * PAGE, i);
-    }
-    for (uint32_t i = 0; i < 100; i++)
-        nc_pages_ram_prepare(&landing, UINT32_MAX);
-    nc_pages_ram_close(&landing);
-    for (uint32_t i = 0; i < pages; i++)
-        CHECK(load32(memory + (size_t)i * PAGE) == (i < 700 ? 0 : i));
-    (void)munmap(memory, size);
-}
-
 int main(void)
 {
     the_codec_follows_what_holds_the_move_up();
     a_quicker_codec_needs_room_on_the_wire();
-    pages_land_in_the_memory_of_the_guest();
     memory_arrives_as_it_was_last(1 << 20, MEMORY);
     memory_arrives_as_it_was_last(777, MEMORY);
     memory_arrives_as_it_was_last(1 << 20, 10 * PAGE);

@@ -6,10 +6,13 @@ socket encrypts the pages: ``native/src/amst/nc_amst_encryption.c``.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import contextlib
+import mmap
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from novacron._native.ffi import native, struct_to_record
+from novacron.guest_ram import GuestRam
 from novacron.record import Record
 
 
@@ -37,6 +40,24 @@ class PageCounts(Record):
     resent_pages: int
     resent_wire_bytes: int
     """Bytes on the wire for those pages."""
+
+
+@contextlib.contextmanager
+def _guest_ram_struct(ram: GuestRam) -> Iterator[Any]:
+    """Yield the ``struct nc_guest_ram *`` of *ram*, which is mapped if it is shared."""
+    ffi = native().ffi
+    fields = {
+        "descriptor": ram.descriptor,
+        "page_map": ram.page_map,
+        "pid": ram.pid,
+        "address": ram.address,
+        "size": ram.size_bytes,
+    }
+    with contextlib.ExitStack() as stack:
+        if not ram.address:
+            mapped = stack.enter_context(mmap.mmap(ram.descriptor, ram.size_bytes))
+            fields["memory"] = stack.enter_context(ffi.from_buffer("uint8_t[]", mapped))
+        yield ffi.new("struct nc_guest_ram *", fields)
 
 
 MAX_IMAGES = 8
@@ -87,21 +108,20 @@ class PageStream:
             self._counts,
         )
 
-    def receive(self, wire: int, target: int, memory: Any) -> None:
-        """Decode socket *wire* into the guest's *memory* and QEMU's socket *target*.
+    def receive(self, wire: int, target: int, ram: GuestRam) -> None:
+        """Decode socket *wire* into the guest's *ram* and QEMU's socket *target*.
 
         Raises:
           NativeClosedError: the source disconnected.
           NativeProtocolError, NativeIntegrityError: the stream is invalid or corrupt.
         """
-        with self._native.ffi.from_buffer(memory) as place:
+        with _guest_ram_struct(ram) as place:
             self._native.call(
                 "cannot receive the VM's memory",
                 self._native.lib.nc_pages_receive,
                 wire,
                 target,
                 place,
-                len(place),
                 self._images,
                 self._counts,
             )

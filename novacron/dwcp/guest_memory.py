@@ -8,7 +8,6 @@ directly into the destination guest's memory.
 from __future__ import annotations
 
 import contextlib
-import mmap
 import os
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -21,6 +20,7 @@ import trio
 from novacron._native.pages import MAX_IMAGES, PageCounts, PageStream
 from novacron._native.pages import build_index as _index
 from novacron.errors import NativeError, NovaCronError
+from novacron.guest_ram import GuestRam
 
 __all__ = [
     "MAX_IMAGES",
@@ -120,38 +120,36 @@ async def send_memory(
 @contextlib.asynccontextmanager
 async def receive_memory(
     wire: SocketByteStream,
-    memory: int,
+    ram: GuestRam,
     images: Sequence[int] = (),
     damaged: OnImageError | None = None,
 ) -> AsyncIterator[MemoryTransfer]:
-    """Relay *wire* to the destination QEMU, whose guest RAM is the descriptor *memory*.
+    """Relay *wire* to the destination QEMU, and write the pages into its *ram*.
 
     Args:
       images: Sockets that serve the images of the sender's *indexes*, in the same order.
       damaged: Called with an unusable image's number and error, before the stream is closed.
     """
     pages = PageStream(images)
-    size = os.fstat(memory).st_size
-    with mmap.mmap(memory, size, mmap.MAP_SHARED, mmap.PROT_READ | mmap.PROT_WRITE) as mapped:
 
-        def receive_and_decode_pages(near: int) -> None:
-            pages.receive(wire.fileno(), near, mapped)
+    def receive_and_decode_pages(near: int) -> None:
+        pages.receive(wire.fileno(), near, ram)
 
-        async def relay_replies_to_source(near: trio.SocketStream) -> None:
-            """Forward the destination QEMU's migration replies to the source node."""
-            while data := await near.receive_some(READ_BYTES):
-                await wire.send_all(data)
+    async def relay_replies_to_source(near: trio.SocketStream) -> None:
+        """Forward the destination QEMU's migration replies to the source node."""
+        while data := await near.receive_some(READ_BYTES):
+            await wire.send_all(data)
 
-        async with _open_relay(
-            pages,
-            receive_and_decode_pages,
-            relay_replies_to_source,
-            wire,
-            images,
-            damaged,
-            outward=False,
-        ) as transfer:
-            yield transfer
+    async with _open_relay(
+        pages,
+        receive_and_decode_pages,
+        relay_replies_to_source,
+        wire,
+        images,
+        damaged,
+        outward=False,
+    ) as transfer:
+        yield transfer
 
 
 async def index_image(server: socket.socket, ranges: Sequence[tuple[int, int]], file: int) -> None:

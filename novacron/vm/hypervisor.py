@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -18,6 +18,7 @@ import trio
 from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory, write_atomically
+from novacron.guest_ram import GuestRam
 from novacron.record import Record
 from novacron.unix_sockets import listener_pid
 from novacron.vm.devices import registry
@@ -293,9 +294,14 @@ class Hypervisor:
         """
         return await self._launcher.set_watchdog(ids, deadline)
 
-    async def open_memory(self, id: str) -> int:
-        """Return a file descriptor for the VM's RAM, which the caller closes. Raises VmError."""
-        return await self._launcher.open_memory(id)
+    @contextlib.asynccontextmanager
+    async def open_memory(self, guest: Guest) -> AsyncIterator[GuestRam]:
+        """Open the RAM of a QEMU that waits for a migration. Raises VmError."""
+        memory = await self._launcher.open_memory(guest.id)
+        try:
+            yield GuestRam(memory, os.fstat(memory).st_size)
+        finally:
+            os.close(memory)
 
     async def grant_access(self, *paths: str) -> None:
         """Let QEMU, which may run as another user, write to files created since it started."""

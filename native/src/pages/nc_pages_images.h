@@ -42,6 +42,6 @@ int nc_pages_source_set_key(struct image_source *source, const uint8_t key[NC_CR
                             struct nc_err *err);
 /* Copy a FOUND instruction's pages into guest RAM. INTEGRITY: the image content differs. */
 int nc_pages_source_copy(struct image_source *source, const uint8_t *found, size_t count,
-                         uint8_t *memory, uint64_t pages, struct nc_err *err);
+                         struct nc_landing *landing, uint64_t pages, struct nc_err *err);
 
 #endif

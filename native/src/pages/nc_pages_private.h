@@ -70,21 +70,6 @@ static inline uint64_t now_ns(void)
     return (uint64_t)now.tv_sec * 1000000000u + (uint64_t)now.tv_nsec;
 }
 
-struct guest_ram {
-    uint8_t *memory; /* the mapping to write to */
-    uint64_t size;
-    uint8_t *room; /* reserved address range that contains it */
-    uint64_t huge; /* index of the last huge page written */
-    uint64_t seen; /* pages written in it */
-    unsigned int failures;
-};
-
-/* Zero the guest's `memory` and map it with huge page alignment. */
-void nc_pages_ram_open(struct guest_ram *ram, uint8_t *memory, uint64_t size);
-void nc_pages_ram_close(struct guest_ram *ram);
-/* Prepare for a write to `page`, collapsing to a huge page if useful. Accepts any number. */
-void nc_pages_ram_prepare(struct guest_ram *ram, uint32_t page);
-
 /* Write all `size` bytes to a blocking or non-blocking socket. CLOSED: the peer disconnected. */
 int nc_pages_write(int socket, const uint8_t *data, size_t size, struct nc_err *err);
 /* Read at least one byte, or none at EOF. Returns -1 after `timeout_ms` (-1: no timeout). */

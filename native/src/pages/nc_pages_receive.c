@@ -9,7 +9,9 @@
 struct receiver {
     int from;
     int to;
-    struct guest_ram ram;
+    uint64_t size;
+    struct nc_landing *landing;
+    uint8_t page[NC_PAGES_PAGE];
     uint64_t pages; /* 0 until the SIZE instruction arrives */
     struct nc_pages_counts *counts;
     struct nc_err *err;
@@ -34,11 +36,21 @@ static int replay_page_record(struct receiver *r, uint32_t page)
     store64(head, (uint64_t)page * NC_PAGES_PAGE | QEMU_PAGE);
     head[8] = sizeof BLOCK_NAME - 1;
     memcpy(head + 9, BLOCK_NAME, sizeof BLOCK_NAME - 1);
-    code = nc_pages_write(r->to, head, sizeof head, r->err);
+    code = nc_landing_get(r->landing, &page, 1, r->page, r->err);
+    if (code == NC_ERR_OK)
+        code = nc_pages_write(r->to, head, sizeof head, r->err);
     if (code != NC_ERR_OK)
         return code;
-    return nc_pages_write(r->to, r->ram.memory + (uint64_t)page * NC_PAGES_PAGE, NC_PAGES_PAGE,
-                          r->err);
+    return nc_pages_write(r->to, r->page, NC_PAGES_PAGE, r->err);
+}
+
+static int apply_delta(struct receiver *r, uint32_t page, const uint8_t *delta, size_t size)
+{
+    int code = nc_landing_get(r->landing, &page, 1, r->page, r->err);
+
+    if (code == NC_ERR_OK)
+        code = nc_delta_decode(delta, size, r->page, r->page, NC_PAGES_PAGE, r->err);
+    return code == NC_ERR_OK ? nc_landing_put(r->landing, page, r->page, r->err) : code;
 }
 
 /* Apply a page instruction, consuming *ret_used of the `left` remaining bytes. */
@@ -46,29 +58,24 @@ static int apply_page_op(struct receiver *r, uint8_t kind, const uint8_t *data, 
                          size_t *ret_used)
 {
     uint32_t page;
-    uint8_t *place;
     size_t size;
 
     if (left < 4 || load32(data) >= r->pages)
         return protocol_error(r, "page is beyond the end of guest RAM");
     page = load32(data);
-    place = r->ram.memory + (uint64_t)page * NC_PAGES_PAGE;
     data += 4;
     left -= 4;
     *ret_used = 4;
     switch (kind) {
     case ZERO:
-        memset(place, 0, NC_PAGES_PAGE);
         COUNT(r->counts->zero_pages, 1);
-        return NC_ERR_OK;
+        return nc_landing_zero(r->landing, page, r->err);
     case WHOLE:
         if (left < NC_PAGES_PAGE)
             break;
-        nc_pages_ram_prepare(&r->ram, page);
-        memcpy(place, data, NC_PAGES_PAGE);
         *ret_used += NC_PAGES_PAGE;
         COUNT(r->counts->whole_pages, 1);
-        return NC_ERR_OK;
+        return nc_landing_put(r->landing, page, data, r->err);
     case CHANGED:
         if (left < 2)
             break;
@@ -77,7 +84,7 @@ static int apply_page_op(struct receiver *r, uint8_t kind, const uint8_t *data, 
             break;
         *ret_used += 2 + size;
         COUNT(r->counts->changed_pages, 1);
-        return nc_delta_decode(data + 2, size, place, place, NC_PAGES_PAGE, r->err);
+        return apply_delta(r, page, data + 2, size);
     case AGAIN:
         return replay_page_record(r, page);
     default:
@@ -107,9 +114,7 @@ static int apply_image_op(struct receiver *r, uint8_t kind, const uint8_t *data,
     *ret_used = 3 + count * FOUND_BYTES;
     if (count > MAX_FOUND_PAGES || left < *ret_used)
         return protocol_error(r, "truncated page instruction");
-    for (size_t i = 0; i < count; i++)
-        nc_pages_ram_prepare(&r->ram, load32(data + 3 + i * FOUND_BYTES));
-    code = nc_pages_source_copy(source, data + 3, count, r->ram.memory, r->pages, r->err);
+    code = nc_pages_source_copy(source, data + 3, count, r->landing, r->pages, r->err);
     if (code == NC_ERR_INTEGRITY || code == NC_ERR_SYSTEM)
         r->images->damaged = *data + 1;
     COUNT(r->counts->found_pages, count);
@@ -129,12 +134,14 @@ static int apply_batch(struct receiver *r, const uint8_t *data, size_t left)
                 return protocol_error(r, "truncated page instruction");
             used = 4 + load32(data);
             COUNT(r->counts->passed_bytes, used - 4);
-            code = nc_pages_write(r->to, data + 4, used - 4, r->err);
+            code = nc_landing_flush(r->landing, r->err);
+            if (code == NC_ERR_OK)
+                code = nc_pages_write(r->to, data + 4, used - 4, r->err);
         } else if (kind == SIZE) {
-            if (left < 8 || load64(data) != r->ram.size)
+            if (left < 8 || load64(data) != r->size)
                 return protocol_error(r, "the destination VM has a different RAM size");
             used = 8;
-            r->pages = r->ram.size / NC_PAGES_PAGE;
+            r->pages = r->size / NC_PAGES_PAGE;
             code = NC_ERR_OK;
         } else if (kind == KEY || kind == FOUND) {
             code = apply_image_op(r, kind, data, left, &used);
@@ -146,7 +153,7 @@ static int apply_batch(struct receiver *r, const uint8_t *data, size_t left)
         data += used;
         left -= used;
     }
-    return NC_ERR_OK;
+    return nc_landing_flush(r->landing, r->err);
 }
 
 static int read_batch(struct receiver *r, bool *ret_end)
@@ -179,7 +186,7 @@ static int read_batch(struct receiver *r, bool *ret_end)
     return apply_batch(r, batch, plain);
 }
 
-int nc_pages_receive(int from, int to, uint8_t *memory, uint64_t size,
+int nc_pages_receive(int from, int to, const struct nc_guest_ram *ram,
                      struct nc_pages_images *images, struct nc_pages_counts *counts,
                      struct nc_err *err)
 {
@@ -195,12 +202,16 @@ int nc_pages_receive(int from, int to, uint8_t *memory, uint64_t size,
         code = nc_codec_open(&r.codec, err);
     for (int i = 0; code == NC_ERR_OK && i < images->count; i++)
         code = nc_pages_source_open(images->files[i], i, &r.sources[i], err);
-    nc_pages_ram_open(&r.ram, memory, size);
+    r.size = ram->size;
+    if (code == NC_ERR_OK)
+        code = nc_guest_ram_clear(ram, err);
+    if (code == NC_ERR_OK)
+        code = nc_landing_open(ram, &r.landing, err);
     while (code == NC_ERR_OK && !end)
         code = read_batch(&r, &end);
     for (int i = 0; i < images->count; i++)
         nc_pages_source_close(r.sources[i]);
-    nc_pages_ram_close(&r.ram);
+    nc_landing_close(r.landing);
     nc_codec_close(r.codec);
     free(r.batch);
     free(r.coded);

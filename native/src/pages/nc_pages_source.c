@@ -26,7 +26,7 @@ struct image_source {
     size_t next;
     uint8_t found[MAX_FOUND_PAGES * FOUND_BYTES]; /* sorted by block */
     size_t count;
-    uint8_t *memory;
+    struct nc_landing *landing;
 };
 
 int nc_pages_source_open(int socket, int number, struct image_source **ret_source,
@@ -106,10 +106,12 @@ static int copy_cluster_pages(struct image_source *source, const struct cluster 
         if (memcmp(tag, get_image_ref(source, i) + 8, FOUND_TAG_BYTES) != 0)
             return nc_err_set(err, NC_ERR_INTEGRITY, 0, "image content mismatch at offset %llu",
                               (unsigned long long)block * NC_PAGES_PAGE);
-        memcpy(source->memory + (uint64_t)load32(get_image_ref(source, i)) * NC_PAGES_PAGE, from,
-               NC_PAGES_PAGE);
+        code = nc_landing_put(source->landing, load32(get_image_ref(source, i)), from, err);
+        if (code != NC_ERR_OK)
+            return code;
     }
-    return NC_ERR_OK;
+    /* The cluster's buffer will be reused. */
+    return nc_landing_flush(source->landing, err);
 }
 
 /* Send an NBD read for the cluster of reference `first`. */
@@ -152,7 +154,7 @@ static int receive_cluster(struct image_source *source, struct nc_err *err)
 }
 
 int nc_pages_source_copy(struct image_source *source, const uint8_t *found, size_t count,
-                         uint8_t *memory, uint64_t pages, struct nc_err *err)
+                         struct nc_landing *landing, uint64_t pages, struct nc_err *err)
 {
     size_t pending = 0;
     int code = NC_ERR_OK;
@@ -161,7 +163,7 @@ int nc_pages_source_copy(struct image_source *source, const uint8_t *found, size
         return nc_err_set(err, NC_ERR_PROTOCOL, 0, "image referenced before its key was sent");
     memcpy(source->found, found, count * FOUND_BYTES);
     source->count = count;
-    source->memory = memory;
+    source->landing = landing;
     for (size_t i = 0; i < count; i++)
         if (load32(get_image_ref(source, i)) >= pages ||
             load32(get_image_ref(source, i) + 4) >= source->size / NC_PAGES_PAGE)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import os
 from collections.abc import Awaitable, Callable
 from functools import partial
 
@@ -367,22 +366,19 @@ class MigrationDestination:
                     self._peers, arrival.node, request, timeout_seconds=PEER_TIMEOUT_SECONDS
                 )
 
-        memory = await self._hypervisor.open_memory(guest.id)
-        try:
-            async with (
-                mirroring.connections(guest, len(arrival.images)) as images,
-                guest_memory.receive_memory(
-                    stream, memory, images, report_corrupt_image
-                ) as memory_stream,
-            ):
-                arrival.memory_stream = memory_stream
-                with contextlib.suppress(VmError):
-                    # QEMU reports a failure here to the migration task.
-                    await migration.receive(guest, memory_stream.fileno())
-                    memory_stream.close_qemu_socket()
-                    await migration.wait_completed(guest)
-        finally:
-            os.close(memory)
+        async with (
+            self._hypervisor.open_memory(guest) as memory,
+            mirroring.connections(guest, len(arrival.images)) as images,
+            guest_memory.receive_memory(
+                stream, memory, images, report_corrupt_image
+            ) as memory_stream,
+        ):
+            arrival.memory_stream = memory_stream
+            with contextlib.suppress(VmError):
+                # QEMU reports a failure here to the migration task.
+                await migration.receive(guest, memory_stream.fileno())
+                memory_stream.close_qemu_socket()
+                await migration.wait_completed(guest)
 
     async def _wait_for_handover(self, arrival: _IncomingMigration, guest: Guest) -> None:
         await _race(arrival.take_requested.wait, guest.ended.wait)

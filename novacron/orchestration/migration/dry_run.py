@@ -122,15 +122,13 @@ async def estimate_load(
     files = sum(_file_bytes_to_send(node, offer, response).values())
     if guest is None:
         return MigrationLoad(files, 0, 0)
-    memory = await hypervisor.open_memory(guest.id)
-    try:
+    async with hypervisor.open_memory(guest) as ram:
+        memory = ram.descriptor
         # Count only the pages that the guest has touched: the rest cost nothing to send.
         used = os.fstat(memory).st_blocks * 512
         return MigrationLoad(
             files, used, min(used, await trio.to_thread.run_sync(compressed_size, memory))
         )
-    finally:
-        os.close(memory)
 
 
 def _file_bytes_to_send(node: Node, offer: Offer, response: OfferResponse) -> dict[str, int]:

@@ -1,0 +1,16 @@
+"""What the hypervisor hands to DWCP so that it can write pages into a guest."""
+
+from __future__ import annotations
+
+from novacron.record import Record
+
+
+class GuestRam(Record):
+    """The RAM of a QEMU that waits for a migration; see ``native/include/nc_landing.h``."""
+
+    descriptor: int
+    """Of QEMU's ``/proc/PID/mem``, or of the shared memory if there is no *address*."""
+    size_bytes: int
+    address: int = 0
+    pid: int = 0
+    page_map: int = -1
