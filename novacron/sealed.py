@@ -5,10 +5,12 @@ from __future__ import annotations
 import hashlib
 import json
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from novacron.component import JsonObject
 from novacron.durable import write_durably
+
+if TYPE_CHECKING:
+    from novacron.component import JsonObject
 
 FORMAT = 1
 

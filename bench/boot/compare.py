@@ -1,4 +1,4 @@
-"""Compare this checkout's boot time and API throughput with another commit's in one run."""
+"""Compare this checkout's boot, command and API speed with another commit's in one run."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from typing import Any
 
 from bench import plotting
 from bench.api.calls import CONCURRENCY, NO_RATE_LIMIT, Load, build_version_load
+from bench.boot.processes import time_vm_list
 from bench.harness import ROOT, BenchError, print_progress, run_interleaved
 from bench.nodes.node import BootedNode
 
@@ -24,7 +25,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=Path,
         help="a built checkout of the other commit; it runs with this environment's libraries",
     )
-    parser.add_argument("--runs", type=int, default=40, help="boots per checkout (default: 40)")
+    parser.add_argument(
+        "--runs", type=int, default=40, help="boots and commands per checkout (default: 40)"
+    )
     parser.add_argument("--rounds", type=int, default=11, help="REST and gRPC rounds (default: 11)")
     parser.add_argument("--calls", type=int, default=3000, help="calls per round (default: 3000)")
 
@@ -54,6 +57,8 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
             }
         }
         nodes = {side: stack.enter_context(boot(side)) for side in checkouts}
+        print_progress("commands\n")
+        figures["vm_list_cpu_ms"] = _time_commands(nodes, checkouts, args.runs)
         for protocol in ("rest", "grpc"):
             print_progress(f"{protocol}\n")
             loads: dict[str, Load] = {
@@ -73,6 +78,19 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
 def _boot_checkout(work: Path, checkouts: dict[str, Path], side: str) -> BootedNode:
     (work / side).mkdir(exist_ok=True)
     return BootedNode(work / side / "data", *NO_RATE_LIMIT, checkout=checkouts[side])
+
+
+def _time_commands(
+    nodes: dict[str, BootedNode], checkouts: dict[str, Path], runs: int
+) -> dict[str, float]:
+    """Return the median CPU milliseconds of each checkout's ``vm list``."""
+    cpu: dict[str, list[float]] = {side: [] for side in nodes}
+
+    def time_command(side: str) -> None:
+        cpu[side].append(time_vm_list(nodes[side], checkouts[side]))
+
+    run_interleaved([partial(time_command, side) for side in nodes], runs, _WARM_UP_RUNS)
+    return {side: 1000 * median(cpu[side][_WARM_UP_RUNS:]) for side in nodes}
 
 
 def _with_ratios(figures: dict[str, dict[str, float]]) -> dict[str, dict[str, float]]:

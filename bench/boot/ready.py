@@ -12,6 +12,7 @@ from typing import Any
 
 from bench.boot import datacenter, etcd
 from bench.boot.floor import filter_third_party
+from bench.boot.processes import time_python, time_vm_list
 from bench.harness import (
     ROOT,
     BenchError,
@@ -61,6 +62,8 @@ class Series:
         self.outside: list[float] = []
         self.floor: list[float] = []
         self.floor_cpu: list[float] = []
+        self.reference: list[float] = []
+        self.reference_cpu: list[float] = []
         self.phases: dict[str, list[float]] = {}
         self.etcd: list[float] = []
 
@@ -96,7 +99,7 @@ class _Measurement:
         ]
         modules = self._list_boot_imports()
         print_progress("\nboots and import floors, interleaved ")
-        subjects = [self._time_boot, self._time_imports]
+        subjects = [self._time_boot, self._time_imports, self._time_reference]
         if self.peers:
             subjects.append(self._time_etcd_start)
         run_interleaved(subjects, self.runs, _WARM_UP_RUNS, lambda done, of: print_progress("."))
@@ -104,8 +107,10 @@ class _Measurement:
         idle = [
             self._measure_idle_node() for _ in range(max(_MIN_SAMPLES, min(20, self.runs // 5)))
         ]
-        print_progress("\n")
+        print_progress("\ncommands\n")
+        commands = self._time_commands()
         series = self.series
+        reference = series.reference[_WARM_UP_RUNS:]
         boot, floor = series.boot[_WARM_UP_RUNS:], series.floor[_WARM_UP_RUNS:]
         result: dict[str, Any] = {
             "runs": self.runs,
@@ -113,10 +118,14 @@ class _Measurement:
             "boot": percentiles(boot),
             "ratio_p50": round(percentile(boot, 0.50) / percentile(floor, 0.50), 4),
             "ratio_p99": round(percentile(boot, 0.99) / percentile(floor, 0.50), 4),
+            "trio_pydantic": percentiles(reference),
+            "ratio_to_trio_pydantic": round(percentile(boot, 0.5) / percentile(reference, 0.5), 4),
             "boot_seen_from_outside": percentiles(series.outside[_WARM_UP_RUNS:]),
             "cpu_ms": {
                 "boot": _percentiles_ms(series.boot_cpu[_WARM_UP_RUNS:]),
                 "import_floor": _percentiles_ms(series.floor_cpu[_WARM_UP_RUNS:]),
+                "trio_pydantic": _percentiles_ms(series.reference_cpu[_WARM_UP_RUNS:]),
+                "vm_list": _percentiles_ms(commands[_WARM_UP_RUNS:]),
             },
             "rss_mib": round(percentile([rss for rss, _ in idle], 0.5), 1),
             "stop_ms": _percentiles_ms([stop for _, stop in idle]),
@@ -189,6 +198,17 @@ class _Measurement:
         self.series.floor_cpu.append(found["cpu_seconds"])
         self.floor_modules = {name: found[name] for name in ("failed", "missing", "extra")}
 
+    def _time_reference(self) -> None:
+        seconds, cpu_seconds = time_python("-c", "import trio, pydantic")
+        self.series.reference.append(seconds)
+        self.series.reference_cpu.append(cpu_seconds)
+
+    def _time_commands(self) -> list[float]:
+        with BootedNode(self.data_dir) as node:
+            found = [time_vm_list(node) for _ in range(self.runs + _WARM_UP_RUNS)]
+            node.stop()
+        return found
+
     def _time_etcd_start(self) -> None:
         self.series.etcd.append(etcd.time_startup(self.directory / "etcd"))
 
@@ -217,15 +237,19 @@ def as_text(result: dict[str, Any]) -> str:
         "",
         format_row("boot to READY", result["boot"]),
         format_row("import floor", result["import_floor"]),
+        format_row("import trio, pydantic", result["trio_pydantic"]),
         format_row("first boot", result["first_boot"]),
         format_row("boot seen from outside", result["boot_seen_from_outside"]),
         format_row("CPU time, boot", result["cpu_ms"]["boot"], 1.0),
         format_row("CPU time, floor", result["cpu_ms"]["import_floor"], 1.0),
+        format_row("CPU time, trio and pydantic", result["cpu_ms"]["trio_pydantic"], 1.0),
+        format_row("CPU time, vm list", result["cpu_ms"]["vm_list"], 1.0),
         format_row("SIGTERM to exit, idle", result["stop_ms"], 1.0),
         *(format_row(f"  {name}", figures) for name, figures in result["phases"].items()),
         "",
         f"boot p50 / floor p50: {result['ratio_p50']:.3f}   "
         f"boot p99 / floor p50: {result['ratio_p99']:.3f}   idle: {result['rss_mib']:.1f} MiB",
+        f"boot p50 / import trio, pydantic p50: {result['ratio_to_trio_pydantic']:.3f}",
     ]
     for name, peer in result["peers"].items():
         lines += [

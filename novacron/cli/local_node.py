@@ -14,8 +14,7 @@ from novacron.cli.admin.dispatch import needs_service
 from novacron.cli.client_errors import NodeDeniedError, NodeNotRunningError
 from novacron.cli.context_file import read_token
 from novacron.cli.endpoint import running_address
-from novacron.config import data_directory_for
-from novacron.config.options import find_data_directory, load_for_command, overrides_from
+from novacron.config.options import find_data_directory, node_settings, overrides_from
 from novacron.errors import NovaCronError
 from novacron.record import Record
 
@@ -77,15 +76,14 @@ def _credentials_from_admin_service(args: argparse.Namespace) -> Access:
 def _read_node_credentials(args: argparse.Namespace) -> Access:
     """Read the local node's API address, admin token and CA certificate from its files."""
     with rights.as_node():
-        settings = load_for_command(args).settings
-        data = data_directory_for(settings)
+        data, tls, ca_certificate = node_settings(args)
         address = "" if args.address else running_address(data)
         token = (
             None if args.token_file else read_token(data.secrets / "admin.token", required=False)
         )
-        ca_file = Path(settings.security.ca_certificate or data.pki / "ca.pem")
+        ca_file = Path(ca_certificate or data.pki / "ca.pem")
         ca_pem = ""
         with suppress(OSError):
             # The file also lists the cluster's former CAs, in a block that is not a certificate.
             ca_pem = "\n".join(_CERTIFICATE.findall(ca_file.read_text("ascii", "replace")))
-    return Access(address, settings.api.tls, token, str(ca_file), ca_pem)
+    return Access(address, tls, token, str(ca_file), ca_pem)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import os
 import types
 from collections.abc import Iterator
 from functools import cache
@@ -16,7 +15,8 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin
 from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 
-from novacron import locales, text
+from novacron import text
+from novacron.config.paths import expand_path
 from novacron.config.provenance import Path
 from novacron.config.schema import Settings
 from novacron.record import Record
@@ -34,9 +34,6 @@ SHORT_VARIABLES = {
 RETIRED: dict[str, str] = {"cache.redis.coherency": ""}
 """Keys and sections of earlier releases, each with its replacement or "". They are reported and
 ignored, so that an upgrade does not stop a node from starting."""
-
-OTHER_VARIABLES = frozenset({"NOVACRON_ARGS", "NOVACRON_CONFIG", "NOVACRON_CONTEXT"})
-"""Valid variables that set no key. systemd passes NOVACRON_ARGS from its environment file."""
 
 
 class ValueType(Record):
@@ -240,7 +237,7 @@ def _expand_path(value: str, kind: str) -> str:
     scheme, path = ("", value) if kind == "path" else ("file:", value.removeprefix("file:"))
     if not value.startswith(scheme):
         return value
-    return scheme + locales.existing_path(os.path.expanduser(os.path.expandvars(path)))
+    return scheme + expand_path(path)
 
 
 def from_text(value: str, shape: ValueType) -> Any:

@@ -16,7 +16,7 @@ from novacron.config import keys
 from novacron.config.documents import Node, to_python
 from novacron.config.errors import ConfigProblem, closest_match
 from novacron.config.profiles import PROFILES
-from novacron.config.provenance import Entry, Override, Path, Source
+from novacron.config.provenance import OTHER_VARIABLES, Entry, Override, Path, Source
 
 Layer = dict[Path, Entry]
 
@@ -56,7 +56,7 @@ class Layers:
     def add_environment(self, environ: Mapping[str, str], *, warn: bool = True) -> None:
         """Add the ``NOVACRON_…`` variables as a layer; unknown ones (Kubernetes sets some) warn."""
         self.stack.append({})
-        names = {name for name in environ if name.startswith(keys.PREFIX)} - keys.OTHER_VARIABLES
+        names = {name for name in environ if name.startswith(keys.PREFIX)} - OTHER_VARIABLES
         # Short names first, so that long names can be checked against them.
         for name in sorted(names, key=lambda name: (name not in keys.SHORT_VARIABLES, name)):
             source, path = Source("environment", name), tuple(_split_key(name))

@@ -10,6 +10,7 @@ from typing import Any
 from novacron import rights
 from novacron.config import cluster_settings
 from novacron.config.loaded import Inputs, LoadedConfiguration, digest_of
+from novacron.config.paths import resolve_data_directory
 from novacron.config.provenance import Override
 from novacron.config.schema import Settings, as_plain
 from novacron.data_directory import DataDirectory
@@ -65,7 +66,7 @@ def _find_cluster_settings(data_dir: object) -> Path | None:
     if not isinstance(data_dir, str | os.PathLike | None):
         return None
     try:
-        path = _resolve_data_directory(data_dir).cluster_settings
+        path = resolve_data_directory(data_dir).cluster_settings
         return path if cluster_settings.exists(path) else None
     except (ValueError, RuntimeError):
         return None  # Not a valid path; validation reports that.
@@ -109,21 +110,4 @@ def _without_defaults(copy: Mapping[str, Any], defaults: Mapping[str, Any]) -> d
 
 def data_directory_for(settings: Settings) -> DataDirectory:
     """Return the data directory set by ``system.data_dir``, or this user's default."""
-    return _resolve_data_directory(settings.system.data_dir)
-
-
-def _resolve_data_directory(configured: str | os.PathLike[str] | None) -> DataDirectory:
-    # No shell expands the ~ in a file or in `--set system.data_dir=~/node`.
-    root = Path(configured or default_data_dir()).expanduser()
-    return DataDirectory(root.absolute())
-
-
-def default_data_dir() -> str:
-    """Return the default data directory: per the FHS for root, per XDG for other users."""
-    if rights.caller_uid() == 0:
-        return "/var/lib/novacron"
-    base = os.environ.get("XDG_DATA_HOME", "")
-    # The XDG base directory specification: a relative path is to be ignored.
-    if not os.path.isabs(base):
-        base = os.path.join(os.path.expanduser("~"), ".local", "share")
-    return os.path.join(base, "novacron")
+    return resolve_data_directory(settings.system.data_dir)

@@ -6,16 +6,20 @@ import argparse
 import json
 import os
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from novacron import installation, rights
-from novacron.config.loaded import LoadedConfiguration
-from novacron.config.loading import data_directory_for, default_data_dir, load, restore
+from novacron.config import shortcut
+from novacron.config.paths import default_data_dir
 from novacron.config.provenance import Override
 from novacron.data_directory import DataDirectory
 from novacron.errors import ConfigError
 from novacron.sealed import read_sealed
+
+if TYPE_CHECKING:
+    from novacron.config.loaded import LoadedConfiguration
 
 _SHORTHANDS = {
     "data_dir": ("--data-dir", "system.data_dir"),
@@ -78,6 +82,8 @@ def load_from(
     with_cluster_settings: bool = True,
 ) -> LoadedConfiguration:
     """Load the configuration that the command line options, or else the default files, name."""
+    from novacron.config.loading import load
+
     environ = os.environ if environ is None else environ
     files = named_files(args, environ) or default_files(os.F_OK)
     return load(files, overrides_from(args), environ, with_cluster_settings=with_cluster_settings)
@@ -85,6 +91,8 @@ def load_from(
 
 def load_for_command(args: argparse.Namespace) -> LoadedConfiguration:
     """Load a CLI command's configuration, preferring the running node's unless files are named."""
+    from novacron.config.loading import load, restore
+
     if not named_files(args, os.environ):
         root = find_data_directory(args, os.environ)
         copy = running_configuration(DataDirectory(root))
@@ -95,6 +103,24 @@ def load_for_command(args: argparse.Namespace) -> LoadedConfiguration:
     # A file that only the node can read must not prevent others from calling its API.
     files = named_files(args, os.environ) or default_files(os.R_OK)
     return load(files, overrides_from(args), os.environ)
+
+
+def node_settings(args: argparse.Namespace) -> shortcut.NodeSettings:
+    """Return the part of :func:`load_for_command` that a call to the local node needs."""
+    with suppress(shortcut.NeedsSchemaError):
+        given = shortcut.given_data_dir(overrides_from(args), os.environ)
+        files = named_files(args, os.environ)
+        if not files:
+            data = DataDirectory(find_data_directory(args, os.environ))
+            if (copy := running_configuration(data)) is not None:
+                return shortcut.from_copy(copy, data)
+        return shortcut.Files(files or default_files(os.R_OK)).node_settings(given)
+    from novacron.config.loading import data_directory_for
+
+    settings = load_for_command(args).settings
+    return shortcut.NodeSettings(
+        data_directory_for(settings), settings.api.tls, settings.security.ca_certificate
+    )
 
 
 def running_configuration(data: DataDirectory) -> Mapping[str, Any] | None:
@@ -143,16 +169,27 @@ def default_files(access: int) -> tuple[str, ...]:
 def find_data_directory(args: argparse.Namespace, environ: Mapping[str, str]) -> Path:
     """Return the data directory, even if the configuration is invalid."""
     candidates = [each.value for each in overrides_from(args) if each.key == "system.data_dir"][-1:]
-    variables = ("NOVACRON_SYSTEM__DATA_DIR", "NOVACRON_DATA_DIR")
-    candidates += [environ[name] for name in variables if environ.get(name)]
+    candidates += [environ[name] for name in shortcut.DATA_DIR_VARIABLES if environ.get(name)]
+    files = named_files(args, environ) or default_files(os.F_OK)
+    fallback = Path(default_data_dir())
+    if files == (installation.CONFIGURATION_FILE,) and installation.is_installed():
+        fallback = installation.DATA_DIRECTORY
     try:
+        with suppress(shortcut.NeedsSchemaError):
+            if candidates:
+                return shortcut.parse_data_dir(candidates[0]).root
+            shortcut.given_data_dir(overrides_from(args), environ)
+            parsed = shortcut.Files(files)
+            data = parsed.data_directory()
+            if data.root != fallback:
+                parsed.check_validated(data)
+            return data.root
+        from novacron.config.loading import data_directory_for, load
+
         if candidates:
             loaded = load((), {"system.data_dir": candidates[0]}, {}, with_cluster_settings=False)
         else:
             loaded = load_from(args, environ, with_cluster_settings=False)
         return data_directory_for(loaded.settings).root
     except ConfigError:
-        files = named_files(args, environ) or default_files(os.F_OK)
-        if files == (installation.CONFIGURATION_FILE,) and installation.is_installed():
-            return installation.DATA_DIRECTORY
-        return Path(default_data_dir())
+        return fallback

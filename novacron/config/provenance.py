@@ -6,6 +6,9 @@ from typing import Any
 
 from novacron.record import Record
 
+OTHER_VARIABLES = frozenset({"NOVACRON_ARGS", "NOVACRON_CONFIG", "NOVACRON_CONTEXT"})
+"""Valid variables that set no key. systemd passes NOVACRON_ARGS from its environment file."""
+
 
 class Source(Record):
     """The origin of a configuration value; ``str()`` formats it for the operator."""

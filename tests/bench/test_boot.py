@@ -31,5 +31,9 @@ def test_a_boot_is_measured_against_a_floor_of_exactly_its_modules(
     assert modules["count"] > 50
     assert (modules["failed"], modules["missing"], modules["extra"]) == ([], [], [])
     assert result["cpu_ms"]["boot"]["p50"] > 0
+    assert result["cpu_ms"]["vm_list"]["p50"] > 0
+    assert result["ratio_to_trio_pydantic"] == pytest.approx(
+        result["boot"]["p50"] / result["trio_pydantic"]["p50"], abs=1e-3
+    )
     assert result["rss_mib"] > 10
     assert result["peers"] == {}

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from novacron import installation, rights
+from novacron import config, installation, rights
 from novacron.cli.context_file import LOCAL, selected_context
 from novacron.cli.stored import WrongUserError
 from novacron.config.options import default_files, find_data_directory
@@ -107,12 +107,15 @@ def _run_as_root(args: argparse.Namespace, root: Path, command: Callable[[], int
     sudo_user = _user_who_ran_sudo()
     if sudo_user and not _can_run_novacron(sudo_user):
         sudo_user = None
-    if uses_data_directory(args) and not _can_run_novacron(node):
-        raise WrongUserError(
-            f"cannot switch to the user that owns {root}",
-            why=f"user {node.uid} cannot read this NovaCron installation",
-            remedy="use the `novacron` executable that started the node",
-        )
+    if not _can_run_novacron(node):
+        if uses_data_directory(args):
+            raise WrongUserError(
+                f"cannot switch to the user that owns {root}",
+                why=f"user {node.uid} cannot read this NovaCron installation",
+                remedy="use the `novacron` executable that started the node",
+            )
+        # That user reads the node's settings, but could not import the loader.
+        config.load((), {"system.data_dir": str(root)}, {}, with_cluster_settings=False)
     with rights.acting_for(rights.CommandUsers(caller, node, sudo_user)):
         if node is not caller and uses_data_directory(args):
             return _run_as_node(args, root, command)

@@ -11,6 +11,7 @@ from typing import Any, ClassVar
 import trio
 
 from novacron.component import Announcer, Criticality, NodeView, Phase, UndoHandler, UndoLog
+from novacron.config import LoadedConfiguration
 from novacron.data_directory import DataDirectory
 from novacron.database import Database
 from novacron.database.registrations import deregister_node, register_node
@@ -41,6 +42,7 @@ class Discovery(Announcer):
         self,
         node: NodeView,
         data: DataDirectory,
+        loaded: LoadedConfiguration,
         undo: UndoLog,
         identity: Identity,
         database: Database,
@@ -48,6 +50,7 @@ class Discovery(Announcer):
     ) -> None:
         self._node = node
         self._path = data.run / RUN_FILE
+        self._file_digests = loaded.file_digests
         self._undo = undo
         self._identity = identity
         self._database = database
@@ -75,6 +78,8 @@ class Discovery(Announcer):
             "boot_id": self._node.boot_id,
             "node_id": self._identity.node_id,
             "addresses": addresses,
+            # Commands need not validate these files again.
+            "configuration_files": self._file_digests,
         }
         try:
             self._path.parent.mkdir(mode=0o700, exist_ok=True)

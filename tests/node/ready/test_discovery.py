@@ -6,6 +6,7 @@ import os
 import pytest
 import trio
 
+from novacron.config import load
 from novacron.data_directory import DataDirectory
 from novacron.errors import DatabaseError
 from novacron.node.ready.discovery import Discovery, RegistrationError
@@ -19,6 +20,7 @@ class Scene:
         self.discovery = Discovery(
             self.node,
             data,
+            load(environ={}),
             self.undo,
             NodeIdentity(),
             self.store,
@@ -43,6 +45,7 @@ async def test_the_run_file_names_the_process_and_its_addresses(scene: Scene) ->
         "boot_id": scene.node.boot_id,
         "node_id": NodeIdentity.node_id,
         "addresses": scene.node.addresses,
+        "configuration_files": [],
     }
     assert "node_registration" in scene.store.statements[0][0]
 
