@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import re
 import signal
 import socket
 import subprocess
@@ -75,18 +74,7 @@ def novacron(host: Host, line: str, *more: str) -> Any:
 
 
 def move_gateway(asked: Host, heir: Host) -> None:
-    """Repeat the command only if etcd has stalled, since a hand-over waits little for it."""
-    line = f"network edit backend --gateway-node {heir.name} --json"
-
-    def is_moved() -> bool:
-        with asked.namespace.entered():
-            done = run_here(*line.split(), *asked.options)
-        said = done.out + done.err
-        stalled = re.search(r"cannot (read|list|write) \S*gateways?/", said)
-        assert done.status == 0 or stalled, f"{line}\n{said}"
-        return done.status == 0
-
-    wait_until(is_moved, f"the gateway to move to {heir.name}")
+    novacron(asked, f"network edit backend --gateway-node {heir.name}")
 
 
 def fetch(client: Namespace, address: str = OUTSIDE_ADDRESS, port: int = 8080) -> bytes:

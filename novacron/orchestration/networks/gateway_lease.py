@@ -5,14 +5,19 @@ from before a heartbeat, and is given only for gateways that a later read shows 
 takeover commits only if the owner's heartbeat is still the one that has been unchanged for a whole
 lease. So either the read sees the takeover, or the takeover comes after the deadline.
 
+A node that stops takes a long lease, and entrusts each gateway to a deputy node. The network service
+then runs the gateway only while the deputy's host responds to it, so the deputy alone may take over
+early: see :mod:`novacron.vm.networks.kernel.beacons`. The next heartbeat ends that right.
+
 The heartbeats are apart from those for fail-over VMs, so that losing a gateway fences no VM.
 """
 
 from __future__ import annotations
 
 import contextlib
+import json
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -31,6 +36,8 @@ if TYPE_CHECKING:
 
 HEARTBEAT_PREFIX: Final = "gateway/beat/"
 """Followed by the node id. Outside the collections, or every node would save each heartbeat."""
+DEPUTIES_SUFFIX: Final = "/deputies"
+"""Follows a heartbeat's key. The value has node ids by network id, and holds if it is the later."""
 STANDBY_SECONDS: Final = 60.0
 
 
@@ -58,7 +65,7 @@ class GatewayLease:
         self._state = state
         self._catalog = catalog
         self._host = host
-        self._seconds = seconds
+        self.seconds = seconds
         self._now = now
         self._heart = Heartbeat(state.store, host.own.id, lambda: None, now, HEARTBEAT_PREFIX)
         self._lock = trio.Lock()
@@ -70,6 +77,7 @@ class GatewayLease:
         self._standby_until: dict[str, float] = {}
         self._needs_heartbeat = True
         """Whether a hand-over, perhaps by an earlier run of the node, may still commit."""
+        self._has_deputies = False
 
     def serves(self, network: str) -> bool:
         """Return whether this node's gateway of *network* is active."""
@@ -89,7 +97,7 @@ class GatewayLease:
     async def renew(self) -> None:
         """Send a heartbeat, and pass the new deadline of this node's gateways to the service."""
         async with self._lock:
-            if self._enforced_deadline != self._deadline:
+            if self._enforced_deadline != self._deadline and not self._has_deputies:
                 # No heartbeat until the service responds: its gateways expire, and need a new node.
                 await self._pass_deadlines()
             await self._send_heartbeat()
@@ -98,9 +106,8 @@ class GatewayLease:
     async def activate(self) -> None:
         """Start the gateways that have become this node's, if possible without a new heartbeat."""
         async with self._lock:
-            if self._needs_heartbeat or self._heart.lease.seconds_left(self._now()) < (
-                LEASE_SECONDS / 2
-            ):
+            is_short = self._heart.lease.seconds_left(self._now()) < LEASE_SECONDS / 2
+            if is_short or self._needs_heartbeat or self._has_deputies:
                 await self._send_heartbeat()
             await self._confirm_ownership()
 
@@ -112,12 +119,25 @@ class GatewayLease:
     async def withdraw(self, network: str) -> None:
         """Stop the gateway of *network* until :meth:`end_withdrawal`."""
         async with self._lock:
+            if self._has_deputies:  # the deadlines that follow do not depend on them
+                await self._send_heartbeat()
             self._withdrawn.add(network)
             await self._pass_deadlines()
 
     def end_withdrawal(self, network: str) -> None:
         """Let the next renewal start the gateway of *network* if it is still this node's."""
         self._withdrawn.discard(network)
+
+    async def entrust(self, deputies: Mapping[int, str]) -> None:
+        """Let the nodes *deputies*, by network id, take over if this host falls silent."""
+        nodes = self._host.peer_records()
+        addresses = {id: at for id, node in deputies.items() if (at := nodes[node].address)}
+        async with self._lock:
+            if entrusted := await self._host.service.entrust_gateways(addresses):
+                self._has_deputies = True
+                value = json.dumps({id: deputies[id] for id in entrusted}).encode()
+                changes = [Put(HEARTBEAT_PREFIX + self._host.own.id + DEPUTIES_SUFFIX, value)]
+                await self._state.store.commit([self._heart.unchanged()], changes)
 
     async def transfer(self, network: str, to: Node) -> bool:
         """Make *to* the owner of a withdrawn gateway; return False if the records have changed."""
@@ -133,8 +153,8 @@ class GatewayLease:
             )
 
     async def _send_heartbeat(self) -> None:
-        await self._heart.send(self._seconds())
-        self._needs_heartbeat = False
+        await self._heart.send(self.seconds())
+        self._needs_heartbeat = self._has_deputies = False
 
     async def _confirm_ownership(self) -> None:
         listing = await self._state.store.list(GATEWAYS.prefix, within=HEARTBEAT_SECONDS)
@@ -189,6 +209,14 @@ class OwnerMonitor:
         """Return the condition that *node* has sent no heartbeat since the last poll."""
         beat = self._beats.get(node)
         return Expect(HEARTBEAT_PREFIX + node, beat.revision if beat else None)
+
+    def deputy(self, node: str, network: int) -> str | None:
+        """Return the id of the node to which *node* has entrusted its gateway of *network*."""
+        beat, entry = self._beats.get(node), self._beats.get(node + DEPUTIES_SUFFIX)
+        if beat is None or entry is None or entry.revision <= beat.revision:
+            return None
+        deputies: dict[str, str] = json.loads(entry.value)
+        return deputies.get(str(network))
 
     def lease_seconds(self, node: str) -> float:
         beat = self._beats.get(node)

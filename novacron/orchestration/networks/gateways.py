@@ -9,7 +9,12 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from novacron.cluster.fence.core import HEARTBEAT_SECONDS, LEASE_SECONDS, SHUTDOWN_LEASE_SECONDS
+from novacron.cluster.fence.core import (
+    HEARTBEAT_SECONDS,
+    LEASE_SECONDS,
+    SHUTDOWN_LEASE_SECONDS,
+    TAKEOVER_MARGIN_SECONDS,
+)
 from novacron.cluster.fence.heartbeat import POLL_INTERVAL_SECONDS, boot_time
 from novacron.cluster.state.errors import StateError
 from novacron.errors import NovaCronError
@@ -17,6 +22,7 @@ from novacron.observe import Gauge
 from novacron.orchestration.networks import gateway_core
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.gateway_lease import (
+    DEPUTIES_SUFFIX,
     HEARTBEAT_PREFIX,
     GatewayLease,
     OwnerMonitor,
@@ -141,6 +147,12 @@ class GatewayOwnership:
         self._has_left = True
         if failure:
             log.warning("cannot extend the lease of this node's gateways: %s", failure)
+        elif lease.seconds() == SHUTDOWN_LEASE_SECONDS:
+            with trio.move_on_after(LEAVE_TIMEOUT_SECONDS):
+                try:
+                    await lease.entrust(self.handover.deputies(lease.owned))
+                except NovaCronError as exc:
+                    log.warning("cannot entrust this node's gateways to other nodes: %s", exc)
 
     def _lease_seconds(self, state: ClusterStateService) -> float:
         return gateway_core.lease_seconds(
@@ -235,10 +247,27 @@ class GatewayOwnership:
             for name, delay in delays.items()
             if name in self._host.ready
         }
+        waits |= await self._entrusted_waits(
+            monitor, {name: owners[name] for name in owners.keys() - vacant.keys()}
+        )
         if due := {name: owners.get(name) for name, seconds in waits.items() if seconds <= 0}:
             await self._claim(state, lease, monitor, due)
         coming = (seconds for seconds in waits.values() if seconds > 0)
         return min(POLL_INTERVAL_SECONDS, monitor.seconds_to_next_expiry(), *coming)
+
+    async def _entrusted_waits(
+        self, monitor: OwnerMonitor, owners: Mapping[str, str]
+    ) -> dict[str, float]:
+        """Return the seconds until this node may take each gateway whose deputy it is."""
+        ids = {
+            name: network.id
+            for name, network in self._private_networks().items()
+            if name in owners.keys() & self._host.ready
+            and monitor.deputy(owners[name], network.id) == self._own.id
+        }
+        silent = await self._host.service.silent_seconds() if ids else {}
+        needed = LEASE_SECONDS + TAKEOVER_MARGIN_SECONDS
+        return {name: needed - silent[id] for name, id in ids.items() if id in silent}
 
     async def _claim(
         self,
@@ -270,7 +299,8 @@ class GatewayOwnership:
             await state.collections.commit(expected, changes, within=HEARTBEAT_SECONDS)
         owners = {one.node for one in self._catalog.gateways.values()}
         for id in state.network.members.removed.keys() - owners - self._forgotten:
-            await state.store.delete(HEARTBEAT_PREFIX + id, within=HEARTBEAT_SECONDS)
+            for key in (id, id + DEPUTIES_SUFFIX):
+                await state.store.delete(HEARTBEAT_PREFIX + key, within=HEARTBEAT_SECONDS)
             self._forgotten.add(id)
 
     def _shed_failing_gateways(self, lease: GatewayLease, nursery: trio.Nursery) -> None:

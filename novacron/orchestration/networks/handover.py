@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Collection
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
+from novacron.cluster.state.errors import StateError
 from novacron.component import JsonObject
 from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.networks import gateway_core
@@ -31,6 +32,9 @@ if TYPE_CHECKING:
 log = logging.getLogger("novacron.orchestration")
 
 STEP_TIMEOUT_SECONDS: Final = 20.0
+STALL_SECONDS: Final = 12.0
+"""How long a step retries while the cluster state does not respond; less than its timeout."""
+RETRY_SECONDS: Final = 0.2
 CONNECTIONS_PER_MESSAGE: Final = 5000
 CONNECTIONS_END: Final = (
     "connections to and from the outside end, and published ports change their address, "
@@ -170,6 +174,15 @@ class GatewayHandover:
                     await self._hand_over(network, target)
                     return
 
+    def deputies(self, names: Collection[str]) -> dict[int, str]:
+        """Return, by network id, the id of the node that should replace each of these gateways."""
+        chosen: dict[int, str] = {}
+        for name in sorted(self._catalog.networks.keys() & names):
+            network = self._catalog.networks[name]
+            if targets := self._targets(network, None, list(chosen.values())):
+                chosen[network.id] = targets[0].id
+        return chosen
+
     def _targets(self, network: GuestNetwork, to: Node | None, planned: list[str]) -> list[Node]:
         nodes, connected = self._host.peer_records(), self._peers.round_trips()
         owners = [*(one.node for one in self._catalog.gateways.values()), *planned]
@@ -186,14 +199,13 @@ class GatewayHandover:
                 self._peers, target.id, request, timeout_seconds=STEP_TIMEOUT_SECONDS
             )
             _connection_model()
-            await lease.renew()
+            await _despite_stalls(lease.renew)
             if name not in lease.owned:
                 raise _owner_changed_error(name)
             try:
                 await lease.withdraw(name)
                 loss = await self._copy_connections(network, target)
-                if not await lease.transfer(name, target):
-                    raise _owner_changed_error(name)
+                await self._transfer(lease, name, target)
             finally:
                 lease.end_withdrawal(name)
                 self._wake()
@@ -201,6 +213,24 @@ class GatewayHandover:
                 self._peers, target.id, request, timeout_seconds=STEP_TIMEOUT_SECONDS
             )
         return loss
+
+    async def _transfer(self, lease: GatewayLease, name: str, target: Node) -> None:
+        """Commit *target* as the owner of a withdrawn gateway. Raises NovaCronError."""
+        give_up = trio.current_time() + STALL_SECONDS
+        while name in lease.owned:
+            try:
+                if await lease.transfer(name, target):
+                    return
+            except StateError:
+                if trio.current_time() >= give_up:
+                    raise
+            # This settles whether the commit was applied.
+            await _despite_stalls(lease.renew)
+            if trio.current_time() >= give_up + STALL_SECONDS:
+                break
+        owner, _ = await (await self._catalog.collections()).read(GATEWAYS, name)
+        if owner is None or owner.node != target.id:
+            raise _owner_changed_error(name)
 
     async def _copy_connections(self, network: GuestNetwork, target: Node) -> str:
         if not network.outside_addresses:
@@ -235,7 +265,8 @@ class GatewayHandover:
                 remedy=f"choose another node; see `novacron network show {name}`",
             )
         _connection_model()
-        await (await self._wait_for_lease()).stand_by([name])
+        lease = await self._wait_for_lease()
+        await _despite_stalls(lambda: lease.stand_by([name]))
         self._wake()
         await self._require_working_gateway(name)
         return Empty()
@@ -254,7 +285,7 @@ class GatewayHandover:
         return Empty()
 
     async def _activate(self, caller: str, request: _OfGateway) -> Empty:
-        await (await self._wait_for_lease()).activate()
+        await _despite_stalls((await self._wait_for_lease()).activate)
         await self._require_working_gateway(request.network)
         return Empty()
 
@@ -290,6 +321,16 @@ class GatewayHandover:
 
 
 _NO_TARGET: Final = "no other node has the network"
+
+
+async def _despite_stalls(step: Callable[[], Awaitable[None]]) -> None:
+    """Repeat a step of the lease, whose short timeouts suit heartbeats. Raises NovaCronError."""
+    give_up = trio.current_time() + STALL_SECONDS
+    while trio.current_time() < give_up:
+        with contextlib.suppress(StateError):
+            return await step()
+        await trio.sleep(RETRY_SECONDS)
+    return await step()
 
 
 def _connection_model() -> type[Connection]:

@@ -8,13 +8,13 @@ import socket
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from pydantic import ValidationError
+from pydantic import TypeAdapter, ValidationError
 
 from novacron import __version__
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.networks import messages, tap
 from novacron.vm.networks.allowed_bridges import allowed_bridges
-from novacron.vm.networks.description import Lan
+from novacron.vm.networks.description import Address, Lan, NetworkId
 from novacron.vm.networks.kernel import conntrack, netlink, wireguard
 from novacron.vm.networks.kernel.commands import find_program
 from novacron.vm.networks.kernel.interfaces import Interfaces
@@ -75,6 +75,11 @@ def _result(
             return {"problems": {id: messages.encode_error(one) for id, one in problems.items()}}
         case messages.RenewGateways(deadlines=deadlines):
             reconciler.renew(_parse_deadlines(deadlines))
+        case messages.EntrustGateways(deputies=deputies):
+            parsed = TypeAdapter(dict[NetworkId, Address]).validate_python(deputies)
+            return {"entrusted": reconciler.entrust({id: str(one) for id, one in parsed.items()})}
+        case messages.ReadSilence():
+            return {"seconds": reconciler.silent_seconds()}
         case messages.ExportConnections(network=id):
             found = conntrack.export_connections(reconciler.private_network(id))
             return {"connections": [one.model_dump(mode="json") for one in found]}

@@ -88,6 +88,20 @@ class NetworkService:
         by_id = {str(id): float(deadline) for id, deadline in deadlines.items()}
         await self._request(messages.RenewGateways(by_id))
 
+    async def entrust_gateways(self, deputies: Mapping[int, str]) -> list[int]:
+        """Until their next renewal, run gateways only while the hosts at these addresses respond.
+
+        Returns the ids of the networks for which that holds; the others keep their deadlines.
+        """
+        by_id = {str(id): address for id, address in deputies.items()}
+        result, _ = await self._request(messages.EntrustGateways(by_id))
+        return list(result["entrusted"])
+
+    async def silent_seconds(self) -> dict[int, float]:
+        """Return, by network id, for how long this host has not responded to an entrusted gateway."""
+        result, _ = await self._request(messages.ReadSilence())
+        return {int(id): seconds for id, seconds in result["seconds"].items()}
+
     async def export_connections(self, network: int) -> list[Connection]:
         """Return the NAT connections of a private network, for its next gateway."""
         from novacron.vm.networks.kernel.conntrack import Connection

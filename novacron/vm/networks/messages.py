@@ -77,6 +77,19 @@ class RenewGateways(Record):
     deadlines: dict[str, float]  # CLOCK_BOOTTIME seconds by network id
 
 
+class EntrustGateways(Record):
+    """A request to run gateways only while other hosts, their deputies, respond to them."""
+
+    kind: ClassVar[str] = "entrust_gateways"
+    deputies: dict[str, str]  # host addresses by network id
+
+
+class ReadSilence(Record):
+    """A request for how long this host has not responded to each network's gateway."""
+
+    kind: ClassVar[str] = "read_silence"
+
+
 class ExportConnections(Record):
     kind: ClassVar[str] = "export_connections"
     network: int
@@ -96,6 +109,8 @@ Request = (
     | Apply
     | OpenPort
     | RenewGateways
+    | EntrustGateways
+    | ReadSilence
     | ExportConnections
     | ImportConnections
 )

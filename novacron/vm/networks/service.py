@@ -76,7 +76,8 @@ class Server:
                 if time.monotonic() - last_work >= linger_seconds:
                     self._path.unlink()
                     return
-            if select.select([self._listener], [], [], timeout)[0]:
+            watched = self._reconciler.sockets() if self._reconciler else []
+            if self._listener in select.select([self._listener, *watched], [], [], timeout)[0]:
                 if versions != list(map(_file_version, sources)):
                     log.info("exiting for a restart: NovaCron or its environment file changed")
                     return  # the client tries again
@@ -97,6 +98,10 @@ class Server:
         """Return the seconds until the next repair; None if there is nothing to maintain."""
         if self._reconciler is None:
             return None
+        try:
+            self._reconciler.handle_events()
+        except Exception:
+            log.exception("cannot renew a gateway")
         if self._reconciler.seconds_to_repair() == 0:
             try:
                 self._reconciler.repair()

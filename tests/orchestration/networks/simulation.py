@@ -24,6 +24,7 @@ from novacron.orchestration.peers import Node, call_handler, unwrap_response
 from novacron.tasks.events import Events
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.networks.description import HostDescription
+from novacron.vm.networks.kernel import beacons
 from novacron.vm.networks.messages import PortDescriptors, Status
 from tests.orchestration.failover.simulation import Memory
 
@@ -66,6 +67,7 @@ class Store(StateStore):
     async def _travel(self, error, within):
         with trio.move_on_after(within):
             await self._node.travel()
+            await trio.sleep_until(self._node.world.stalled_until)
             return
         await self._node.wait_thawed()
         raise error("no quorum")
@@ -119,12 +121,13 @@ class Service:
 
     def __init__(self, node):
         self._node = node
-        self.gateway_failure, self.is_down = "", False
+        self.gateway_failure, self.is_down, self.is_cut = "", False, False
         self.power_off()
 
     def power_off(self):
         self.description, self.deadlines, self.connections = HostDescription(), {}, []
-        self.applied = []
+        self.applied, self.deputies = [], {}
+        self.returned_at, self.started_at = {}, self._node.now()
 
     def is_gateway(self, id):
         described = [one.id for one in self.description.private_networks() if one.gateway]
@@ -147,7 +150,42 @@ class Service:
         if self.is_down:
             raise VmUnavailableError("cannot reach the network service")
         self.deadlines |= deadlines
+        self.deputies = {id: one for id, one in self.deputies.items() if id not in deadlines}
         self._node.world.check()
+
+    async def entrust_gateways(self, deputies):
+        await self._node.step()
+        others = {f"192.0.2.{one.id[1:]}": one.service for one in self._node.world.nodes}
+        entrusted = []
+        for id, address in deputies.items():
+            self.deputies[id] = term = others[address], self.deadlines.get(id, 0.0)
+            if self._send_beacon(id):
+                entrusted.append(id)
+                self._node.world.nursery.start_soon(self._send_beacons, id, term)
+            else:
+                del self.deputies[id]
+        await self._node.step()
+        return entrusted
+
+    async def _send_beacons(self, id, term):
+        while self.deputies.get(id) is term:
+            self._send_beacon(id)
+            await trio.sleep(2)
+
+    def _send_beacon(self, id):
+        deputy, limit = self.deputies[id]
+        passes = deputy.description.networks and not (self.is_cut or deputy.is_cut)
+        if passes := passes and self.is_gateway(id):
+            deputy.returned_at[id] = deputy._node.now()
+            self.deadlines[id] = min(limit, self._node.now() + beacons.LEASE_SECONDS)
+        return passes
+
+    async def silent_seconds(self):
+        await self._node.step()
+        ids, now = [one.id for one in self.description.networks], self._node.now()
+        seconds = {id: now - self.returned_at.get(id, self.started_at) for id in ids}
+        await self._node.step()
+        return seconds
 
     async def open_port(self, mac, queues):
         if mac not in [port.mac for port in self.description.ports]:
@@ -175,13 +213,13 @@ class SimulatedNode:
 
     def __init__(self, world, number):
         self.world, self.id = world, f"n{number}"
+        self._clock_offset = world.random.uniform(0, 1e5)
         self.service = Service(self)
         self.replica, self.vms, self.guests, self.running_hardware = {}, {}, {}, {}
         self.is_cut = self.cordoned = False
         self.before_step = lambda: None
         self.thawed = trio.Event()
         self.thawed.set()
-        self._clock_offset = world.random.uniform(0, 1e5)
         self._handlers, self._nursery = {}, None
 
     def now(self):
@@ -311,7 +349,7 @@ class World:
         )
         self._members_changed = trio.lowlevel.ParkingLot()
         self.nodes = [SimulatedNode(self, number + 1) for number in range(nodes)]
-        self.network_ids = []
+        self.network_ids, self.stalled_until = [], 0.0
 
     async def _wait_members_changed(self, version):
         await self._members_changed.park()

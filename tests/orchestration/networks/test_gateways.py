@@ -85,6 +85,54 @@ def test_a_stopped_node_keeps_its_gateway_and_shortens_the_lease_when_it_is_back
         await world.wait_for_gateway(other_than=owner)
 
 
+@pytest.mark.parametrize("fault", ["power", "partition"])
+@pytest.mark.parametrize("seconds", [0, 31])
+def test_the_gateway_of_a_stopped_node_moves_when_its_host_is_lost(fault, seconds):
+    @simulate
+    async def story(world):
+        owner = await world.create()
+        await owner.stop()
+        await world.assert_gateway_stays(owner, seconds)
+        owner.power_off() if fault == "power" else setattr(owner.service, "is_cut", True)
+        successor = await world.wait_for_gateway(other_than=owner)
+        owner.service.is_cut = False
+        await owner.start()
+        await world.assert_gateway_stays(successor, 10)
+
+
+def test_a_gateway_outlasts_the_stop_of_all_nodes_and_a_deputy_that_never_responds():
+    @simulate
+    async def story(world):
+        owner = await world.create()
+        for node in (owner, *others(world, owner)):
+            await node.stop()
+        await world.assert_gateway_stays(owner, 20)
+        for node in world.nodes:
+            await node.start()
+        await world.assert_gateway_stays(owner, 15)
+        # The earlier deputy must not act on the silence.
+        owner.service.is_cut = True
+        await owner.stop()
+        await world.assert_gateway_stays(owner, 20)
+
+
+@pytest.mark.parametrize("steps", share(range(28), 4))
+def test_a_handover_outlasts_a_stall_of_the_cluster_state_at_any_step(steps):
+    @simulate
+    async def story(world):
+        owner = await world.create(**OUTSIDE)
+        target, left = others(world, owner)[0], iter(range(steps, -1, -1))
+
+        def stall():
+            if next(left, None) == 0:
+                world.stalled_until = trio.current_time() + 6
+
+        owner.before_step = target.before_step = stall
+        await owner.gateways.hand_over("net1", target.id)
+        world.apply_late_commits()
+        await world.assert_gateway_stays(target, 3)
+
+
 def test_a_node_whose_network_service_is_down_loses_its_gateway():
     @simulate
     async def story(world):
@@ -244,6 +292,7 @@ def test_whatever_befalls_the_nodes_there_is_never_a_second_gateway(seed):
             return
         if fault == "stop":
             await node.stop()
+            node.service.is_cut = world.random.random() < 0.5
         elif fault == "freeze":
             node.thawed = trio.Event()
         elif fault == "cut":
@@ -252,7 +301,7 @@ def test_whatever_befalls_the_nodes_there_is_never_a_second_gateway(seed):
             node.kill() if fault == "kill" else node.power_off()
         await trio.sleep(world.random.choice([0.5, 8, 11, 13, 20]))
         node.thawed.set()
-        node.is_cut = False
+        node.is_cut = node.service.is_cut = False
         if not node.is_up:
             await node.start()
 

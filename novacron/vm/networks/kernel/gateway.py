@@ -115,6 +115,10 @@ class Gateways:
         self._leases_written_at = -math.inf
         self.sync(self._description)
 
+    def isolates(self) -> bool:
+        """Return whether the rules that keep guests from the host are loaded."""
+        return self._inet.is_loaded()
+
     def next_expiry(self) -> float | None:
         """Return when :meth:`sync` is due, to withdraw a gateway or to repeat an announcement."""
         times = [self._deadlines.get(network, 0) for network in self._active]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from novacron.record import Record
 from novacron.vm.errors import VmError, VmUnavailableError
@@ -55,11 +55,15 @@ def recording(problems: dict[int, VmError], *networks: int) -> Iterator[None]:
 
 
 def sync_links(
-    description: HostDescription, allowed_bridges: Sequence[str], wireguard: WireGuard
+    description: HostDescription,
+    allowed_bridges: Sequence[str],
+    wireguard: WireGuard,
+    unfiltered: Collection[int],
 ) -> Layout:
     """Create, repair and delete NovaCron's links, and detach taps that are in the wrong place.
 
-    Raises VmError if it cannot read or delete links; other failures affect one network.
+    The networks *unfiltered* get neither taps nor tunnels. Raises VmError if it cannot read or
+    delete links; other failures affect one network.
     """
     interfaces, tunnels = Interfaces(), Tunnels(description, wireguard)
     layout = Layout({}, {}, {}, [])
@@ -69,12 +73,12 @@ def sync_links(
         with recording(layout.problems, network.id):
             plans[network.id] = _plan(network, allowed_bridges, interfaces)
             wanted += plans[network.id][1]
-            if isinstance(network, PrivateNetwork):
+            if isinstance(network, PrivateNetwork) and network.id not in unfiltered:
                 wanted += tunnels.plan(network)
     if _delete_unwanted(wanted, interfaces):
         interfaces = Interfaces()
     for network in description.networks:
-        if network.id not in plans:
+        if network.id not in plans or network.id in unfiltered:
             continue
         attachment, links = plans[network.id]
         with recording(layout.problems, network.id):

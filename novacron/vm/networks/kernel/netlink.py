@@ -6,12 +6,13 @@ import errno
 import os
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from novacron.vm.networks.kernel.commands import TIMEOUT_SECONDS
 
 # From linux/netlink.h, linux/rtnetlink.h, linux/if_link.h and linux/neighbour.h.
+NETFILTER: Final = 12
 GENERIC: Final = 16
 DUMP: Final = 0x300
 NESTED: Final = 0x8000
@@ -19,6 +20,9 @@ _REQUEST, _ACK, _CREATE_EXCLUSIVELY = 0x1, 0x4, 0x600
 _ERROR, _DONE, _NEW_LINK, _NEW_NEIGHBOUR, _DELETE_NEIGHBOUR, _GET_NEIGHBOUR = 2, 3, 16, 28, 29, 30
 _LINK_INFO, _INFO_KIND, _TX_QUEUES, _NEIGHBOUR_MAC = 18, 1, 31, 2
 _LINK_NEIGHBOUR_AND_ADDRESS_GROUPS = 0x1 | 0x4 | 0x10 | 0x100
+_NFTABLES_GROUP = 0x40
+# From linux/netfilter/nf_tables.h: a table was changed, or a table, chain or rule deleted.
+_NFTABLES_DAMAGE: Final = frozenset(10 << 8 | message for message in (0, 2, 5, 8))
 _MAX_EVENTS = 10_000
 _HEADER: Final = struct.Struct("=IHHII")
 _ATTRIBUTE: Final = struct.Struct("=HH")
@@ -78,33 +82,50 @@ def supports_link_kind(kind: str) -> bool:
     return True
 
 
-class LinkChanges:
-    """Notices changes to links, addresses and flood entries, so that nobody need poll them."""
+class Changes:
+    """Notices the kernel's events that *matter*, so that nobody need poll. Raises OSError."""
 
-    def __init__(self) -> None:
-        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
-        self._socket.bind((0, _LINK_NEIGHBOUR_AND_ADDRESS_GROUPS))
-        self._socket.setblocking(False)
-
-    def close(self) -> None:
-        self._socket.close()
+    def __init__(self, protocol: int, groups: int, matter: Callable[[int, bytes], bool]) -> None:
+        self._matter = matter
+        self.socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol)
+        try:
+            self.socket.bind((0, groups))
+        except OSError:
+            self.socket.close()
+            raise
+        self.socket.setblocking(False)
 
     def take(self) -> bool:
         """Return whether anything may have changed since the last call."""
         changed = False
         for _ in range(_MAX_EVENTS):
             try:
-                data = self._socket.recv(1 << 16)
+                data = self.socket.recv(1 << 16)
             except BlockingIOError:
                 return changed
             except OSError:  # the queue overflowed
                 changed = True
             else:
-                changed = changed or any(_matters(*event) for event in _messages(data))
+                changed = changed or any(self._matter(*event) for event in _messages(data))
         return True
 
 
-def _matters(kind: int, content: bytes) -> bool:
+def link_changes() -> Changes:
+    """Watch links, addresses and flood entries."""
+    return Changes(socket.NETLINK_ROUTE, _LINK_NEIGHBOUR_AND_ADDRESS_GROUPS, _concerns_links)
+
+
+def rule_losses() -> Changes:
+    """Watch for NovaCron's nftables rules to be deleted or disabled."""
+    return Changes(NETFILTER, _NFTABLES_GROUP, _damages_rules)
+
+
+def _damages_rules(kind: int, content: bytes) -> bool:
+    # Attribute 1 names the table.
+    return kind in _NFTABLES_DAMAGE and b"novacron" in dict(attributes(content[4:])).get(1, b"")
+
+
+def _concerns_links(kind: int, content: bytes) -> bool:
     """Return False for the neighbour entries that traffic creates and that expire."""
     if kind not in (_NEW_NEIGHBOUR, _DELETE_NEIGHBOUR, _GET_NEIGHBOUR):
         return True

@@ -37,7 +37,7 @@ class Table:
         self._title = f"{family} {name}"
         self._body: str | None = None
         self._generation = 0
-        self._fingerprint = 0
+        self._fingerprint: int | None = None
 
     def sync(self, body: str) -> bool:
         """Make the table hold *body*, the text between its braces; return whether it was written.
@@ -64,6 +64,14 @@ class Table:
 
     def exists(self) -> bool:
         return bool(self._objects(_GET_TABLE))
+
+    def is_loaded(self) -> bool:
+        """Return whether the table has rules, and those last written if this object wrote any."""
+        try:
+            has_rules = bool(self._objects(_GET_RULE))
+            return has_rules and self._fingerprint in (None, self._current_fingerprint())
+        except CommandError:
+            return False
 
     def remove(self) -> None:
         """Delete the table. If there is none, ``nft`` need not be installed."""

@@ -19,6 +19,7 @@ from novacron.vm.networks.description import (
     gateway_mac,
     port_name,
 )
+from novacron.vm.networks.kernel import beacons
 from novacron.vm.networks.kernel.firewall import firewall_text
 from novacron.vm.networks.kernel.nftables import Table, chain_text, set_text
 from novacron.vm.networks.kernel.rate_limits import RateLimits
@@ -26,7 +27,9 @@ from novacron.vm.networks.kernel.rate_limits import RateLimits
 TABLE: Final = "novacron"
 
 _TAPS: Final = f'"{PORT_PREFIX}*"'
-_DROP_TAGGED: Final = "ether type { 0x8100, 0x88a8, 0x9100 } drop"
+_DROP_TAGS_AND_BEACONS: Final = (
+    f"ether type {{ 0x8100, 0x88a8, 0x9100, {beacons.ETHER_TYPE:#x} }} drop"
+)
 _DROP_BRIDGE_CONTROL: Final = "ether daddr 01:80:c2:00:00:00/44 drop"  # STP, LACP, LLDP
 # nft 1.0.6 has no names for these fields.
 _TARGET: Final = "@th,64,128"  # of a neighbour solicitation or advertisement
@@ -138,7 +141,7 @@ _CHAINS: Final = {
             f"ether type {ip} {_ESTABLISHED} iifname . ether saddr . {ip} saddr @senders_{ip} accept"
             for ip in _IP.values()
         ),
-        _DROP_TAGGED,
+        _DROP_TAGS_AND_BEACONS,
         "jump check_source",
         "tcp flags & syn == syn iifname vmap @clamps",
         "iifname @firewalled goto firewall_out",
@@ -146,7 +149,7 @@ _CHAINS: Final = {
     "to_guest": [
         "oifname != @known drop",
         *(f"ether type {ip} {_ESTABLISHED} accept" for ip in _IP.values()),
-        _DROP_TAGGED,
+        _DROP_TAGS_AND_BEACONS,
         "tcp flags & syn == syn oifname vmap @clamps",
         "oifname @firewalled goto firewall_in",
     ],
@@ -182,6 +185,10 @@ class PortFilter:
         else:
             self._table.remove()
         self._limits.sync(description.ports)
+
+    def is_loaded(self) -> bool:
+        """Return whether the taps are filtered, if only by an earlier description."""
+        return self._table.is_loaded()
 
     def limit_port(self, port: Port) -> None:
         """Apply the rate limit of *port* to its new tap."""

@@ -6,6 +6,8 @@ import contextlib
 import json
 import logging
 import os
+import select
+import socket
 import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -16,11 +18,12 @@ from novacron.durable import write_atomically
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
 from novacron.vm.networks import tap
 from novacron.vm.networks.description import MAX_QUEUES, HostDescription, PrivateNetwork, port_name
+from novacron.vm.networks.kernel import netlink
+from novacron.vm.networks.kernel.beacons import Beacons
 from novacron.vm.networks.kernel.gateway import Gateways
 from novacron.vm.networks.kernel.interfaces import check_prefixes_free
 from novacron.vm.networks.kernel.links import Layout, attach_port, recording, sync_links
 from novacron.vm.networks.kernel.namespace_lock import NamespaceLock
-from novacron.vm.networks.kernel.netlink import LinkChanges
 from novacron.vm.networks.kernel.port_filter import PortFilter
 from novacron.vm.networks.kernel.wireguard import WireGuard
 from novacron.vm.networks.messages import SAVED_STATE, PortDescriptors
@@ -31,6 +34,7 @@ REPAIR_INTERVAL_SECONDS: Final = 2.0
 LINK_CHECK_INTERVAL_SECONDS: Final = 30.0
 """For the few changes that the kernel does not announce, such as those to WireGuard's peers."""
 MIN_PAUSE_SECONDS: Final = 0.05
+FIRST_ECHO_SECONDS: Final = 2.0
 _HOST: Final = 0  # in place of a network id, for a failure while no network is described
 
 
@@ -48,6 +52,7 @@ class Reconciler:
     def __init__(self, runtime_directory: Path, state_directory: Path) -> None:
         self._saved = runtime_directory / SAVED_STATE
         self._saved_deadlines = runtime_directory / "deadlines.json"
+        self._saved_entrusted = runtime_directory / "entrusted.json"
         self.wireguard = WireGuard(state_directory / "wireguard.key")
         self.lock = NamespaceLock()
         self._filter = PortFilter()
@@ -56,7 +61,11 @@ class Reconciler:
         self._encoded = ""
         self.allowed_bridges: list[str] = []
         self._deadlines: dict[int, float] = {}
-        self._changes: LinkChanges | None = None
+        self._entrusted: dict[int, tuple[str, float]] = {}  # a deputy, and the latest deadline
+        self._beacons: Beacons | None = None
+        self._changes: netlink.Changes | None = None
+        self._rule_losses: netlink.Changes | None = None
+        self._unfiltered: set[int] = set()  # networks that are cut off until their rules are back
         self._layout: Layout | None = None  # None if the links must be checked
         self._links_due = 0.0
         self._unsafe: dict[int, VmError] = {}  # networks whose taps must not be attached
@@ -66,6 +75,16 @@ class Reconciler:
     def seconds_to_repair(self) -> float | None:
         """Return how long until :meth:`repair` is due; None while there is nothing to maintain."""
         return None if self._next_repair is None else max(0.0, self._next_repair - now())
+
+    def sockets(self) -> list[socket.socket]:
+        """Return the sockets that call for :meth:`handle_events` when they are readable."""
+        return [one.socket for one in (self._rule_losses, self._beacons) if one is not None]
+
+    def handle_events(self) -> None:
+        """Make the repair due if rules were lost, return beacons, and act on those that came back."""
+        if self._rule_losses is not None and self._rule_losses.take():
+            self._next_repair = now()
+        self._receive_beacons({})
 
     def check_host(self) -> None:
         """Raise VmConflictError if a first network would harm the host; later ones add no harm."""
@@ -80,7 +99,9 @@ class Reconciler:
                 return
             # The deadlines first: without them the first pass would withdraw every gateway.
             deadlines = _load(self._saved_deadlines) or {}
-            self.renew({int(id): deadline for id, deadline in deadlines.items()})
+            self._set_deadlines({int(id): deadline for id, deadline in deadlines.items()})
+            entrusted = _load(self._saved_entrusted) or {}
+            self._entrusted = {int(id): (one[0], one[1]) for id, one in entrusted.items()}
             self.apply(saved["description"], saved["allowed_bridges"])
         except Exception:  # it would otherwise end every successor too
             log.exception("cannot restore the guest networks until the node applies them")
@@ -121,6 +142,55 @@ class Reconciler:
 
     def renew(self, deadlines: Mapping[int, float]) -> None:
         """Set the ends of gateway leases, and start or withdraw gateways accordingly."""
+        if self._entrusted.keys() & deadlines.keys():
+            self._entrusted = {
+                id: self._entrusted[id] for id in self._entrusted.keys() - deadlines.keys()
+            }
+            self._save(self._saved_entrusted, self._entrusted)
+        self._set_deadlines(deadlines)
+
+    def entrust(self, deputies: Mapping[int, str]) -> list[int]:
+        """Until their next :meth:`renew`, run gateways only while *deputies* return their beacons.
+
+        Returns the ids of those whose deputy has responded; the others keep their leases.
+        """
+        waiting = {id: deputies[id] for id in deputies.keys() & self._deadlines.keys()}
+        earned: dict[int, float] = {}
+        give_up = now() + FIRST_ECHO_SECONDS
+        while self._beacons is not None and waiting and now() < give_up:
+            self._beacons.send(waiting)
+            select.select([self._beacons.socket], [], [], FIRST_ECHO_SECONDS / 8)
+            earned |= self._receive_beacons(waiting)
+            waiting = {id: waiting[id] for id in waiting.keys() - earned.keys()}
+        limits = {id: self._deadlines[id] for id in earned.keys() & self._deadlines.keys()}
+        self._set_deadlines({id: min(earned[id], limits[id]) for id in limits})
+        self._entrusted |= {id: (deputies[id], limits[id]) for id in limits}
+        self._save(self._saved_entrusted, self._entrusted)
+        return sorted(limits)
+
+    def silent_seconds(self) -> dict[int, float]:
+        """Return, by network id, for how long this host has returned no gateway's beacon."""
+        if self._beacons is None:
+            return {}
+        self._receive_beacons({})
+        ids = (network.id for network in self._description.private_networks())
+        return {id: self._beacons.silent_seconds(id) for id in ids}
+
+    def _deputies(self) -> dict[int, str]:
+        # An expired gateway must stay down, since its deputy may be taking over.
+        entrusted = self._entrusted.items()
+        return {id: deputy for id, (deputy, _) in entrusted if self._deadlines.get(id, 0) > now()}
+
+    def _receive_beacons(self, candidates: Mapping[int, str]) -> dict[int, float]:
+        """Extend the entrusted gateways, and return the deadlines that *candidates* have granted."""
+        if self._beacons is None:
+            return {}
+        earned = self._beacons.receive(self._description, {**self._deputies(), **candidates})
+        if renewed := (earned.keys() - candidates.keys()) & self._deputies().keys():
+            self._set_deadlines({id: min(earned[id], self._entrusted[id][1]) for id in renewed})
+        return {id: earned[id] for id in earned.keys() & candidates.keys()}
+
+    def _set_deadlines(self, deadlines: Mapping[int, float]) -> None:
         before, self._deadlines = self._deadlines, self._deadlines | dict(deadlines)
         moment = now()
         self._deadlines = {id: end for id, end in self._deadlines.items() if end > moment}
@@ -147,9 +217,16 @@ class Reconciler:
         with recording(unsafe, *everything):
             self._sync_links()
         with recording(unsafe, *everything):
+            self._rule_losses = self._rule_losses or netlink.rule_losses()
             self._filter.sync(description)
         with recording(unsafe, *private):
             others |= self._gateways.sync(description)
+        with recording(unsafe, *everything):
+            self._cut_off_unfiltered()
+        if description.private_networks():
+            with recording(others, *private):
+                self._beacons = self._beacons or Beacons(now)
+                self._beacons.send(self._deputies())
         if (layout := self._layout) is not None:
             for port in [port for port in layout.detached if port.network not in unsafe]:
                 with recording(others, port.network):
@@ -162,11 +239,23 @@ class Reconciler:
         else:
             self._retire()
 
+    def _cut_off_unfiltered(self) -> None:
+        """Disconnect the networks whose rules are gone and cannot be loaded, or reconnect them."""
+        unfiltered = {id for id in self._unsafe if id != _HOST}
+        if unfiltered and self._filter.is_loaded():
+            private = self._description.private_networks()
+            unfiltered &= set() if self._gateways.isolates() else {one.id for one in private}
+        if unfiltered != self._unfiltered:
+            self._unfiltered, self._layout = unfiltered, None
+            self._sync_links()
+
     def _sync_links(self) -> None:
-        self._changes = self._changes or LinkChanges()
+        self._changes = self._changes or netlink.link_changes()
         if self._changes.take() or self._layout is None or now() >= self._links_due:
             self._layout = None
-            self._layout = sync_links(self._description, self.allowed_bridges, self.wireguard)
+            self._layout = sync_links(
+                self._description, self.allowed_bridges, self.wireguard, self._unfiltered
+            )
             self._links_due = now() + LINK_CHECK_INTERVAL_SECONDS
 
     def _schedule(self, latest: float) -> None:
@@ -181,9 +270,10 @@ class Reconciler:
     def close(self) -> None:
         """Stop maintaining the networks, and leave them as they are."""
         self._next_repair, self._encoded = None, ""
-        if self._changes is not None:
-            self._changes.close()
-            self._changes = None
+        for one in (self._changes, self._rule_losses, self._beacons):
+            if one is not None:
+                one.socket.close()
+        self._changes = self._rule_losses = self._beacons = None
         self.lock.release()
 
     def _report(self, problems: dict[int, VmError]) -> None:

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import json
 import re
+import select
+import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -13,11 +16,11 @@ import pytest
 from bench.lab.netns import Lab
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.networks.description import Gateway, Lan, Peer, port_name
-from novacron.vm.networks.kernel import commands, reconciler, tunnels
+from novacron.vm.networks.kernel import beacons, commands, gateway, reconciler, tunnels
 from novacron.vm.networks.kernel.namespace_lock import NamespaceLock
 from novacron.vm.networks.tap import TapExistsError
 from tests.prerequisites import require_root
-from tests.vm.networks.reconciled_hosts import Host, as_user, port, private
+from tests.vm.networks.reconciled_hosts import DEADLINE_SECONDS, Host, as_user, port, private
 
 FLOOD = "00:00:00:00:00:00"
 WEB, DB, OTHER = port(1, 1), port(1, 2), port(2, 3)
@@ -201,6 +204,95 @@ def test_no_tap_is_on_a_bridge_without_its_filter(
 
     host.apply(**ALONE | {"ports": []})
     assert "master" not in host.links()[tap]
+
+
+@pytest.mark.parametrize("lost", ["table bridge novacron", "table inet novacron"])
+def test_guests_are_cut_off_while_their_rules_cannot_be_loaded(
+    host: Host, monkeypatch: pytest.MonkeyPatch, lost: str
+) -> None:
+    host.apply(**ALONE)
+    web, db, find_program = host.plug(WEB), host.plug(DB), commands.find_program
+    with monkeypatch.context() as patch:
+        patch.setattr(commands, "find_program", lambda n: None if n == "nft" else find_program(n))
+        assert host.apply(**ALONE | {"ports": [WEB, DB, port(1, 9)]})
+        web.reach(db)  # the earlier rules still hold
+        host.namespace.run(["nft", "delete", *lost.split()])
+        for _ in range(2):
+            host.repair()
+            assert not [name for name, link in host.links().items() if "master" in link]
+    host.repair()
+    assert host.links()["ncx1"]["master"] == "ncb1"
+    web.reach(db)
+
+
+def test_a_flush_of_the_rules_makes_the_repair_due(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reconciler, "REPAIR_INTERVAL_SECONDS", 3600)
+    host.apply(**ALONE)
+    host.reconciler.handle_events()
+    host.repair()
+    for command, is_due in ("add table inet theirs", False), ("flush ruleset", True):
+        host.namespace.run(["nft", command])
+        assert select.select(host.reconciler.sockets(), [], [], DEADLINE_SECONDS)[0]
+        host.reconciler.handle_events()
+        assert (host.reconciler.seconds_to_repair() == 0) == is_due
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:subprocess .* is still running:ResourceWarning")
+def test_an_entrusted_gateway_works_only_while_its_deputy_responds(
+    lab: Lab, host: Host, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    deputy, clock, skipped = Host(lab, "b", tmp_path), reconciler.now, [0.0]
+    monkeypatch.setattr(reconciler, "now", lambda: clock() + skipped[0])
+    monkeypatch.setattr(gateway, "_now", reconciler.now)
+    monkeypatch.setattr(beacons, "LEASE_SECONDS", 1000)
+    cable = lab.veth(host.namespace, deputy.namespace)
+    peers = [Peer(address=cable.address_a), Peer(address=cable.address_b)]
+    network = private(1).model_copy(update={"gateway": Gateway(nat=False)})
+    host.apply(address=cable.address_a, networks=[network], peers=peers)
+    deputy.apply(address=cable.address_b, networks=[private(1)], peers=peers, ports=[DB])
+    db = deputy.plug(DB)
+
+    def entrust(address: str, patience_seconds: float) -> list[int]:
+        monkeypatch.setattr(reconciler, "FIRST_ECHO_SECONDS", patience_seconds)
+        with host.namespace.entered():
+            host.reconciler.renew({1: reconciler.now() + 1e6})
+            return host.reconciler.entrust({1: address})
+
+    def serves_after(seconds: float) -> bool:
+        skipped[0] += seconds
+        host.repair()
+        return bool(host.links()["ncb1"]["addr_info"])
+
+    def handle_beacon(receiver: Host) -> None:
+        assert select.select(receiver.reconciler.sockets()[1:], [], [], DEADLINE_SECONDS)[0]
+        with receiver.namespace.entered():
+            receiver.reconciler.handle_events()
+
+    assert entrust("192.0.2.99", 0.1) == []
+    assert serves_after(5000)
+    assert deputy.reconciler.silent_seconds()[1] > 5000
+    with ThreadPoolExecutor(1) as pool:
+        entrusted = pool.submit(entrust, cable.address_b, DEADLINE_SECONDS)
+        while not entrusted.done():
+            deputy.reconciler.handle_events()
+            time.sleep(0.01)
+    assert entrusted.result() == [1]
+    host.restart()
+    for _ in range(2):
+        assert serves_after(600)
+        handle_beacon(deputy)
+        handle_beacon(host)
+    assert deputy.reconciler.silent_seconds()[1] < 600
+    assert not db.has_received(b"NCB")
+
+    assert serves_after(600)
+    skipped[0] += 600
+    handle_beacon(deputy)
+    handle_beacon(host)  # too late
+    assert not serves_after(0)
 
 
 def test_a_port_is_described_and_has_one_tap(host: Host) -> None:
