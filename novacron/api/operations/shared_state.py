@@ -68,10 +68,12 @@ class SharedState(Group):
     async def restore(self, caller: Caller, request: requests.RestoreCluster) -> JsonObject:
         """Restore the records of an uploaded backup that are missing from the cluster state.
         Existing records are kept, no VM is started, and revocations stay in effect."""
+        from novacron.orchestration.networks.restored_networks import without_conflicts
+
         caller.target = f"{'dry-run' if request.dry_run else 'backup'}:{request.id}"
         backups = await self._state.backups()
         return await backups.restore(
-            request.id, dry_run=request.dry_run, with_tokens=request.with_tokens
+            request.id, without_conflicts, dry_run=request.dry_run, with_tokens=request.with_tokens
         )
 
     @property

@@ -132,6 +132,7 @@ def _format_restore_summary(response: Mapping[str, Any], verb: str) -> str:
         f"{cell(response['created'])}."
     )
     text += "".join(f"\n  {cell(name)}: {count}" for name, count in sorted(restored.items()))
+    text += "".join(f"\nSkipped {cell(one)}" for one in response.get("conflicts", ()))
     if response["tokens_left_out"]:
         text += f"\nAPI tokens skipped because they may have been revoked since: {response['tokens_left_out']}. Use --with-tokens to restore them."
     return text

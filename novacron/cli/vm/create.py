@@ -30,6 +30,7 @@ from novacron.cli.vm.nic_options import (
     add_nic_options,
     default_network,
     given_nics,
+    take_abbreviated_rate,
 )
 from novacron.cli.vm.placement import show_placement
 from novacron.cli.vm.setting_options import add_options, given_settings
@@ -97,6 +98,7 @@ def register(actions: Subparsers) -> None:
     add_network_option(
         network,
         "add a NIC on this guest network, or on user (repeatable; the next four options apply to it; default: the default network, or else user, which is NAT through the host)",
+        or_rate=True,
     )
     add_nic_options(network)
     network.add_argument(
@@ -240,6 +242,7 @@ def create_vm(args: argparse.Namespace) -> int:
             why="--initrd and --append require a kernel",
             remedy="add --kernel",
         )
+    take_abbreviated_rate(args)
     nics = given_nics(args)
     if args.bridge and nics and "network" not in nics[0]:
         raise ArgumentError(

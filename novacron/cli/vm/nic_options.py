@@ -5,7 +5,8 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from novacron.cli.client import NodeClient
+from novacron.cli.client import NodeClient, client_for
+from novacron.cli.client_errors import NodeDeniedError, ResourceMissingError
 from novacron.cli.manual import yield_abbreviations
 from novacron.cli.stored import ArgumentError
 from novacron.cli.vm.arguments import (
@@ -33,8 +34,46 @@ class _NicOption(argparse.Action):
         namespace.nic_options = [*namespace.nic_options, (self.option_strings[0], self.dest, value)]
 
 
-def add_network_option(container: argparse._ActionsContainer, help: str) -> None:
-    _add_option(container, "--network", "network", help, type=parse_network_name, metavar="NETWORK")
+def add_network_option(
+    container: argparse._ActionsContainer, help: str, *, or_rate: bool = False
+) -> None:
+    """Add ``--network``; with *or_rate*, call :func:`take_abbreviated_rate` after parsing."""
+    parse = _parse_network_or_rate if or_rate else parse_network_name
+    _add_option(container, "--network", "network", help, type=parse, metavar="NETWORK")
+
+
+def _parse_network_or_rate(text: str) -> str:
+    return parse_network_name(text) if _as_rate(text) is None else text
+
+
+def _as_rate(text: str) -> int | None:
+    try:
+        return parse_bits_per_second(text)
+    except argparse.ArgumentTypeError:
+        return None
+
+
+def take_abbreviated_rate(args: argparse.Namespace) -> None:
+    """Read ``--network 100Mbit`` as ``--network-rate``, which it abbreviated in earlier releases.
+
+    A network that has such a name takes precedence.
+    """
+    kept = []
+    for flag, field, value in args.nic_options:
+        if field != "network" or (rate := _as_rate(value)) is None:
+            kept.append((flag, field, value))
+        elif (name := value.strip().lower()) in _network_names(args):
+            kept.append((flag, field, name))
+        elif args.network_bps is None:
+            args.network_bps = rate
+    args.nic_options = kept
+
+
+def _network_names(args: argparse.Namespace) -> list[str]:
+    try:
+        return [network["name"] for network in client_for(args).get("networks")["networks"]]
+    except (NodeDeniedError, ResourceMissingError):  # a narrow token, or an earlier release
+        return []
 
 
 def add_nic_options(container: argparse._ActionsContainer) -> None:

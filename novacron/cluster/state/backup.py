@@ -57,6 +57,9 @@ _RESTORABLE_TRUST_PREFIXES: Final = (
 )
 """The other voter-only records are tokens, and a missing one may have been revoked or used."""
 
+Screen = Callable[[Mapping[str, bytes], Mapping[str, bytes]], tuple[Mapping[str, bytes], list[str]]]
+"""Given the saved and the live records, returns the saved ones that fit, and what does not."""
+
 
 class ClusterBackups:
     def __init__(
@@ -105,7 +108,9 @@ class ClusterBackups:
         received += data
         return id
 
-    async def restore(self, id: str, *, dry_run: bool, with_tokens: bool) -> JsonObject:
+    async def restore(
+        self, id: str, screen: Screen, *, dry_run: bool, with_tokens: bool
+    ) -> JsonObject:
         """Restore missing records from upload *id* and start a new epoch; safe to repeat."""
         if id not in self._uploads:
             raise _backup_transfer_lost_error()
@@ -122,8 +127,10 @@ class ClusterBackups:
             restored: Counter[str] = Counter()
             for _ in range(MAX_ATTEMPTS):
                 live = {entry.key: entry for entry in (await self._store.list(PREFIX)).entries}
+                values = {key: entry.value for key, entry in live.items()}
+                records, conflicts = await trio.to_thread.run_sync(screen, backup.records, values)
                 puts, tokens_left_out = await trio.to_thread.run_sync(
-                    _plan_restore, backup.records, live, with_tokens and replaced
+                    _plan_restore, records, live, with_tokens and replaced
                 )
                 if await self._write_records(puts, live, restored, dry_run=dry_run):
                     break
@@ -141,6 +148,7 @@ class ClusterBackups:
             "records": len(backup.records),
             "restored": dict(restored),
             "tokens_left_out": tokens_left_out if replaced else 0,
+            "conflicts": conflicts,
             "dry_run": dry_run,
         }
 

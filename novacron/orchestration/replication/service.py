@@ -26,6 +26,7 @@ from novacron.orchestration.scheduler.candidates import build_fleet, host_of_nei
 from novacron.orchestration.spec_versions import check_spec_supported
 from novacron.orchestration.vms.failover_checks import check_replicable
 from novacron.orchestration.vms.fence import Fence
+from novacron.orchestration.vms.guest_networks import networks_of
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import VmPower
 from novacron.orchestration.vms.trash.store import TrashStore
@@ -283,7 +284,8 @@ class Replication:
         """Return the replica's node, or the best node for a new one. Raises VmUnavailableError."""
         nodes = {node.id: node for node in self._peers.all_nodes()}
         holder = nodes.get(self.holder(vm.id))
-        if holder is not None and trio.current_time() < rounds.failing_since + REASSIGN_SECONDS:
+        is_working = trio.current_time() < rounds.failing_since + REASSIGN_SECONDS
+        if holder is not None and is_working and holder.id not in self._nodes_lacking_networks(vm):
             return holder
         # Prefer the emptiest hosts: the VM may have to run there.
         hosts = await build_fleet(map(host_of_neighbour, await self._neighbours.query_all()), 0.0)
@@ -313,13 +315,25 @@ class Replication:
                 nursery.start_soon(query_replica_held, node)
         load = Counter(node for record in self._status.by_vm.values() for node in record.nodes)
         if able := [id for id in (*order, *held) if id in held and id in nodes]:
-            return nodes[min(able, key=lambda id: (rounds.failures[id], not held[id], load[id]))]
+            lacking, failures = self._nodes_lacking_networks(vm), rounds.failures
+            return nodes[
+                min(able, key=lambda id: (failures[id], id in lacking, not held[id], load[id]))
+            ]
         raise VmUnavailableError(
             f"no node can hold a replica of {vm.name}",
             why="; ".join(f"{one.name}: {refusals[id]}" for id, one in nodes.items())
             or "the cluster has no other node",
             remedy="check the nodes with `novacron nodes`",
         )
+
+    def _nodes_lacking_networks(self, vm: Vm) -> set[str]:
+        """Return the ids of the nodes that report that they could not connect the NICs of *vm*."""
+        needed = networks_of(vm)
+        return {
+            one.node.id
+            for one in (self._neighbours.cached() if needed else ())
+            if one.state == "answers" and one.host and not needed <= set(one.host.networks)
+        }
 
     async def _stop_replicating(self, id: str) -> None:
         """Remove the replicas of a VM that has left this node or has replication disabled."""

@@ -21,7 +21,7 @@ from novacron.vm import archive
 from novacron.vm.cloud_init.seed import instance_id
 from novacron.vm.devices.registry import with_image
 from novacron.vm.errors import VmConflictError
-from novacron.vm.spec import Image, Vm
+from novacron.vm.spec import Image, Publish, Vm
 from novacron.vm.storage.images import store
 from novacron.vm.storage.images.incoming import receive
 from novacron.vm.storage.pools import LOCAL, Pool, Pools
@@ -144,12 +144,30 @@ class VmImports:
         instance = vm.instance_id if replaces else None
         vm = vm.model_copy(update={"name": name or vm.name, "nics": nics, "instance_id": instance})
         await self._admission.admit(vm, Purpose.IMPORT)
-        adopted = await self._reservations.adopt(vm)
+        adopted = self._without_gateway_ports(await self._reservations.adopt(vm))
         notes += notes_on_import(vm, adopted)
         if [nic.mac.lower() for nic in adopted.nics] != [nic.mac.lower() for nic in vm.nics]:
             # The original is on another node, and cloud-init must configure the new MAC.
             return adopted.model_copy(update={"instance_id": None})
         return adopted
+
+    def _without_gateway_ports(self, vm: Vm) -> Vm:
+        """Drop the ports of user NICs that a gateway publishes, and so would intercept."""
+
+        def is_free(port: Publish) -> bool:
+            try:
+                self._admission.networks.check_host_ports(vm, [port])
+            except VmConflictError:
+                return False
+            return True
+
+        nics = tuple(
+            nic.model_copy(update={"publish": tuple(filter(is_free, nic.publish))})
+            if nic.kind == "user"
+            else nic
+            for nic in vm.nics
+        )
+        return vm.model_copy(update={"nics": nics})
 
     def _find_identical_image(self, image: Image, pool: Pool) -> Image | None:
         """Return an existing image with the same content. A VM in a shared pool needs it there."""

@@ -95,6 +95,23 @@ def test_released_abbreviations_work_and_send_nothing_new(vm: Run, rest: Answers
     assert not [path for path, _ in rest.asked if "networks" in path]
 
 
+@pytest.mark.parametrize(
+    ("value", "status", "sent"),
+    [
+        ("100Mbit", 200, {"network_bps": 10**8}),
+        ("1MiB/s", 404, {"network_bps": 8 * 2**20}),
+        ("10G", 200, {"nics": [{"network": "10g"}]}),
+    ],
+)
+def test_network_still_abbreviates_the_rate_unless_a_network_has_that_name(
+    vm: Run, rest: Answers, value: str, status: int, sent: dict[str, Any]
+) -> None:
+    rest.by_path[f"{API}/networks"] = (status, {"networks": [network_view() | {"name": "10g"}]})
+    assert vm(f"create web --disk 1G --network {value}")[0] == 0
+    [(_, body)] = rest.posted
+    assert {key: body[key] for key in body.keys() & {"nics", "network_bps"}} == sent
+
+
 def test_edit_points_from_networks_to_nics(vm: Run, rest: Answers) -> None:
     rest.by_path[WEB] = (200, vm_view(restart_needed=False))
     assert "vm nic add" in vm("edit web --network backend")[2]

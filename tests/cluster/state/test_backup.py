@@ -13,6 +13,7 @@ from novacron.cluster.state.backup_file import Backup
 from novacron.cluster.state.errors import BackupInvalidError, VoterRequiredError
 from novacron.cluster.state.service import ClusterStateService
 from novacron.cluster.state.store import STARTED_OVER_KEY
+from novacron.orchestration.networks.restored_networks import without_conflicts
 from tests.cluster.state.nodes import state_nodes
 from tests.network.conftest import until
 
@@ -47,7 +48,9 @@ async def restore(
 ):
     id = service.backups.upload("", 0, data[:100])
     service.backups.upload(id, 100, data[100:])
-    return await service.backups.restore(id, dry_run=dry_run, with_tokens=with_tokens)
+    return await service.backups.restore(
+        id, without_conflicts, dry_run=dry_run, with_tokens=with_tokens
+    )
 
 
 async def content(service: ClusterStateService) -> dict[str, bytes]:

@@ -93,6 +93,24 @@ async def test_nics_that_bypass_the_firewall_or_go_with_a_restore_are_named(
         await until_reserved(a, {"web": []})
 
 
+async def test_an_imported_user_nic_does_not_get_a_port_of_a_gateway(new_data_directory, tmp_path):
+    async with nodes("a", new_data_directory, tmp_path) as (a,):
+        await add_network(a)
+        await add_vm(a, "old", network="user", publish=[HTTPS, HTTPS | {"host_port": 8443}])
+        archive = b"".join([chunk async for chunk in a.parts.vms.send("old", "test")])
+        await delete_vm(a, "old")
+        await until(lambda: not a.records.vms, "the deletion")
+        await add_vm(a, "web", publish=[HTTPS])
+
+        async def chunks():
+            yield archive
+
+        result = await ended(a.parts, await a.parts.vms.receive("", len(archive), "", chunks()))
+        assert "0.0.0.0:443/tcp" in result["warning"]
+        ports = a.parts.inventory.find_vm("old").published_ports()
+        assert [one.host_port for one in ports] == [8443]
+
+
 async def test_a_restored_record_does_not_take_an_address_back(new_data_directory, tmp_path):
     async with nodes("a", new_data_directory, tmp_path) as (a,):
         await add_network(a)

@@ -26,6 +26,7 @@ from novacron.orchestration.requests import (
 )
 from novacron.vm.errors import VmConflictError
 from novacron.vm.live.point_in_time import data_disks
+from novacron.vm.spec import Nic
 from novacron.vm.storage import replica_files, volumes
 from tests.orchestration.qemu_host import (
     MIB,
@@ -248,6 +249,23 @@ async def test_a_replica_follows_its_machine_and_leaves_a_node_that_fails(
 
         await do(b, b.vms.delete, DeleteVm(vm="db", force=True))
         await until(lambda: not held_files(c), "its end with the machine")
+
+
+async def test_a_replica_moves_to_a_node_that_has_a_newly_attached_network(
+    hosts, new_data_directory, monkeypatch
+):
+    hosts.append(Host(new_data_directory().root))
+    hosts[2].peers = hosts[0].peers.board.node("c")
+    async with AsyncExitStack() as stack:
+        a, _, c = [await stack.enter_async_context(host.running()) for host in hosts]
+        await create(a, "db", start=False, **HOURLY)
+        assert (await next_round(a))["node"] == "b"
+        nic = Nic(kind="lan", network="office", mac="52:54:00:00:00:01", slot=1)
+        vm = a.inventory.find_vm("db")
+        await a.inventory.save(vm.model_copy(update={"nics": (*vm.nics, nic)}))
+        assert (await next_round(a))["node"] == "b", "no node is better"
+        monkeypatch.setattr(c.admission.networks, "ready_networks", lambda: ["office"])
+        assert (await next_round(a))["node"] == "c"
 
 
 async def test_a_replica_has_all_that_its_machine_starts_from(hosts, tmp_path, monkeypatch):

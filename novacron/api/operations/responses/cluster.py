@@ -200,3 +200,4 @@ class ClusterRestore(Response):
     restored: dict[str, int] = Field(description="Number of restored records, by collection.")
     tokens_left_out: int = Field(description="Skipped API tokens; with_tokens restores them.")
     dry_run: bool
+    conflicts: list[str] = Field(description="Networks skipped because of newer ones, and why.")

@@ -58,9 +58,9 @@ class Beacons:
             if kind == _BEACON and host.address and deputy == _packed(str(host.address)):
                 self._returned_at[network] = self._now()
                 self._send(network, gateway_mac(network), _FRAME.pack(_ECHO, sent_at, deputy))
-            elif kind == _ECHO and network in deputies and deputy == _packed(deputies[network]):
-                if sent_at <= self._now():
-                    deadlines[network] = sent_at + LEASE_SECONDS
+            is_echo = kind == _ECHO and network in deputies and sent_at <= self._now()
+            if is_echo and deputy == _packed(deputies[network]):
+                deadlines[network] = sent_at + LEASE_SECONDS
         return deadlines
 
     def _send(self, network: int, mac: str, frame: bytes) -> None:
