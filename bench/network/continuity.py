@@ -13,11 +13,9 @@ from bench.harness import BenchError, percentiles, print_progress
 from bench.network.cluster import OUTSIDE_ADDRESS, Cluster, Host, wait_until
 from bench.network.connections import GUEST_PORTS, PEER_PORTS, Connections
 from bench.network.guests import ECHO_PORT, Guest, import_boot_images
-from bench.network.probe import INTERVAL_SECONDS, deliveries, longest_silence, probing
+from bench.network.probe import INTERVAL_SECONDS, deliveries, gap_figures, probing, wait_for_replies
 
 NETWORK = "backend"
-_SETTLE_SECONDS = 0.5
-"""A silence that begins this long after the guest resumed still counts as the migration's."""
 
 
 def create_guests(cluster: Cluster) -> tuple[Guest, Guest]:
@@ -47,7 +45,7 @@ def migrate_probed(cluster: Cluster, web: Guest, to: Host) -> dict[str, float]:
         deliveries(to.namespace, ECHO_PORT) as delivered,
         probing(cluster.outside, OUTSIDE_ADDRESS, ECHO_PORT) as replies,
     ):
-        wait_until(lambda: len(replies) > 100, "replies to the probe", 0.05)
+        wait_for_replies(replies)
         began = time.time()
         result = web.migrate(to)
         events = [line.split() for line in cluster.vm_events.read_text().splitlines()]
@@ -56,16 +54,16 @@ def migrate_probed(cluster: Cluster, web: Guest, to: Host) -> dict[str, float]:
         )
         if not began < stopped < resumed:
             raise BenchError("QEMU reported no STOP and RESUME for the migration")
-        end = resumed + _SETTLE_SECONDS
-        wait_until(lambda: replies[-1] > end, "replies after the migration", 0.05)
-    gap = longest_silence(replies, stopped, end)
-    return {
-        "gap_ms": gap * 1000,
-        "downtime_ms": (resumed - stopped) * 1000,
-        "gap_over_downtime_ms": (gap - (resumed - stopped)) * 1000,
+        figures = gap_figures(replies, stopped, resumed)
+    return figures | {
         "reroute_ms": (min(at for at in delivered if at > resumed) - resumed) * 1000,
         "reported_downtime_ms": result["downtime_seconds"] * 1000,
     }
+
+
+def summarize(samples: list[dict[str, float]]) -> dict[str, Any]:
+    figures = {key: [sample[key] for sample in samples] for key in samples[0]}
+    return {key: percentiles(one, 1) | {"max": round(max(one), 1)} for key, one in figures.items()}
 
 
 def measure_migrations(cluster: Cluster, web: Guest, db: Guest, count: int) -> dict[str, Any]:
@@ -80,19 +78,15 @@ def measure_migrations(cluster: Cluster, web: Guest, db: Guest, count: int) -> d
             lost.update(connections.check())
             print_progress(f"\rmigration {number + 1} of {count}")
     print_progress("\n")
-    figures = {key: [sample[key] for sample in samples] for key in samples[0]}
     return {
         "migrations": count,
         "connections_lost": lost.total(),
-        "gap_over_downtime_ms": round(median(figures["gap_over_downtime_ms"]), 1),
+        "gap_over_downtime_ms": round(median(one["gap_over_downtime_ms"] for one in samples), 1),
         "migration": {
             "connections": opened,
             "lost": sorted(lost),
             "probe_interval_ms": INTERVAL_SECONDS * 1000,
-            **{
-                key: percentiles(values, 1) | {"max": round(max(values), 1)}
-                for key, values in figures.items()
-            },
+            **summarize(samples),
         },
     }
 

@@ -11,12 +11,13 @@ from guest.archive import Archive
 from guest.build import APPEND, GuestError, build, compile_static
 from novacron.units import MIB
 
+MEMORY_BYTES = 128 * MIB
 ECHO_PORT = 7
 """The UDP port of the guests' program ``udp-echo``."""
 
 
-def import_boot_images(cluster: Cluster) -> None:
-    """Put the small guest, with ``udp-echo`` added, into the shared pool."""
+def boot_files() -> tuple[Path, bytes]:
+    """Return the small guest's kernel, and its initrd with ``udp-echo`` added."""
     try:
         kernel, initrd = build(lambda text: print_progress(f"{text}\n"))
         echo = compile_static(Path(__file__).with_name("udp_echo.c"))
@@ -24,8 +25,14 @@ def import_boot_images(cluster: Cluster) -> None:
         raise BenchError(str(exc)) from exc
     addition = Archive()
     addition.add_file("bin/udp-echo", echo, executable=True)
+    return kernel, initrd.read_bytes() + addition.finish()
+
+
+def import_boot_images(cluster: Cluster) -> None:
+    """Put the small guest into the shared pool."""
+    kernel, initrd = boot_files()
     extended = cluster.root / "initrd"
-    extended.write_bytes(initrd.read_bytes() + addition.finish())
+    extended.write_bytes(initrd)
     for file in kernel, extended:
         options = ("--kind", "boot", "--name", file.name, "--pool", SHARED_POOL)
         cluster.hosts[0].novacron("image", "import", str(file), *options)
@@ -41,7 +48,7 @@ class Guest:
     def create(cls, host: Host, name: str, **spec: Any) -> Guest:
         """Create a VM with the REST fields *spec*; do not wait for its guest to boot."""
         boot = {"kernel": "kernel", "initrd": "initrd", "append": APPEND}
-        body = {"name": name, "memory_bytes": 128 * MIB, "pool": SHARED_POOL, **boot, **spec}
+        body = {"name": name, "memory_bytes": MEMORY_BYTES, "pool": SHARED_POOL, **boot, **spec}
         host.run_task(f"nodes/{host.name}/vms", body)
         return cls(host, name)
 

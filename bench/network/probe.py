@@ -14,11 +14,13 @@ import threading
 from collections.abc import Iterator, Sequence
 
 from bench.lab.netns import Namespace
-from bench.network.cluster import CLIENT
+from bench.network.cluster import CLIENT, wait_until
 from novacron.units import MIB
 from novacron.vm.networks.description import PORT_PREFIX
 
 INTERVAL_SECONDS = 0.002
+_SETTLE_SECONDS = 0.5
+"""A silence that begins this long after the guest resumed still counts as the migration's."""
 _ETH_P_ALL = 3
 _SO_ATTACH_FILTER, _SO_RCVBUFFORCE, _SO_TIMESTAMPNS = 26, 33, 35
 _TIMESPEC = struct.Struct("ll")
@@ -80,6 +82,22 @@ def deliveries(host: Namespace, port: int) -> Iterator[list[float]]:
                 if interface.startswith(PORT_PREFIX) and kind == socket.PACKET_OUTGOING:
                     seconds, nanoseconds = _TIMESPEC.unpack(control[0][2])
                     times.append(seconds + nanoseconds / 1e9)
+
+
+def wait_for_replies(replies: Sequence[float]) -> None:
+    wait_until(lambda: len(replies) > 20, "replies to the probe", 0.02)
+
+
+def gap_figures(replies: Sequence[float], stopped: float, resumed: float) -> dict[str, float]:
+    """Wait for the running probe to settle; return the gap and the downtime in milliseconds."""
+    end = resumed + _SETTLE_SECONDS
+    wait_until(lambda: replies[-1] > end, "replies after the migration", 0.02)
+    gap = longest_silence(list(replies), stopped, end)
+    return {
+        "gap_ms": gap * 1000,
+        "downtime_ms": (resumed - stopped) * 1000,
+        "gap_over_downtime_ms": (gap - (resumed - stopped)) * 1000,
+    }
 
 
 def longest_silence(replies: Sequence[float], begin: float, end: float) -> float:

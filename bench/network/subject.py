@@ -9,12 +9,14 @@ from typing import Any
 
 from bench.harness import BenchError
 from bench.lab.netns import LabError
+from novacron.units import MIB
 
 _HEADLINES = (
     "ratio_to_bare",
     "migrations",
     "connections_lost",
     "gap_over_downtime_ms",
+    "bare_gap_over_downtime_ms",
     "gateway_failover_s",
 )
 
@@ -22,9 +24,10 @@ _HEADLINES = (
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     for name, default, text in (
         ("vms", 1000, "VMs whose rules each host has loaded"),
-        ("runs", 15, "iperf3 runs on each path; 0 skips them"),
-        ("seconds", 2, "length of an iperf3 run"),
+        ("runs", 100, "pairs of iperf3 runs, one on each path; 0 skips them"),
+        ("mib", 128, "MiB that an iperf3 run sends"),
         ("migrations", 50, "live migrations; 0 skips them"),
+        ("controls", 10, "migrations of the same guest between bare QEMUs; 0 skips them"),
         ("failovers", 3, "times that the gateway's host is killed; 0 skips them"),
     ):
         parser.add_argument(
@@ -35,17 +38,23 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def measure(args: argparse.Namespace) -> dict[str, Any]:
     from bench.network import continuity
     from bench.network.cluster import open_cluster
+    from bench.network.control import measure_control
     from bench.network.throughput import measure_throughput
 
-    if not 1 <= args.vms <= 60_000 or args.seconds < 1:
-        raise BenchError("--vms must be from 1 to 60000, and --seconds at least 1")
-    if min(args.runs, args.migrations, args.failovers) < 0:
-        raise BenchError("--runs, --migrations and --failovers cannot be negative")
+    if not 1 <= args.vms <= 60_000 or args.mib < 1:
+        raise BenchError("--vms must be from 1 to 60000, and --mib at least 1")
+    if min(args.runs, args.migrations, args.controls, args.failovers) < 0:
+        raise BenchError("--runs, --migrations, --controls and --failovers cannot be negative")
     result: dict[str, Any] = dict.fromkeys(_HEADLINES) | {"migrations": 0}
     try:
         if args.runs:
             with tempfile.TemporaryDirectory(prefix="novacron-net-") as directory:
-                result |= measure_throughput(Path(directory), args.vms, args.runs, args.seconds)
+                result |= measure_throughput(Path(directory), args.vms, args.runs, args.mib * MIB)
+        if args.migrations and args.controls:
+            with tempfile.TemporaryDirectory(prefix="novacron-net-") as directory:
+                control = continuity.summarize(measure_control(Path(directory), args.controls))
+            result["bare_gap_over_downtime_ms"] = control["gap_over_downtime_ms"]["p50"]
+            result["bare_migration"] = control
         if args.migrations or args.failovers:
             with open_cluster(record_vm_events=True) as cluster:
                 web, db = continuity.create_guests(cluster)
@@ -78,6 +87,8 @@ def as_text(result: dict[str, Any]) -> str:
             ("reroute_ms", "of that, until probes reach the new tap"),
         ):
             lines.append(f"  {label}: median {moves[key]['p50']} ms, worst {moves[key]['max']} ms")
+    if (bare := result["bare_gap_over_downtime_ms"]) is not None:
+        lines.append(f"  gap over downtime with bare QEMUs on one bridge: median {bare} ms")
     if result["gateway_failover_s"] is not None:
         lines.append(f"gateway fail-over: at worst {result['gateway_failover_s']:.1f} s")
     return "\n".join(lines)

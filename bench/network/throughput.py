@@ -5,6 +5,7 @@ Namespaces on veth pairs stand in for guests. An emulated guest is so slow that 
 
 from __future__ import annotations
 
+import os
 import socket
 from functools import partial
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
@@ -102,10 +103,19 @@ class _Pair:
             )
             guest.configure(f"address add {_address(number)}/16 dev eth0", "link set eth0 up")
 
-    def measure(self, seconds: float) -> None:
-        client, server = (guest.command([]) for guest in self.guests)
+    def measure(self, size_bytes: int) -> None:
+        # Each end has its CPU, as on two hosts. Where the scheduler puts them decides half of a run.
+        cpus = sorted(os.sched_getaffinity(0))
+        client, server = (
+            guest.command(["taskset", "--cpu-list", str(cpu)])
+            for guest, cpu in zip(self.guests, (cpus[0], cpus[-1]), strict=True)
+        )
         result = iperf3.measure(
-            1, seconds=seconds, address=str(_address(1)), client_prefix=client, server_prefix=server
+            1,
+            total_bytes=size_bytes,
+            address=str(_address(1)),
+            client_prefix=client,
+            server_prefix=server,
         )
         self.results.append(result)
 
@@ -140,11 +150,13 @@ def _build_bare(host: Namespace, own: str, other: str) -> None:
     )
 
 
-def measure_throughput(directory: Path, vms: int, runs: int, seconds: float) -> dict[str, Any]:
-    """Return both medians and their ratio; *directory* takes the services' files."""
+def measure_throughput(directory: Path, vms: int, runs: int, size_bytes: int) -> dict[str, Any]:
+    """Return the median ratio of *runs* adjacent pairs; *directory* takes the services' files."""
     with Lab() as lab:
         ours, bare = _Pair(lab, directory, vms), _Pair(lab, directory)
-        run_interleaved([partial(pair.measure, seconds) for pair in (ours, bare)], runs, warm_up=1)
+        run_interleaved(
+            [partial(pair.measure, size_bytes) for pair in (ours, bare)], runs, warm_up=1
+        )
         if ours.admits_closed_port():
             raise BenchError("the measured path is not filtered")
     samples = {
@@ -152,10 +164,14 @@ def measure_throughput(directory: Path, vms: int, runs: int, seconds: float) -> 
         for key in ("gbps", "cpu_s_per_gib")
         for prefix, pair in (("", ours), ("bare_", bare))
     }
+    # A host's speed drifts by more than the difference, but little between two short runs.
+    ratios = sorted(a / b for a, b in zip(samples["gbps"], samples["bare_gbps"], strict=True))
+    outliers = max(0, int(runs / 2 - 0.98 * runs**0.5))
     return {
-        "ratio_to_bare": round(median(samples["gbps"]) / median(samples["bare_gbps"]), 3),
+        "ratio_to_bare": round(median(ratios), 3),
         "throughput": {
             "vms_per_host": vms,
+            "ratio_interval_95": [round(ratios[at], 3) for at in (outliers, -1 - outliers)],
             **{key: round(median(values), 2) for key, values in samples.items()},
             "samples": {key: [round(one, 2) for one in values] for key, values in samples.items()},
         },

@@ -26,7 +26,7 @@ def test_a_negative_count_is_refused(capsys):
 @pytest.mark.slow
 @pytest.mark.usefixtures("own_trio_threads")
 def test_throughput_is_measured_through_the_filter_and_without_it(capsys):
-    small = "--vms 3 --runs 1 --seconds 1 --migrations 0 --failovers 0"
+    small = "--vms 3 --runs 1 --mib 8 --migrations 0 --failovers 0"
     assert entry.main(["network", "--json", *small.split()]) == 0
     result = json.loads(capsys.readouterr().out)
     assert result["ratio_to_bare"] > 0
