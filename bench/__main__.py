@@ -53,7 +53,7 @@ MODULES = {
     "pba": "pba.accuracy",
     "vm": "vm.lifecycle",
     "create": "vm.create",
-    "migrate": "vm.migrate",
+    "migrate": "vm.migration.subject",
     "network": "network.subject",
     "place": "vm.place",
 }

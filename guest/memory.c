@@ -9,6 +9,7 @@
  * - fill MIB [random]: fill with the guest's files, or noise. Returns "filled PAGES".
  * - dirty PAGES [WORDS [MIB]]: write WORDS (8) 8-byte words in each of PAGES pages per second,
  *   within the first MIB MiB (all). 0 pages stops writing. Returns "ok".
+ * - refill: overwrite the part that dirty writes to with copies of the rest. Returns "ok".
  * - stat: returns "written PAGES late PAGES" since fill; late pages were skipped for lack of CPU.
  * - check: returns "good SUM" or "LOST SUM".
  */
@@ -158,6 +159,22 @@ static void fill_arena(uint64_t mib, int noise, char *response)
     snprintf(response, LINE_BYTES, "filled %" PRIu64 "\n", arena_pages);
 }
 
+/* Make the written part as compressible as it was, in a fraction of a fill's time. */
+static void refill_arena(void)
+{
+    uint64_t change = 0;
+
+    for (uint64_t page = 0; page < within; page++) {
+        uint64_t *to = arena + page * PAGE_WORDS;
+        const uint64_t *from = arena + (within + page % (arena_pages - within)) * PAGE_WORDS;
+        for (int i = 0; i < PAGE_WORDS; i++) {
+            change += from[i] - to[i];
+            to[i] = from[i];
+        }
+    }
+    sum += change;
+}
+
 static void handle_request(const char *line, char *response)
 {
     uint64_t first = 0, second = 8, third = UINT64_MAX / PAGES_PER_MIB;
@@ -174,6 +191,9 @@ static void handle_request(const char *line, char *response)
         since_ns = now_ns();
         since_written = 0;
         strcpy(response, first && !arena_pages ? "error: run fill first\n" : "ok\n");
+    } else if (!strcmp(line, "refill") && within < arena_pages) {
+        refill_arena();
+        strcpy(response, "ok\n");
     } else if (!strcmp(line, "stat")) {
         snprintf(response, LINE_BYTES, "written %" PRIu64 " late %" PRIu64 "\n", written, late);
     } else if (!strcmp(line, "check")) {
@@ -181,7 +201,8 @@ static void handle_request(const char *line, char *response)
         snprintf(response, LINE_BYTES, "%s %016" PRIx64 "\n", found == sum ? "good" : "LOST",
                  found);
     } else {
-        strcpy(response, "error: fill MIB [random] | dirty PAGES [WORDS [MIB]] | stat | check\n");
+        strcpy(response,
+               "error: fill MIB [random] | dirty PAGES [WORDS [MIB]] | refill | stat | check\n");
     }
 }
 

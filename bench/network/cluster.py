@@ -220,7 +220,7 @@ class Cluster:
             f"address add {CLIENT6}/128 dev lo",
         )
         (root / SHARED_POOL).mkdir()
-        recording = ("bench.network.recording_node", str(self.vm_events))
+        recording = ("bench.nodes.recording_node", str(self.vm_events))
         self.hosts: list[Host] = []
         for number, letter in enumerate("abc"):
             name, address = f"node-{letter}", f"192.0.2.{11 + number}"

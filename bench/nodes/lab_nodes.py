@@ -6,6 +6,7 @@ import contextlib
 import http.client
 import json
 import subprocess
+import sys
 import tempfile
 import time
 import uuid
@@ -15,7 +16,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from bench.harness import ROOT, BenchError, child_environment, python_command
+from bench.harness import ROOT, BenchError, child_environment
 from bench.lab.netns import Namespace
 from bench.nodes.authority import Authority
 
@@ -35,7 +36,9 @@ class NodeSpec:
     number: int = 0
     settings: Mapping[str, str] = field(default_factory=dict)
     module: tuple[str, ...] = ("novacron.boot",)
-    """The module to run, followed by its leading arguments."""
+    """The module or Python file to run, followed by its leading arguments."""
+    checkout: Path = ROOT
+    """Another checkout needs its own ``.venv``."""
 
 
 class LabNode:
@@ -72,14 +75,16 @@ class LabNode:
             **site.settings,
         }
         self._ready_file = root / "ready.json"
-        command = python_command("-m", *site.module, "--config", str(root / "node.json"))
+        python = sys.executable if site.checkout == ROOT else f"{site.checkout}/.venv/bin/python"
+        command = [python, "-P" if site.module[0].endswith(".py") else "-m", *site.module]
+        command += ["--config", str(root / "node.json")]
         command += ["--ready-file", str(self._ready_file)]
         for key_name, value in settings.items():
             command += ["--set", f"{key_name}={value}"]
         self._log = (root / "node.log").open("wb")
         self._process = subprocess.Popen(
             site.namespace.command(command),
-            cwd=ROOT,
+            cwd=site.checkout,
             env=child_environment(HOME=str(root)),
             stdin=subprocess.DEVNULL,
             stdout=self._log,
@@ -102,6 +107,10 @@ class LabNode:
     @property
     def namespace(self) -> Namespace:
         return self._spec.namespace
+
+    @property
+    def pid(self) -> int:
+        return self._process.pid
 
     @property
     def data_port(self) -> int:

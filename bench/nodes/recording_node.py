@@ -1,7 +1,9 @@
 """Run a node that records when its VMs stop and resume: ``python -m MODULE FILE …``.
 
 QEMU's monitor serves one client, so only the node sees these events. Each becomes a line of FILE
-with QEMU's own timestamp. The remaining arguments go to ``novacron.boot``.
+with QEMU's own timestamp. The remaining arguments go to ``novacron.boot``, except a leading
+``--fixed-downtime-limit``: a migration then uses its whole ``max_downtime`` from the start, as plain
+QEMU does. Another checkout's Python can run this file too.
 """
 
 from __future__ import annotations
@@ -26,4 +28,10 @@ def _parse_and_record(line: bytes) -> Any:
 
 
 qmp._parse_message = _parse_and_record
-sys.exit(main(sys.argv[2:]))
+_arguments = sys.argv[2:]
+if _arguments[0] == "--fixed-downtime-limit":
+    from unittest import mock
+
+    mock.patch("novacron.vm.live.migration.INITIAL_DOWNTIME_RATIO", 1.0).start()
+    del _arguments[0]
+sys.exit(main(_arguments))

@@ -13,10 +13,9 @@ from typing import Any
 from bench.harness import BenchError
 from bench.lab.netns import Namespace
 from guest.build import APPEND
-from novacron.units import KIB, MIB
+from novacron.units import KIB
 
 TIMEOUT_SECONDS = 300.0
-MEMORY_BYTES = 512 * MIB
 MEMORY_PADDING_BYTES = 8 * KIB
 """QEMU before 9.0 loses writes of an emulated guest whose memory is a multiple of 256 KiB."""
 
@@ -25,13 +24,21 @@ class BareQemu:
     """A QEMU process started directly and controlled over QMP."""
 
     def __init__(
-        self, namespace: Namespace, folder: Path, files: tuple[Path, Path], *, incoming: bool
+        self,
+        namespace: Namespace,
+        folder: Path,
+        files: tuple[Path, Path],
+        memory_bytes: int,
+        disk: Path | None,
+        *,
+        incoming: bool,
     ) -> None:
         self.console = folder / "console"
         kernel, initrd = files
-        size = (MEMORY_BYTES + MEMORY_PADDING_BYTES) // KIB
+        size = (memory_bytes + MEMORY_PADDING_BYTES) // KIB
         command = ["qemu-system-x86_64", "-M", "pc-i440fx-7.2", "-accel", "tcg,thread=multi"]
         command += ["-cpu", "Westmere", "-m", f"{size}K", "-nodefaults", "-display", "none"]
+        command += ["-name", "bare,debug-threads=on"]
         command += ["-kernel", str(kernel), "-initrd", str(initrd)]
         command += ["-append", f"{APPEND} no_timer_check", "-serial", f"file:{self.console}"]
         command += ["-qmp", "unix:qmp,server=on,wait=off", "-device", "virtio-serial-pci"]
@@ -39,11 +46,14 @@ class BareQemu:
         command += ["-device", "virtserialport,chardev=m,name=novacron.memory"]
         command += ["-chardev", "socket,id=a,path=agent,server=on,wait=off"]
         command += ["-device", "virtserialport,chardev=a,name=org.qemu.guest_agent.0"]
-        command += ["-drive", f"file={folder.parent}/disk.qcow2,format=qcow2,if=virtio,readonly=on"]
+        if disk is not None:
+            command += ["-drive", f"file={disk},format=qcow2,if=virtio,readonly=on"]
         command += ["-device", "virtio-balloon-pci,free-page-reporting=on"]
         if incoming:
             command += ["-incoming", "defer"]
-        self.process = namespace.spawn(command, cwd=folder)
+        # A cancelled migration makes both ends complain; QMP reports the errors that matter.
+        with (folder / "errors").open("wb") as errors:
+            self.process = namespace.spawn(command, cwd=folder, stderr=errors)
         self._monitor = _connect_with_retry(folder / "qmp", self.process)
         self._lines = self._monitor.makefile("rb")
         self._lines.readline()
@@ -83,7 +93,9 @@ class BareQemu:
         self._memory.sendall(request.encode() + b"\n")
         response = b""
         while not response.endswith(b"\n"):
-            response += self._memory.recv(4096)
+            if not (more := self._memory.recv(4096)):
+                raise BenchError(f"QEMU exited during the guest's {request}")
+            response += more
         return response.decode()
 
     def run_in_guest(self, text: str) -> None:
@@ -104,6 +116,9 @@ class BareQemu:
     def kill(self) -> None:
         self.process.kill()
         self.process.wait()
+        for connection in (self._lines, self._monitor, self._memory):
+            if connection is not None:
+                connection.close()
 
 
 def _connect_with_retry(path: Path, process: subprocess.Popen[Any]) -> socket.socket:

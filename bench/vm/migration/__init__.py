@@ -1,0 +1,1 @@
+"""Live migration, compared with plain QEMU."""
