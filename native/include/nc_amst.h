@@ -14,6 +14,7 @@ struct nc_err;
 struct nc_amst;
 struct nc_amst_link;
 struct nc_amst_object;
+struct nc_handover;
 
 /* --- Engine -------------------------------------------------------------------------------- */
 
@@ -91,6 +92,8 @@ struct nc_amst_link_options {
 #define NC_AMST_DELTA (1u << 8)
 /* Flag in codecs: encrypt byte streams (guest memory) even if `encrypt` is 0. */
 #define NC_AMST_SEALED (1u << 9)
+/* Flag in codecs: both sides support encoded segments and hand-overs. */
+#define NC_AMST_LANES (1u << 10)
 
 int nc_amst_link_open(struct nc_amst *engine, const struct nc_amst_link_options *options,
                       struct nc_amst_link **ret_link, struct nc_err *err);
@@ -331,13 +334,26 @@ int nc_amst_object_leaves(struct nc_amst_object *object, uint64_t first, size_t 
 
 /* --- Pipes: unknown length, in order --- */
 
-/* Send fd (a non-blocking stream socket or pipe) until EOF, with at most `window` bytes
- * undelivered. Posts DONE once the receiver has delivered all data and the EOF. */
-int nc_amst_pipe_send(struct nc_amst_link *link, uint64_t tag, uint32_t number, int fd,
-                      uint32_t chunk, uint32_t priority, uint64_t window,
+struct nc_amst_pipe {
+    uint64_t tag;
+    uint32_t number;
+    int fd; /* a stream socket or pipe, which is duplicated and made non-blocking */
+    /* In place of fd, at both ends; needs NC_AMST_LANES. Each buffer travels as one segment. It is
+     * aborted if the pipe fails, and its abort fails the pipe at both ends. */
+    struct nc_handover *handover;
+    uint64_t window; /* most bytes undelivered; the same at both ends */
+    uint32_t lane;   /* different lanes prefer different streams; the same at both ends */
+    /* The sender's: */
+    uint32_t chunk; /* largest read from fd */
+    uint32_t priority;
+    struct nc_amst_coding coding; /* ignored without NC_AMST_LANES */
+};
+
+/* Send until EOF. Posts DONE once the receiver has delivered all data and the EOF. */
+int nc_amst_pipe_send(struct nc_amst_link *link, const struct nc_amst_pipe *options,
                       struct nc_amst_object **ret_object, struct nc_err *err);
-/* Write received data to fd in order. At EOF, shuts a socket down for writing and posts DONE. */
-int nc_amst_pipe_receive(struct nc_amst_link *link, uint64_t tag, uint32_t number, int fd,
-                         uint64_t window, struct nc_amst_object **ret_object, struct nc_err *err);
+/* Deliver received data in order. At EOF, shuts a socket down for writing and posts DONE. */
+int nc_amst_pipe_receive(struct nc_amst_link *link, const struct nc_amst_pipe *options,
+                         struct nc_amst_object **ret_object, struct nc_err *err);
 
 #endif

@@ -34,7 +34,9 @@ struct nc_err;
 
 /* Bits of `flags`. */
 enum nc_frame_flag {
-    NC_FRAME_DELTA = 1, /* DATA only: delta against the object named by `base` */
+    NC_FRAME_DELTA = 1,  /* DATA only: delta against the object named by `base` */
+    NC_FRAME_SPARSE = 2, /* SEGMENT only: blocks of zeros are omitted; see nc_sparse.h */
+    NC_FRAME_RESET = 4,  /* END only: the byte stream was aborted, and is incomplete */
 };
 /* Codecs a frame may name; see nc_codec.h. */
 #define NC_FRAME_CODECS 3
@@ -56,7 +58,7 @@ enum nc_frame_type {
  *   8 stream 4 | 12 epoch 4 | 16 sequence 8 | 24 object 4 | 28 generation 4
  *   32 offset 8 | 40 raw_size 4 | 44 wire_size 4 | 48 base 4 | 52 reserved 8 (0) | 60 check 4
  * raw_size: uncompressed content bytes of DATA and SEGMENT; otherwise 0. wire_size: payload bytes,
- * including the content checksum but not the tag. Flags, codec and base are 0 except in DATA; base
+ * including the content checksum but not the tag. codec is 0 except in DATA and SEGMENT; base
  * is non-zero iff NC_FRAME_DELTA is set. An encoded payload never exceeds raw_size plus checksum.
  * object is non-zero in DATA, ZERO, SEGMENT and END; elsewhere object, generation and offset are 0.
  * check: CRC-32 of bytes 0..59, seeded per link, so that another link's frame is rejected even

@@ -178,10 +178,15 @@ static inline void pump(struct engines *pair, size_t size)
     fill(from, size, 9);
     CHECK(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, in) == 0);
     CHECK(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, out) == 0);
-    CHECK(nc_amst_pipe_receive(pair->b.link, 2, 1, out[1], 1024 * 1024, &received, &err) ==
-          NC_ERR_OK);
-    CHECK(nc_amst_pipe_send(pair->a.link, 2, 1, in[1], 256 * 1024, 0, 1024 * 1024, &sent, &err) ==
-          NC_ERR_OK);
+    CHECK(nc_amst_pipe_receive(
+              pair->b.link,
+              &(struct nc_amst_pipe){.tag = 2, .number = 1, .fd = out[1], .window = 1024 * 1024},
+              &received, &err) == NC_ERR_OK);
+    CHECK(nc_amst_pipe_send(
+              pair->a.link,
+              &(struct nc_amst_pipe){
+                  .tag = 2, .number = 1, .fd = in[1], .window = 1024 * 1024, .chunk = 256 * 1024},
+              &sent, &err) == NC_ERR_OK);
     (void)close(in[1]);
     (void)close(out[1]);
     for (int idle = 0; idle < 400 && have < size;) {

@@ -53,10 +53,15 @@ static void abort_one(struct engines *pair, enum kind kind, uint32_t number, uns
         CHECK(socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK, 0, out) == 0);
         CHECK(write(in[0], from, 10000) == 10000);
         CHECK(shutdown(in[0], SHUT_WR) == 0);
-        CHECK(nc_amst_pipe_receive(pair->b.link, 2, number, out[1], 1 << 20, &received, &err) ==
-              NC_ERR_OK);
-        CHECK(nc_amst_pipe_send(pair->a.link, 2, number, in[1], 4096, 0, 1 << 20, &sent, &err) ==
-              NC_ERR_OK);
+        CHECK(nc_amst_pipe_receive(pair->b.link,
+                                   &(struct nc_amst_pipe){
+                                       .tag = 2, .number = number, .fd = out[1], .window = 1 << 20},
+                                   &received, &err) == NC_ERR_OK);
+        CHECK(nc_amst_pipe_send(
+                  pair->a.link,
+                  &(struct nc_amst_pipe){
+                      .tag = 2, .number = number, .fd = in[1], .window = 1 << 20, .chunk = 4096},
+                  &sent, &err) == NC_ERR_OK);
     } else {
         struct nc_amst_target target = {
             .number = number, .fd = -1, .size = size, .chunk = 4096, .base_fd = -1};

@@ -17,14 +17,20 @@ from __future__ import annotations
 import enum
 from array import array
 from collections.abc import Sequence
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from novacron.dwcp.hde.report import CompressionReport
 from novacron.errors import DwcpError
 from novacron.record import Record
 
+if TYPE_CHECKING:
+    from novacron._native.handover import Handover
+
 MIN_CHUNK_BYTES = 64 * 1024
 MAX_CHUNK_BYTES = 4 * 1024 * 1024
+LANES: Final = "lanes"
+"""Among a link's codecs: its byte streams can be compressed, and can carry whole buffers."""
+MAX_LANES: Final = 64
 
 
 class Traffic(enum.IntEnum):
@@ -207,7 +213,7 @@ class Transmission(Protocol):
     def progress(self) -> Progress: ...
 
     def coding(self) -> CompressionReport:
-        """Return the object's compression statistics so far; not for byte streams."""
+        """Return the compression statistics so far; a byte stream has them only at its sender."""
 
     def pause(self, paused: bool) -> None:
         """Pause or resume sending; chunks in flight still arrive."""
@@ -263,7 +269,7 @@ class Link(Protocol):
 
     @property
     def codecs(self) -> Sequence[str]:
-        """The codecs that both ends have: ``raw``, and any of ``lz4``, ``zstd`` and ``delta``."""
+        """The codecs that both ends have: ``raw``, and any of ``lz4``, ``zstd``, ``delta``, ``lanes``."""
 
     def send_object(
         self,
@@ -290,15 +296,27 @@ class Link(Protocol):
         """Start receiving an object from the peer into *target*."""
 
     def send_pipe(
-        self, number: int, fd: int, *, chunk_bytes: int, priority: int = 0, window_bytes: int
+        self,
+        number: int,
+        fd: int | Handover,
+        *,
+        chunk_bytes: int,
+        priority: int = 0,
+        window_bytes: int,
+        lane: int = 0,
+        coding: Coding | None = None,
     ) -> Transmission:
         """Send the data read from socket or pipe *fd* until EOF, as a byte stream.
 
-        The descriptor is duplicated and made non-blocking; the caller may close its own.
+        The descriptor is duplicated and made non-blocking; the caller may close its own. Different
+        *lane* numbers use different connections and threads. Without :data:`LANES`, *coding* is
+        ignored and *fd* must be a descriptor.
         """
 
-    def receive_pipe(self, number: int, fd: int, *, window_bytes: int) -> Transmission:
-        """Receive a byte stream into *fd*; *window_bytes* must equal the sender's.
+    def receive_pipe(
+        self, number: int, fd: int | Handover, *, window_bytes: int, lane: int = 0
+    ) -> Transmission:
+        """Receive a byte stream into *fd*; *window_bytes* and *lane* must equal the sender's.
 
         A socket is shut down for writing at EOF.
         """

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import socket
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
@@ -11,7 +12,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.dwcp import Dwcp
-from novacron.dwcp.amst.transfers.byte_streams import ByteStream, StreamHandler
+from novacron.dwcp.amst.transfers.byte_streams import ByteStream, SocketSupplier, StreamHandler
 from novacron.dwcp.amst.transfers.transfers import Transfers
 from novacron.dwcp.pba.service import BandwidthService
 from novacron.errors import NetworkError, NovaCronError
@@ -86,10 +87,30 @@ class Peers(Protocol):
     def register_handler(self, method: str, handler: RequestHandler) -> None: ...
 
     async def open_stream(
-        self, node: str, service: str, window_bytes: int = WINDOW_BYTES
-    ) -> ByteStream: ...
+        self,
+        node: str,
+        service: str,
+        window_bytes: int = WINDOW_BYTES,
+        *,
+        compress: bool = False,
+        lane: int = 0,
+        attach: socket.socket | None = None,
+        buffers: bool = False,
+    ) -> ByteStream:
+        """Open a byte stream; see :meth:`ByteStreams.open`."""
 
-    def serve_streams(self, service: str, handler: StreamHandler) -> None: ...
+    async def supports_lanes(self, node: str) -> bool:
+        """Return whether streams to *node* can carry buffers."""
+
+    def serve_streams(
+        self,
+        service: str,
+        handler: StreamHandler,
+        *,
+        compress: bool = False,
+        attach: SocketSupplier | None = None,
+        buffers: bool = False,
+    ) -> None: ...
 
     def stop_serving_streams(self, service: str) -> None: ...
 
@@ -174,20 +195,51 @@ class NodePeers:
         ]
 
     async def open_stream(
-        self, node: str, service: str, window_bytes: int = WINDOW_BYTES
+        self,
+        node: str,
+        service: str,
+        window_bytes: int = WINDOW_BYTES,
+        *,
+        compress: bool = False,
+        lane: int = 0,
+        attach: socket.socket | None = None,
+        buffers: bool = False,
     ) -> ByteStream:
-        stream = await self._transfers.streams.open(node, service, window_bytes=window_bytes)
+        if self._dwcp is None and attach is not None:
+            attach.close()
+        stream = await self._transfers.streams.open(
+            node,
+            service,
+            window_bytes=window_bytes,
+            compress=compress,
+            lane=lane,
+            attach=attach,
+            buffers=buffers,
+        )
         if self.pba is not None:
             self.pba.attach_stream(stream)
         return stream
+
+    async def supports_lanes(self, node: str) -> bool:
+        return await self._transfers.streams.supports_lanes(node)
 
     @property
     def pba(self) -> BandwidthService | None:
         """The service that predicts and allocates link bandwidth, if it is running."""
         return self._dwcp.pba if self._dwcp is not None else None
 
-    def serve_streams(self, service: str, handler: StreamHandler) -> None:
-        self._transfers.streams.register(service, handler)
+    def serve_streams(
+        self,
+        service: str,
+        handler: StreamHandler,
+        *,
+        compress: bool = False,
+        attach: SocketSupplier | None = None,
+        buffers: bool = False,
+    ) -> None:
+        self._transfers.streams.register(
+            service, handler, compress=compress, attach=attach, buffers=buffers
+        )
 
     def stop_serving_streams(self, service: str) -> None:
         with contextlib.suppress(NovaCronError):

@@ -8,6 +8,7 @@ import socket
 
 import trio
 
+from novacron._native.handover import Handover
 from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.peers import Node, UnknownRequestError, call_handler, unwrap_response
 
@@ -49,6 +50,7 @@ class Line:
         self.name = name
         self.methods = {}
         self.services = {}
+        self.lanes = True
 
     def _other(self, node):
         self.board.look()
@@ -81,10 +83,25 @@ class Line:
 
     pba = None
 
-    async def open_stream(self, node, service, window_bytes=0):
-        handler = self._other(node).services[service]
-        self.board.look(service.rpartition(".")[0], "stream")
-        near, far = (Wire(trio.socket.from_stdlib_socket(end)) for end in socket.socketpair())
+    async def supports_lanes(self, node):
+        return self.lanes and self._other(node).lanes
+
+    async def open_stream(
+        self, node, service, window_bytes=0, *, compress=False, lane=0, attach=None, buffers=False
+    ):
+        try:
+            handler, supply, takes_buffers = self._other(node).services[service]
+            assert buffers == takes_buffers
+            self.board.look(service.rpartition(".")[0], "stream")
+            supplied = await supply(self.name) if supply else None
+        except BaseException:
+            if attach is not None:
+                attach.close()
+            raise
+        queue = Handover(1 << 20, 1 << 20) if buffers else None
+        ends = [trio.socket.from_stdlib_socket(end) for end in socket.socketpair()]
+        near = Wire(ends[0], node, service, lane, queue, attach)
+        far = Wire(ends[1], self.name, service, lane, queue, supplied)
 
         async def serve():
             # As a node does: one stream's handler ends nothing else.
@@ -95,16 +112,46 @@ class Line:
         trio.lowlevel.spawn_system_task(serve)
         return near
 
-    def serve_streams(self, service, handler):
-        self.services[service] = handler
+    def serve_streams(self, service, handler, *, compress=False, attach=None, buffers=False):
+        self.services[service] = handler, attach, buffers
 
     def stop_serving_streams(self, service):
         self.services.pop(service, None)
 
 
 class Wire(trio.abc.HalfCloseableStream):
-    def __init__(self, plain):
+    sending = receiving = None
+
+    def __init__(self, plain, peer="", service="", lane=0, buffers=None, attached=None):
         self._stream = trio.SocketStream(plain)
+        self.peer, self.service, self.lane, self.buffers = peer, service, lane, buffers
+        self._relaying = trio.CancelScope()
+        self._closed = trio.Event()
+        self._broken = False
+        if attached is not None:
+            end = trio.SocketStream(trio.socket.from_stdlib_socket(attached))
+            trio.lowlevel.spawn_system_task(self._relay, end)
+
+    async def _relay(self, attached):
+        async def copy(source, target):
+            try:
+                async for data in source:
+                    await target.send_all(data)
+                await target.send_eof()
+            except (trio.BrokenResourceError, trio.ClosedResourceError):
+                self._broken = True
+                self._relaying.cancel()
+
+        with self._relaying:
+            async with attached, self._stream, trio.open_nursery() as nursery:
+                nursery.start_soon(copy, attached, self._stream)
+                nursery.start_soon(copy, self._stream, attached)
+        self._closed.set()
+
+    async def wait_closed(self):
+        await self._closed.wait()
+        if self._broken:
+            raise trio.BrokenResourceError
 
     def fileno(self):
         return self._stream.socket.fileno()
@@ -122,4 +169,7 @@ class Wire(trio.abc.HalfCloseableStream):
         await self._stream.wait_send_all_might_not_block()
 
     async def aclose(self):
+        self._relaying.cancel()
+        if self.buffers is not None:
+            self.buffers.abandon()
         await self._stream.aclose()

@@ -1,47 +1,9 @@
-/* Receive buffers (arrivals): their pool, the write queue and the writer threads. */
-#include <stdlib.h>
-
+/* Receive buffers (arrivals): the write queue and the writer threads. */
 #include "nc_amst_internal.h"
 
-/* Size classes double from here, so memory use is at most twice the receive window. */
-#define MIN_BUFFER_BYTES 8192u
-/* Buffers pooled per size class: fresh memory costs more than the copy into it. */
-#define MAX_SPARE_BUFFERS 16
-
-struct nc_arrival *nc_arrival_alloc(struct nc_amst *engine, size_t size)
+struct nc_arrival *nc_arrival_alloc(size_t size)
 {
-    struct nc_arrival *arrival;
-    unsigned size_class = 0;
-
-    while ((size_t)MIN_BUFFER_BYTES << size_class < sizeof *arrival + size)
-        size_class++;
-    (void)pthread_mutex_lock(&engine->lock);
-    arrival = engine->spares[size_class];
-    if (arrival != NULL) {
-        engine->spares[size_class] = arrival->next;
-        engine->spare_count[size_class]--;
-    }
-    (void)pthread_mutex_unlock(&engine->lock);
-    if (arrival == NULL)
-        arrival = malloc((size_t)MIN_BUFFER_BYTES << size_class);
-    if (arrival != NULL)
-        arrival->size_class = size_class;
-    return arrival;
-}
-
-void nc_arrival_free(struct nc_amst *engine, struct nc_arrival *arrival)
-{
-    if (arrival == NULL)
-        return;
-    (void)pthread_mutex_lock(&engine->lock);
-    if (engine->spare_count[arrival->size_class] < MAX_SPARE_BUFFERS) {
-        engine->spare_count[arrival->size_class]++;
-        arrival->next = engine->spares[arrival->size_class];
-        engine->spares[arrival->size_class] = arrival;
-        arrival = NULL;
-    }
-    (void)pthread_mutex_unlock(&engine->lock);
-    free(arrival);
+    return nc_pool_alloc(sizeof(struct nc_arrival) + size);
 }
 
 void nc_arrival_queue(struct nc_amst *engine, struct nc_arrival *arrival)
@@ -88,15 +50,7 @@ void nc_arrival_free_all(struct nc_amst *engine)
 
         engine->first_arrival = arrival->next;
         nc_object_release(arrival->object);
-        free(arrival);
-    }
-    for (size_t i = 0; i < NC_ARRIVAL_SIZE_CLASSES; i++) {
-        while (engine->spares[i] != NULL) {
-            struct nc_arrival *arrival = engine->spares[i];
-
-            engine->spares[i] = arrival->next;
-            free(arrival);
-        }
+        nc_pool_free(arrival);
     }
 }
 

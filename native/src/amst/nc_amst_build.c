@@ -28,41 +28,62 @@ static int seal_in_place(struct nc_stream *stream, struct nc_frame *frame, uint8
     return nc_stream_seal(stream, frame, area, area + NC_FRAME_HEADER_BYTES, size, NULL, 0);
 }
 
+/* Give a new flight the pipe's next segment, or end it and return false. */
+static bool fill_flight(struct nc_stream *stream, struct nc_flight *flight)
+{
+    struct nc_segment *segment = nc_pipe_read(flight->object);
+
+    (void)pthread_mutex_lock(&stream->link->lock);
+    if (segment == NULL) {
+        nc_flight_end(stream, flight);
+    } else {
+        flight->segment = segment;
+        flight->offset = segment->offset;
+        flight->bytes = flight->credit = segment->size;
+        nc_flight_charge(stream, flight);
+        /* The pipe may have more data for another stream. */
+        nc_lane_wake(flight->object);
+    }
+    (void)pthread_mutex_unlock(&stream->link->lock);
+    return segment != NULL;
+}
+
 static bool build_segment(struct nc_stream *stream, struct nc_flight *flight)
 {
     struct nc_amst_link *link = stream->link;
     struct nc_amst_object *object = flight->object;
     struct nc_frame frame = {
         .type = NC_FRAME_SEGMENT, .object = object->number, .generation = object->generation};
-    struct nc_segment *segment = flight->segment;
+    bool encodes = object->coding.policy != NC_AMST_CODING_OFF;
+    struct nc_coded coded = {.data = NULL};
+    const struct nc_segment *segment;
     uint8_t tail[NC_FRAME_CHECKSUM_BYTES];
+    uint64_t began = nc_now_ns();
+    uint64_t read_ns;
     uint8_t *area;
     bool wanted;
     int code;
 
-    if (segment == NULL) {
-        segment = nc_pipe_read(object, stream);
-        (void)pthread_mutex_lock(&link->lock);
-        if (segment == NULL) {
-            nc_flight_end(stream, flight);
-            (void)pthread_mutex_unlock(&link->lock);
-            return true;
-        }
-        flight->segment = segment;
-        flight->offset = segment->offset;
-        flight->bytes = segment->size;
-        flight->credit = segment->size;
-        nc_flight_charge(stream, flight);
-        /* The pipe may have more data for another stream. */
-        nc_pipe_wake(object);
-        (void)pthread_mutex_unlock(&link->lock);
-    }
+    if (flight->segment == NULL && !fill_flight(stream, flight))
+        return true;
+    segment = flight->segment;
+    read_ns = nc_now_ns() - began;
     area = nc_stream_get_buffer(stream);
     if (area == NULL) {
         nc_stream_close(stream, NC_ERR_MEMORY, ENOMEM);
         return false;
     }
+    if (encodes)
+        nc_encode_segment(stream, object, segment, &coded);
+    if (coded.data == NULL)
+        coded = (struct nc_coded){.data = segment->data, .size = segment->size};
     (void)pthread_mutex_lock(&link->lock);
+    if (encodes) {
+        nc_hde_learn_rest(&link->chooser, segment->size, (double)read_ns, stream->spent_wire,
+                          (double)stream->spent_ns);
+        stream->spent_wire = stream->spent_ns = 0;
+        nc_flight_set_wire_size(stream, flight, coded.size);
+    }
     wanted = nc_flight_keep_or_drop(stream, flight);
     (void)pthread_mutex_unlock(&link->lock);
     if (!wanted) {
@@ -71,8 +92,13 @@ static bool build_segment(struct nc_stream *stream, struct nc_flight *flight)
     }
     frame.offset = segment->offset;
     frame.raw_size = (uint32_t)segment->size;
-    put32(tail, nc_crc32(0, segment->data, segment->size));
-    code = nc_stream_seal(stream, &frame, area, segment->data, segment->size, tail, sizeof tail);
+    frame.codec = coded.codec;
+    frame.flags = coded.flags;
+    put32(tail,
+          nc_stream_checksums(stream, &frame) ? nc_crc32(0, segment->data, segment->size) : 0);
+    began = nc_now_ns();
+    code = nc_stream_seal(stream, &frame, area, coded.data, coded.size, tail, sizeof tail);
+    stream->spent_ns += nc_now_ns() - began;
     (void)pthread_mutex_lock(&link->lock);
     nc_flight_mark_built(stream, flight);
     (void)pthread_mutex_unlock(&link->lock);
@@ -82,6 +108,7 @@ static bool build_segment(struct nc_stream *stream, struct nc_flight *flight)
 static bool build_end(struct nc_stream *stream, struct nc_flight *flight)
 {
     struct nc_frame frame = {.type = NC_FRAME_END,
+                             .flags = flight->object->pipe->reset ? NC_FRAME_RESET : 0,
                              .object = flight->object->number,
                              .generation = flight->object->generation,
                              .offset = flight->offset};

@@ -7,6 +7,7 @@
 #include "nc_codec.h"
 #include "nc_crc.h"
 #include "nc_delta.h"
+#include "nc_sparse.h"
 
 static int decompress(struct nc_scratch *scratch, const struct nc_frame *frame,
                       const uint8_t *coded, size_t coded_size, size_t size, enum nc_work_area where,
@@ -60,6 +61,41 @@ int nc_decode(struct nc_scratch *scratch, unsigned codecs, const struct nc_frame
         code = nc_err_set(err, NC_ERR_INTEGRITY, 0, "chunk checksum mismatch");
     ret_decoded->cpu_ns = nc_cpu_ns() - cpu;
     return code;
+}
+
+int nc_decode_segment(struct nc_scratch *scratch, unsigned codecs, const struct nc_frame *frame,
+                      const uint8_t *payload, uint8_t *ret_content, struct nc_err *err)
+{
+    bool sparse = (frame->flags & NC_FRAME_SPARSE) != 0;
+    size_t head = sparse ? nc_sparse_map_bytes(frame->raw_size) : 0;
+    size_t size = frame->wire_size - NC_FRAME_CHECKSUM_BYTES;
+    size_t packed_size;
+    const uint8_t *packed = ret_content;
+
+    if ((codecs & NC_AMST_LANES) == 0 ||
+        (frame->codec != NC_CODEC_RAW && (codecs >> frame->codec & 1) == 0))
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "segment encoding was not negotiated");
+    if (size < head)
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "truncated map of zero blocks");
+    packed_size = sparse ? nc_sparse_packed_bytes(payload, frame->raw_size) : frame->raw_size;
+    if (frame->codec == NC_CODEC_RAW ? size - head != packed_size : packed_size == 0)
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "segment size does not match its map");
+    if (frame->codec == NC_CODEC_RAW) {
+        packed = payload + head;
+    } else {
+        struct nc_codec *codec = nc_scratch_codec(scratch);
+        int code;
+
+        if (codec == NULL)
+            return nc_err_set(err, NC_ERR_MEMORY, 0, "cannot allocate a decoder");
+        code = nc_codec_decode(codec, frame->codec, payload + head, size - head, ret_content,
+                               packed_size, err);
+        if (code != NC_ERR_OK)
+            return code;
+    }
+    if (sparse)
+        nc_sparse_unpack(payload, packed, ret_content, frame->raw_size);
+    return NC_ERR_OK;
 }
 
 /* Return the delta base at the frame's offset, or NULL if it is unavailable. */

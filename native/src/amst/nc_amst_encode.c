@@ -7,6 +7,7 @@
 #include "nc_codec.h"
 #include "nc_crc.h"
 #include "nc_delta.h"
+#include "nc_sparse.h"
 #include "nc_zero.h"
 
 /* A larger delta is not worth the receiver's cost, and compressing the whole chunk does better
@@ -14,6 +15,8 @@
 #define MAX_DELTA_BYTES(size) ((size) / 10 * 7)
 /* A codec must save at least 1/64. */
 #define MAX_CODED_BYTES(size) ((size) - (size) / 64)
+/* Zeros must be 1/16 of a segment to be worth copying the rest. */
+#define MIN_ZERO_BYTES(size) ((size) / 16 + NC_SPARSE_BLOCK_BYTES)
 /* Smaller inputs fit in one packet and are not compressed. */
 #define MIN_CODEC_INPUT_BYTES 512
 /* Content is classified from pieces spread over the chunk. Short pieces are used when the chunk is
@@ -143,6 +146,7 @@ static void try_delta(struct nc_scratch *scratch, const struct nc_amst_object *o
     put32(area + 4, (uint32_t)delta);
     coded->data = area;
     coded->size = NC_FRAME_DELTA_BYTES + delta;
+    coded->head = NC_FRAME_DELTA_BYTES;
     coded->flags = NC_FRAME_DELTA;
     coded->base = object->base_id;
 }
@@ -292,7 +296,7 @@ static void try_compress(struct nc_stream *stream, struct nc_amst_object *object
                          const uint8_t *content, size_t size, struct nc_coded *coded)
 {
     struct nc_scratch *scratch = &stream->thread->scratch;
-    size_t head = coded->flags != 0 ? NC_FRAME_DELTA_BYTES : 0;
+    size_t head = coded->head;
     const uint8_t *input = coded->data != NULL ? coded->data + head : content;
     size_t input_size = coded->data != NULL ? coded->size - head : size;
     bool adaptive = object->coding.policy == NC_AMST_CODING_ADAPTIVE;
@@ -339,6 +343,38 @@ static void try_compress(struct nc_stream *stream, struct nc_amst_object *object
     coded->codec = (uint8_t)id;
 }
 
+static void count_coded(struct nc_amst_object *object, const struct nc_coded *coded, size_t size)
+{
+    object->coded.chunks[coded->codec]++;
+    object->coded.bytes[coded->codec] += size;
+    object->coded.wire_bytes[coded->codec] += coded->data != NULL ? coded->size : size;
+}
+
+void nc_encode_segment(struct nc_stream *stream, struct nc_amst_object *object,
+                       const struct nc_segment *segment, struct nc_coded *ret_coded)
+{
+    uint8_t *area = nc_scratch_buffer(&stream->thread->scratch, NC_WORK_DELTA);
+    size_t zero_bytes = area != NULL ? nc_sparse_map(segment->data, segment->size, area) : 0;
+
+    *ret_coded = (struct nc_coded){.data = NULL};
+    if (zero_bytes >= MIN_ZERO_BYTES(segment->size)) {
+        size_t head = nc_sparse_map_bytes(segment->size);
+
+        nc_sparse_pack(area, segment->data, segment->size, area + head);
+        *ret_coded = (struct nc_coded){.data = area,
+                                       .size = head + segment->size - zero_bytes,
+                                       .head = head,
+                                       .flags = NC_FRAME_SPARSE};
+    } else {
+        zero_bytes = 0;
+    }
+    try_compress(stream, object, segment->data, segment->size, ret_coded);
+    (void)pthread_mutex_lock(&stream->link->lock);
+    object->coded.zero_bytes += zero_bytes;
+    count_coded(object, ret_coded, segment->size - zero_bytes);
+    (void)pthread_mutex_unlock(&stream->link->lock);
+}
+
 void nc_encode(struct nc_stream *stream, struct nc_flight *flight, const uint8_t *content,
                size_t size, struct nc_coded *ret_coded)
 {
@@ -367,9 +403,7 @@ void nc_encode(struct nc_stream *stream, struct nc_flight *flight, const uint8_t
     try_compress(stream, object, content, size, ret_coded);
     (void)pthread_mutex_lock(&link->lock);
     nc_encode_charge(object, NC_AMST_STAGE_DELTA, delta_ns);
-    object->coded.chunks[ret_coded->codec]++;
-    object->coded.bytes[ret_coded->codec] += size;
-    object->coded.wire_bytes[ret_coded->codec] += ret_coded->data != NULL ? ret_coded->size : size;
+    count_coded(object, ret_coded, size);
     if (ret_coded->flags != 0) {
         object->coded.delta_chunks++;
         object->coded.delta_bytes += size;

@@ -70,6 +70,12 @@ bool nc_stream_encrypts(const struct nc_stream *stream, const struct nc_frame *f
             (frame->type == NC_FRAME_SEGMENT || frame->type == NC_FRAME_END));
 }
 
+bool nc_stream_checksums(const struct nc_stream *stream, const struct nc_frame *frame)
+{
+    return (stream->link->options.codecs & NC_AMST_LANES) == 0 || frame->codec != 0 ||
+           frame->flags != 0 || !nc_stream_encrypts(stream, frame);
+}
+
 int nc_stream_seal(struct nc_stream *stream, struct nc_frame *frame, uint8_t *area,
                    const uint8_t *content, size_t size, const uint8_t *tail, size_t tail_size)
 {

@@ -281,4 +281,5 @@ void nc_amst_close(struct nc_amst *engine)
     (void)pthread_cond_destroy(&engine->arrived);
     (void)pthread_mutex_destroy(&engine->lock);
     free(engine);
+    nc_pool_trim();
 }

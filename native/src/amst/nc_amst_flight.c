@@ -18,7 +18,7 @@ void nc_flight_end(struct nc_stream *stream, struct nc_flight *flight)
         stream->last_flight = flight->previous;
     link->in_flight -= flight->credit;
     stream->in_flight_bytes -= flight->credit;
-    nc_segment_free(link->engine, flight->segment);
+    nc_segment_free(flight->segment);
     free(flight);
     nc_object_release(object);
 }
@@ -99,6 +99,9 @@ static void record_delivery(struct nc_stream *stream, struct nc_flight *flight, 
         stream->sent_bytes += flight->bytes;
         link->info.sent_bytes += flight->bytes;
         object->info.moved_bytes += flight->bytes;
+        nc_pipe_update_progress(object);
+        if (object->coding.policy != NC_AMST_CODING_OFF)
+            nc_encode_record_ack(link, flight, now_ns);
         break;
     default:
         object->pipe->end_acked = true;
@@ -125,7 +128,7 @@ void nc_link_acknowledge(struct nc_stream *stream, const struct nc_frame_ack *ac
                    ack->offset <= object->pipe->next) {
             object->pipe->read = ack->offset;
             nc_pipe_update_progress(object);
-            nc_pipe_wake(object);
+            nc_lane_wake(object);
         }
         return;
     }
@@ -140,7 +143,7 @@ void nc_link_acknowledge(struct nc_stream *stream, const struct nc_frame_ack *ac
     /* Most streams cannot take the next segment: wake them only if the window was full. */
     if (flight->frame == NC_FRAME_SEGMENT &&
         link->in_flight + link->options.max_chunk <= link->options.send_window)
-        nc_pipe_wake(flight->object);
+        nc_lane_wake(flight->object);
     else
         nc_link_wake(link, 1);
     nc_flight_end(stream, flight);

@@ -25,6 +25,7 @@
 #include "nc_err.h"
 #include "nc_frame.h"
 #include "nc_hde.h"
+#include "nc_pool.h"
 
 struct nc_codec;
 struct nc_thread;
@@ -89,10 +90,8 @@ struct nc_arrival {
     uint32_t stream;               /* ID of the stream to acknowledge on; it may have closed */
     struct nc_frame frame;
     uint32_t held; /* bytes of the receive window */
-    unsigned size_class;
     uint8_t payload[];
 };
-#define NC_ARRIVAL_SIZE_CLASSES 11
 
 struct nc_incoming {
     uint8_t header[NC_FRAME_HEADER_BYTES];
@@ -197,7 +196,7 @@ struct nc_amst_link {
     struct nc_amst_link *next;
     struct nc_amst_link_options options;
     uint32_t seed;
-    struct nc_stream *streams;
+    struct nc_stream *streams; /* by ID */
     unsigned stream_count;
     uint32_t last_stream;                    /* acceptor: the highest authenticated stream ID */
     uint64_t ids[NC_REPLAY_WINDOW_IDS / 64]; /* acceptor: bitmap of recently used IDs */
@@ -273,8 +272,6 @@ struct nc_amst {
     struct nc_arrival *first_arrival; /* the write queue */
     struct nc_arrival *last_arrival;
     pthread_cond_t arrived;
-    struct nc_arrival *spares[NC_ARRIVAL_SIZE_CLASSES];
-    unsigned spare_count[NC_ARRIVAL_SIZE_CLASSES];
     _Atomic bool closing;
     _Atomic unsigned next_thread;
     uint32_t thread_count;
@@ -301,7 +298,8 @@ uint8_t *nc_scratch_buffer(struct nc_scratch *scratch,
                            enum nc_work_area area);            /* NULL: no memory */
 struct nc_codec *nc_scratch_codec(struct nc_scratch *scratch); /* likewise */
 void nc_scratch_free(struct nc_scratch *scratch);
-struct nc_thread *nc_thread_choose(struct nc_amst *engine); /* with the fewest streams */
+/* Return the thread with the fewest streams of the link, then of all links. Link lock held. */
+struct nc_thread *nc_thread_choose(const struct nc_amst_link *link);
 void nc_thread_wake(struct nc_thread *thread);
 void nc_thread_mark_ready(struct nc_stream *stream); /* own thread only */
 void nc_thread_set_timer(struct nc_thread *thread, uint64_t at_ns);
@@ -367,6 +365,8 @@ int nc_stream_verify_hello(struct nc_stream *stream, const uint8_t *bytes, uint8
 int nc_stream_init_keys(struct nc_stream *stream, struct nc_err *err);
 /* Return whether frames of this type are encrypted on the link. */
 bool nc_stream_encrypts(const struct nc_stream *stream, const struct nc_frame *frame);
+/* Return whether a segment's checksum is in use; beside a tag it only guards the decoder. */
+bool nc_stream_checksums(const struct nc_stream *stream, const struct nc_frame *frame);
 
 /* --- Transports; own thread only. Sending stream->out returns 1 done, 0 blocked, -1 failed --- */
 int nc_tcp_send(struct nc_stream *stream);
@@ -421,6 +421,7 @@ bool nc_stream_build_chunk(struct nc_stream *stream, struct nc_flight *flight);
 struct nc_coded {
     const uint8_t *data; /* NULL: send the content unencoded */
     size_t size;
+    size_t head; /* bytes at the start of `data` that are never compressed */
     uint8_t codec;
     uint8_t flags;
     uint32_t base;
@@ -429,6 +430,9 @@ struct nc_coded {
 /* Encode a chunk for the wire. The result's `data` points into the thread's scratch buffers. */
 void nc_encode(struct nc_stream *stream, struct nc_flight *flight, const uint8_t *content,
                size_t size, struct nc_coded *ret_coded);
+/* Encode a segment likewise: omit its blocks of zeros, and compress the rest. */
+void nc_encode_segment(struct nc_stream *stream, struct nc_amst_object *object,
+                       const struct nc_segment *segment, struct nc_coded *ret_coded);
 /* Add `ns` of CPU time to the object's total for `stage`. Link lock held. */
 void nc_encode_charge(struct nc_amst_object *object, enum nc_amst_stage stage, uint64_t ns);
 /* Give the codec chooser initial estimates before its first windows. Link lock held. */
@@ -453,6 +457,10 @@ int nc_decode(struct nc_scratch *scratch, unsigned codecs, const struct nc_frame
 int nc_decode_delta(struct nc_scratch *scratch, const struct nc_amst_object *object,
                     const struct nc_frame *frame, struct nc_decoded *decoded, struct nc_err *err);
 
+/* Decode the payload of an encoded SEGMENT into raw_size bytes at `ret_content`. */
+int nc_decode_segment(struct nc_scratch *scratch, unsigned codecs, const struct nc_frame *frame,
+                      const uint8_t *payload, uint8_t *ret_content, struct nc_err *err);
+
 /* --- Receiving --- */
 /* Take the DATA or ZERO frame in stream->in; this thread or a writer writes and acks it. */
 void nc_receive(struct nc_stream *stream, const uint8_t *payload);
@@ -462,35 +470,40 @@ void nc_receive_write(struct nc_arrival *arrival, struct nc_scratch *scratch);
 void nc_receive_cancel(struct nc_amst_object *object);
 
 /* --- Arrivals --- */
-/* Allocate an arrival for `size` payload bytes; NULL if out of memory. */
-struct nc_arrival *nc_arrival_alloc(struct nc_amst *engine, size_t size);
-void nc_arrival_free(struct nc_amst *engine, struct nc_arrival *arrival);
+/* Allocate an arrival for `size` payload bytes; NULL if out of memory. See nc_pool_free. */
+struct nc_arrival *nc_arrival_alloc(size_t size);
 /* Queue an arrival for a writer thread. */
 void nc_arrival_queue(struct nc_amst *engine, struct nc_arrival *arrival);
 /* Remove the object's arrivals from the write queue and return them as a list. */
 struct nc_arrival *nc_arrival_dequeue_object(const struct nc_amst_object *object);
-/* Free all queued and pooled arrivals after all threads have stopped. */
+/* Free all queued arrivals after all threads have stopped. */
 void nc_arrival_free_all(struct nc_amst *engine);
 void *nc_writer_run(void *writer);
 /* Return the frame's object, or reject the frame and return NULL. */
 struct nc_amst_object *nc_object_of_frame(struct nc_stream *stream, const struct nc_frame *frame);
-int nc_receive_segment(struct nc_stream *stream, const struct nc_frame *frame, const uint8_t *data);
+/* Take the SEGMENT or END frame in stream->in. */
+int nc_receive_segment(struct nc_stream *stream, const uint8_t *payload);
 void nc_ack_queue(struct nc_stream *stream, int kind, const struct nc_frame *frame, uint64_t offset,
                   uint64_t value); /* link's lock held */
 
+/* --- Lanes; link lock held --- */
+/* Return the stream that a pipe prefers, or NULL if none is open. */
+struct nc_stream *nc_lane_home(const struct nc_amst_object *object);
+/* Return whether the stream may carry the pipe's next segment. */
+bool nc_lane_may_send(const struct nc_amst_object *object, const struct nc_stream *stream);
+/* Wake an idle stream that may. */
+void nc_lane_wake(const struct nc_amst_object *object);
+
 /* --- Pipes --- */
-void nc_segment_free(struct nc_amst *engine, struct nc_segment *segment); /* takes NULL */
-/* Return whether the stream may carry a pipe's next segment. Link lock held. */
-bool nc_pipe_may_send(const struct nc_stream *stream);
-/* Wake an idle stream that may send the pipe's data. Link lock held. */
-void nc_pipe_wake(const struct nc_amst_object *object);
-struct nc_segment *nc_pipe_read(struct nc_amst_object *object, struct nc_stream *stream);
+void nc_segment_free(struct nc_segment *segment); /* takes NULL */
+void nc_pipe_free(struct nc_pipe *pipe);          /* likewise */
+/* Read the next segment, or return NULL. Call unlocked, with pipe->busy set. */
+struct nc_segment *nc_pipe_read(struct nc_amst_object *object);
 /* Write the received segments that are in order. Link lock held, but released for writes. */
 void nc_pipe_pump(struct nc_amst_object *object);
 void nc_pipe_handle_event(struct nc_amst_object *object);    /* home thread */
 void nc_pipe_resend_acks(struct nc_amst_link *link);         /* link's lock held */
 void nc_pipe_update_progress(struct nc_amst_object *object); /* link's lock held */
 void nc_pipe_close(struct nc_amst_object *object);
-int nc_pipe_wait(struct nc_amst_object *object, uint32_t events); /* link's lock held */
 
 #endif

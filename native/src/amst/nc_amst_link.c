@@ -110,20 +110,19 @@ static void mark_id_used(struct nc_amst_link *link, uint32_t id)
 static int register_stream(struct nc_stream *stream, struct nc_err *err)
 {
     struct nc_amst_link *link = stream->link;
-    struct nc_thread *thread = nc_thread_choose(link->engine);
+    struct nc_stream **at = &link->streams;
+    struct nc_thread *thread;
 
-    stream->thread = thread;
     (void)pthread_mutex_lock(&link->lock);
     if (link->aborted || atomic_load(&link->engine->closing)) {
         (void)pthread_mutex_unlock(&link->lock);
         return nc_err_set(err, NC_ERR_CLOSED, 0, "link is closed");
     }
-    for (const struct nc_stream *other = link->streams; other != NULL;
-         other = other->next_in_link) {
-        if (other->id == stream->id) {
-            (void)pthread_mutex_unlock(&link->lock);
-            return nc_err_set(err, NC_ERR_DENIED, 0, "stream %u already exists", stream->id);
-        }
+    while (*at != NULL && (*at)->id < stream->id)
+        at = &(*at)->next_in_link;
+    if (*at != NULL && (*at)->id == stream->id) {
+        (void)pthread_mutex_unlock(&link->lock);
+        return nc_err_set(err, NC_ERR_DENIED, 0, "stream %u already exists", stream->id);
     }
     if (!link->options.initiator) {
         if (!is_id_unused(link, stream->id)) {
@@ -132,8 +131,9 @@ static int register_stream(struct nc_stream *stream, struct nc_err *err)
         }
         mark_id_used(link, stream->id);
     }
-    stream->next_in_link = link->streams;
-    link->streams = stream;
+    stream->thread = thread = nc_thread_choose(link);
+    stream->next_in_link = *at;
+    *at = stream;
     link->stream_count++;
     (void)atomic_fetch_add(&thread->streams, 1);
     /* Hand it over before another thread can find it in the link and kick it. */
@@ -252,9 +252,9 @@ int nc_amst_link_retire(struct nc_amst_link *link, uint32_t stream_id, struct nc
     if (stream != NULL) {
         atomic_store(&stream->retiring, true);
         nc_link_kick(stream);
-        /* Redistribute its share; a stream that was on standby may now send. */
+        /* Redistribute its share; a stream that was idle may now be a sender or a lane's home. */
         nc_pace_rebalance(link);
-        nc_link_wake(link, link->senders != 0 ? link->stream_count : 0);
+        nc_link_wake(link, link->stream_count);
     }
     (void)pthread_mutex_unlock(&link->lock);
     if (stream == NULL)
@@ -359,7 +359,7 @@ void nc_link_remove_stream(struct nc_stream *stream)
     struct nc_amst *engine = link->engine;
     bool last;
 
-    nc_arrival_free(engine, stream->in.arrival);
+    nc_pool_free(stream->in.arrival);
     stream->in.arrival = NULL;
     nc_stream_release_buffer(stream);
     (void)pthread_mutex_lock(&link->lock);
@@ -461,6 +461,7 @@ void nc_amst_link_free(struct nc_amst_link *link)
     (void)pthread_mutex_destroy(&link->lock);
     wipe_options(link);
     free(link);
+    nc_pool_trim();
 }
 
 void nc_amst_link_info(struct nc_amst_link *link, struct nc_amst_link_info *ret_info)

@@ -10,6 +10,7 @@
 #include "nc_amst_internal.h"
 #include "nc_codec.h"
 #include "nc_crc.h"
+#include "nc_handover.h"
 
 /* Holes are handled in pages; smaller ones do not matter to file systems. */
 #define BLOCK_BYTES 4096
@@ -31,6 +32,13 @@ struct nc_amst_object *nc_object_find(struct nc_amst_object *list, uint32_t numb
 
 /* --- States --- */
 
+/* Tell a pipe's producer or consumer that it broke. */
+static void abort_handover(const struct nc_amst_object *object)
+{
+    if (object->pipe != NULL && object->pipe->handover != NULL)
+        nc_handover_abort(object->pipe->handover);
+}
+
 void nc_object_finish(struct nc_amst_object *object, int code, int os_errno)
 {
     if (object->finished)
@@ -39,6 +47,8 @@ void nc_object_finish(struct nc_amst_object *object, int code, int os_errno)
     object->info.finished = 1;
     object->info.code = code;
     object->info.os_errno = os_errno;
+    if (code != NC_ERR_OK)
+        abort_handover(object);
     nc_notice_post(object->link->engine, &object->notice,
                    code == NC_ERR_OK ? NC_AMST_OBJECT_DONE : NC_AMST_OBJECT_FAILED, code, os_errno);
 }
@@ -91,6 +101,8 @@ void nc_amst_object_abort(struct nc_amst_object *object)
     (void)pthread_mutex_lock(&link->lock);
     if (!object->aborted) {
         object->users++; /* defers OBJECT_ENDED until this function is done */
+        if (!object->finished)
+            abort_handover(object);
         object->aborted = true;
         object->finished = true;
         object->info.finished = 1;
@@ -122,18 +134,7 @@ void nc_amst_object_free(struct nc_amst_object *object)
 {
     if (object == NULL)
         return;
-    if (object->pipe != NULL) {
-        while (object->pipe->segments != NULL) {
-            struct nc_segment *segment = object->pipe->segments;
-
-            object->pipe->segments = segment->next;
-            free(segment->buffer); /* the engine may be gone */
-            free(segment);
-        }
-        if (object->pipe->fd >= 0)
-            (void)close(object->pipe->fd);
-        free(object->pipe);
-    }
+    nc_pipe_free(object->pipe);
     free(object->todo);
     free(object->done);
     free(object->leaves);
@@ -248,18 +249,23 @@ int nc_object_register(struct nc_amst_object *object, struct nc_err *err)
     return NC_ERR_OK;
 }
 
-/* Validate the sender's codec policy and copy its delta base settings. */
-static int configure_encoding(struct nc_amst_object *object, const struct nc_amst_source *source,
-                              struct nc_err *err)
+int nc_object_set_coding(struct nc_amst_object *object, const struct nc_amst_coding *coding,
+                         struct nc_err *err)
+{
+    if (coding->policy < NC_AMST_CODING_OFF || coding->policy > NC_AMST_CODING_FIXED ||
+        (coding->policy == NC_AMST_CODING_FIXED &&
+         (coding->codec < 0 || coding->codec >= NC_CODEC_COUNT)))
+        return nc_err_set(err, NC_ERR_INVALID, 0, "invalid policy %d or codec %d", coding->policy,
+                          coding->codec);
+    object->coding = *coding;
+    return NC_ERR_OK;
+}
+
+static int copy_delta_base(struct nc_amst_object *object, const struct nc_amst_source *source,
+                           struct nc_err *err)
 {
     uint64_t end = 0;
 
-    if (object->coding.policy < NC_AMST_CODING_OFF ||
-        object->coding.policy > NC_AMST_CODING_FIXED ||
-        (object->coding.policy == NC_AMST_CODING_FIXED &&
-         (object->coding.codec < 0 || object->coding.codec >= NC_CODEC_COUNT)))
-        return nc_err_set(err, NC_ERR_INVALID, 0, "invalid policy %d or codec %d",
-                          object->coding.policy, object->coding.codec);
     if (source->base_id == 0)
         return NC_ERR_OK;
     object->base_id = source->base_id;
@@ -301,9 +307,10 @@ int nc_amst_send(struct nc_amst_link *link, const struct nc_amst_source *source,
     object->class = nc_class_of(source->priority);
     object->sparse = source->sparse != 0 && source->fd >= 0;
     object->stable = source->stable != 0;
-    object->coding = source->coding;
     nc_bucket_set(&object->bucket, source->limit_bps, nc_now_ns());
-    code = configure_encoding(object, source, err);
+    code = nc_object_set_coding(object, &source->coding, err);
+    if (code == NC_ERR_OK)
+        code = copy_delta_base(object, source, err);
     if (code == NC_ERR_OK)
         code = nc_object_register(object, err);
     if (code != NC_ERR_OK) {

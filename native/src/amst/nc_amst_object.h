@@ -54,7 +54,7 @@ struct nc_segment {
     size_t size;
     size_t taken; /* receiver: bytes already written */
     uint8_t *data;
-    struct nc_arrival *buffer; /* holds the data; NULL: small data follows this struct */
+    void *block; /* from nc_pool_alloc; holds the data */
 };
 
 struct nc_watch {
@@ -64,7 +64,9 @@ struct nc_watch {
 
 struct nc_pipe {
     struct nc_watch watch;
-    int fd; /* our own duplicate */
+    int fd; /* our own duplicate, or the eventfd that `handover` signals */
+    struct nc_handover *handover;
+    uint32_t lane;
     uint64_t window;
     struct nc_thread *home; /* whose epoll watches fd */
     struct nc_amst_object *next_closing;
@@ -73,6 +75,8 @@ struct nc_pipe {
     bool registered;
     bool socket;
     bool waiting; /* for epoll to report fd ready */
+    bool backlog; /* sender: it encodes, and its last read was large */
+    bool reset;   /* sender: the producer aborted, which the END will say */
     bool end_known;
     bool end_sent;
     bool end_acked;
@@ -155,6 +159,9 @@ void nc_object_finish(struct nc_amst_object *object, int code, int os_errno);
 void nc_object_chunks_done(struct nc_amst_object *object, uint64_t first, uint64_t count,
                            uint64_t bytes);
 void nc_object_release(struct nc_amst_object *object); /* drops a reference */
+/* Validate and set a sender's codec policy. Call before the object is registered. */
+int nc_object_set_coding(struct nc_amst_object *object, const struct nc_amst_coding *coding,
+                         struct nc_err *err);
 /* Insert the object into the link's outgoing list, last in its class. */
 void nc_object_insert_by_class(struct nc_amst_link *link, struct nc_amst_object *object);
 /* Add an initialised object to its link. Call unlocked. */

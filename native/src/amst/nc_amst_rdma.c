@@ -71,7 +71,7 @@ static int handle_message(struct nc_stream *stream, const struct nc_rdma_message
      * verify and write a private copy. */
     payload = in->small;
     if (in->want > sizeof in->small) {
-        in->arrival = nc_arrival_alloc(stream->link->engine, in->want);
+        in->arrival = nc_arrival_alloc(in->want);
         if (in->arrival == NULL) {
             nc_stream_close(stream, NC_ERR_MEMORY, ENOMEM);
             return NC_ERR_MEMORY;
@@ -80,7 +80,7 @@ static int handle_message(struct nc_stream *stream, const struct nc_rdma_message
     }
     memcpy(payload, message->data + NC_FRAME_HEADER_BYTES, in->want);
     code = nc_stream_handle_frame(stream, in->header, payload);
-    nc_arrival_free(stream->link->engine, in->arrival);
+    nc_pool_free(in->arrival);
     in->arrival = NULL;
     return code;
 }

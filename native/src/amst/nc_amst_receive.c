@@ -127,7 +127,7 @@ void nc_receive(struct nc_stream *stream, const uint8_t *payload)
     bool waits = false;
 
     if (arrival == NULL) {
-        arrival = nc_arrival_alloc(link->engine, stream->in.want);
+        arrival = nc_arrival_alloc(stream->in.want);
         if (arrival == NULL) {
             nc_stream_close(stream, NC_ERR_MEMORY, ENOMEM);
             return;
@@ -148,7 +148,7 @@ void nc_receive(struct nc_stream *stream, const uint8_t *payload)
     }
     (void)pthread_mutex_unlock(&link->lock);
     if (object == NULL)
-        nc_arrival_free(link->engine, arrival);
+        nc_pool_free(arrival);
     else if (waits)
         nc_arrival_queue(link->engine, arrival);
     else
@@ -341,7 +341,6 @@ void nc_receive_write(struct nc_arrival *arrival, struct nc_scratch *scratch)
 {
     struct nc_amst_object *object = arrival->object;
     struct nc_amst_link *link = object->link;
-    struct nc_amst *engine = link->engine;
     struct span span = chunk_span(arrival);
     struct nc_decoded decoded = {.data = NULL};
     struct nc_err err = {.code = NC_ERR_OK};
@@ -369,12 +368,11 @@ void nc_receive_write(struct nc_arrival *arrival, struct nc_scratch *scratch)
     nc_encode_charge(object, NC_AMST_STAGE_DECODE, decoded.cpu_ns);
     acknowledge_arrival(arrival, outcome, &err);
     (void)pthread_mutex_unlock(&link->lock);
-    nc_arrival_free(engine, arrival);
+    nc_pool_free(arrival);
 }
 
 void nc_receive_cancel(struct nc_amst_object *object)
 {
-    struct nc_amst *engine = object->link->engine;
     struct nc_arrival *lists[] = {nc_arrival_dequeue_object(object), object->waiting};
 
     object->waiting = NULL;
@@ -385,7 +383,7 @@ void nc_receive_cancel(struct nc_amst_object *object)
             lists[i] = arrival->next;
             acknowledge_arrival(arrival, is_done(object, chunk_span(arrival)) ? DUPLICATE : ABORTED,
                                 NULL);
-            nc_arrival_free(engine, arrival);
+            nc_pool_free(arrival);
         }
     }
 }

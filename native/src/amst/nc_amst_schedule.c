@@ -142,7 +142,7 @@ static bool pick_pipe(struct nc_stream *stream, struct nc_amst_object *object, u
         return true;
     }
     if (resend == NULL && (pipe->busy || pipe->waiting || pipe->next - pipe->read >= pipe->window ||
-                           !nc_pipe_may_send(stream)))
+                           !nc_lane_may_send(object, stream)))
         return false;
     flight = new_flight(stream, object, NC_FRAME_SEGMENT, now_ns);
     if (flight == NULL)

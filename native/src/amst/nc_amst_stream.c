@@ -7,7 +7,6 @@
 #include <unistd.h>
 
 #include "nc_amst_internal.h"
-#include "nc_crc.h"
 #include "nc_rdma.h"
 
 /* --- Lifecycle --- */
@@ -43,6 +42,7 @@ static void mark_open(struct nc_stream *stream)
     nc_pace_rebalance(link);
     nc_notice_post(link->engine, &stream->notice, NC_AMST_STREAM_UP, NC_ERR_OK, 0);
     nc_pipe_resend_acks(link);
+    nc_link_wake(link, link->stream_count); /* lanes may have a new home */
     (void)pthread_mutex_unlock(&link->lock);
 }
 
@@ -183,20 +183,17 @@ int nc_stream_handle_frame(struct nc_stream *stream, const uint8_t *header, uint
         nc_receive(stream, payload);
         return atomic_load(&stream->killed);
     case NC_FRAME_SEGMENT:
-        if (nc_crc32(0, payload, frame->raw_size) != get32(payload + frame->raw_size))
-            return fail_on_bad_frame(stream, NC_ERR_INTEGRITY);
-        if (nc_receive_segment(stream, frame, payload) != NC_ERR_OK)
-            return fail_on_bad_frame(stream, NC_ERR_PROTOCOL);
-        return NC_ERR_OK;
     case NC_FRAME_END:
-        if (nc_receive_segment(stream, frame, NULL) != NC_ERR_OK)
-            return fail_on_bad_frame(stream, NC_ERR_PROTOCOL);
-        return NC_ERR_OK;
+        code = nc_receive_segment(stream, payload);
+        return code == NC_ERR_OK ? code : fail_on_bad_frame(stream, code);
     case NC_FRAME_ACK:
         return handle_acks(stream, payload);
     case NC_FRAME_BYE:
         stream->bye_received = true;
+        (void)pthread_mutex_lock(&stream->link->lock);
         atomic_store(&stream->retiring, true);
+        nc_link_wake(stream->link, stream->link->stream_count); /* lanes may have a new home */
+        (void)pthread_mutex_unlock(&stream->link->lock);
         return NC_ERR_OK;
     default:
         return fail_on_bad_frame(stream, NC_ERR_PROTOCOL);

@@ -210,7 +210,7 @@ static bool finish_frame(struct nc_stream *stream, const uint8_t *next_header, s
     struct nc_incoming *in = &stream->in;
     int code = nc_stream_handle_frame(stream, in->header, payload_buffer(in));
 
-    nc_arrival_free(stream->link->engine, in->arrival);
+    nc_pool_free(in->arrival);
     in->arrival = NULL;
     in->want = in->have = 0;
     in->header_have = next_have;
@@ -261,7 +261,7 @@ void nc_tcp_receive(struct nc_stream *stream)
             if (in->want == 0 && nc_stream_parse_header(stream) != NC_ERR_OK)
                 return;
             if (in->want > sizeof in->small && in->arrival == NULL) {
-                in->arrival = nc_arrival_alloc(stream->link->engine, in->want);
+                in->arrival = nc_arrival_alloc(in->want);
                 if (in->arrival == NULL) {
                     nc_stream_close(stream, NC_ERR_MEMORY, ENOMEM);
                     return;

@@ -64,18 +64,24 @@ void nc_scratch_free(struct nc_scratch *scratch)
 
 /* --- Threads --- */
 
-struct nc_thread *nc_thread_choose(struct nc_amst *engine)
+struct nc_thread *nc_thread_choose(const struct nc_amst_link *link)
 {
+    struct nc_amst *engine = link->engine;
     unsigned start = atomic_fetch_add(&engine->next_thread, 1);
-    struct nc_thread *best = &engine->threads[start % engine->thread_count];
+    uint64_t load[sizeof engine->threads / sizeof engine->threads[0]] = {0};
+    uint32_t best = start % engine->thread_count;
 
+    for (const struct nc_stream *stream = link->streams; stream != NULL;
+         stream = stream->next_in_link)
+        load[stream->thread - engine->threads] += UINT64_C(1) << 32;
     for (uint32_t i = 0; i < engine->thread_count; i++) {
-        struct nc_thread *thread = &engine->threads[(start + i) % engine->thread_count];
+        uint32_t next = (start % engine->thread_count + i) % engine->thread_count;
 
-        if (atomic_load(&thread->streams) < atomic_load(&best->streams))
-            best = thread;
+        load[next] += atomic_load(&engine->threads[next].streams);
+        if (load[next] < load[best])
+            best = next;
     }
-    return best;
+    return &engine->threads[best];
 }
 
 void nc_thread_wake(struct nc_thread *thread)

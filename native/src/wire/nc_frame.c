@@ -136,7 +136,7 @@ static const char *validate_content(const struct nc_frame *frame, uint32_t max_c
 {
     if (frame->raw_size == 0 || frame->raw_size > max_chunk || frame->raw_size > NC_FRAME_MAX_CHUNK)
         return "content is empty or exceeds the negotiated size";
-    if (frame->codec == 0 && (frame->flags & NC_FRAME_DELTA) == 0) {
+    if (frame->codec == 0 && frame->flags == 0) {
         if (frame->wire_size != frame->raw_size + NC_FRAME_CHECKSUM_BYTES)
             return "payload size does not match content plus checksum";
     } else {
@@ -179,10 +179,15 @@ static const char *validate_control(const struct nc_frame *frame, uint32_t min_s
 
 static const char *validate_frame(const struct nc_frame *frame, uint32_t max_chunk)
 {
-    if ((frame->flags & ~NC_FRAME_DELTA) != 0 ||
-        (frame->flags != 0 && frame->type != NC_FRAME_DATA))
+    int content = frame->type == NC_FRAME_DATA || frame->type == NC_FRAME_SEGMENT;
+    int flag = frame->type == NC_FRAME_DATA      ? NC_FRAME_DELTA
+               : frame->type == NC_FRAME_SEGMENT ? NC_FRAME_SPARSE
+               : frame->type == NC_FRAME_END     ? NC_FRAME_RESET
+                                                 : 0;
+
+    if ((frame->flags & ~flag) != 0)
         return "invalid frame flags";
-    if (frame->codec >= NC_FRAME_CODECS || (frame->codec != 0 && frame->type != NC_FRAME_DATA))
+    if (frame->codec >= NC_FRAME_CODECS || (frame->codec != 0 && !content))
         return "invalid frame codec";
     if ((frame->base != 0) != ((frame->flags & NC_FRAME_DELTA) != 0))
         return "delta flag and base must be set together";

@@ -22,6 +22,7 @@ from novacron.dwcp.amst.links.supervisor import LinkSupervisor
 from novacron.dwcp.amst.transfers.context import TransferContext
 from novacron.dwcp.amst.transfers.transfers import Transfers
 from novacron.dwcp.hde.messages import MessageCodec
+from novacron.dwcp.link import LANES
 from novacron.environment.path import PathMeasure
 from novacron.network import Network
 from novacron.security import Security
@@ -148,7 +149,7 @@ class TransportService:
 
     def _codecs(self) -> tuple[str, ...]:
         """Return the names of the chunk compression codecs that this node can use."""
-        return ("raw",) if self._engine is None else (*hde.available(), "delta")
+        return ("raw",) if self._engine is None else (*hde.available(), "delta", LANES)
 
     async def _load_v1(self) -> V1Connections:
         """Return the v1 connection registry, importing its module on first use."""

@@ -184,6 +184,7 @@ RULES: dict[str, Rule] = {
     "amst.control": Rule(None, node=True, changes=True),
     "amst.pull": Rule(None, node=True, changes=True),
     "amst.stream": Rule(None, node=True, changes=True),
+    "amst.lane": Rule(None, node=True, changes=True),
     # Migration: the source requests, the destination decides. The takeover is audited; the steps
     # before it are a task on the destination.
     "vm.offer": Rule(None, node=True),

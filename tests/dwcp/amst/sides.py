@@ -18,7 +18,7 @@ from novacron.dwcp.amst.links.native import NativeEngine, NativeLink
 from novacron.dwcp.amst.links.rdma import RdmaDevice
 from novacron.dwcp.amst.links.registry import LinkRegistry
 from novacron.dwcp.amst.links.v1.connections import V1Connections
-from novacron.dwcp.link import Source, Target
+from novacron.dwcp.link import LANES, Source, Target
 from novacron.network.session import PeerSession
 from tests.network.conftest import Node
 
@@ -95,6 +95,8 @@ class Side:
             enabled=self.settings.rdma == "auto", device=self.settings.rdma_device
         )
         self.mode_of: Callable[[str], str] | None = None
+        self.codecs: tuple[str, ...] = ("raw", LANES)
+        self.threads = 1
         self.asks = 0
         self.links: LinkRegistry
         self.relay: Relay
@@ -108,7 +110,7 @@ class Side:
 
     async def open(self, nursery: trio.Nursery) -> None:
         if 3 in self.versions:
-            self._engine = await NativeEngine.open(nursery, threads=1)
+            self._engine = await NativeEngine.open(nursery, threads=self.threads)
         congestion = CongestionControl("auto")
         listener = self._listener = await open_data_listener("127.0.0.1", 0)
         self.relay = Relay(nursery, listener.port)
@@ -124,6 +126,7 @@ class Side:
             book=AddressBook(self._directory / f"{self.id}.json"),
             rdma=self.rdma,
             versions=self.versions,
+            codecs=self.codecs if self._engine else ("raw",),
             open_v1=v1.create_supervisor,
             mode_of=self.mode_of,
         )

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import socket
-from collections.abc import Sequence
-from typing import Any, Final
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
@@ -20,12 +20,15 @@ from novacron.dwcp.amst.links.native_objects import (
     EngineFailure,
     EventDispatcher,
     NativeTransmission,
+    coding_fields,
     source_fields,
     storage_fields,
 )
 from novacron.dwcp.amst.links.negotiation import MAX_STREAMS
 from novacron.dwcp.errors import LinkLostError, StreamDeniedError
 from novacron.dwcp.link import (
+    LANES,
+    Coding,
     Have,
     LinkCounters,
     LinkStatistics,
@@ -36,6 +39,9 @@ from novacron.dwcp.link import (
 )
 from novacron.errors import DwcpError, NativeError
 from novacron.record import Record
+
+if TYPE_CHECKING:
+    from novacron._native.handover import Handover
 
 MAX_EVENTS_PER_POLL: Final = 64
 MAX_STREAM_EVENTS: Final = 1024
@@ -139,6 +145,8 @@ class NativeEngine:
             options.codecs |= c.lib.NC_AMST_DELTA
         if "sealed" in codecs:
             options.codecs |= c.lib.NC_AMST_SEALED
+        if LANES in codecs:
+            options.codecs |= c.lib.NC_AMST_LANES
         c.ffi.memmove(options.id, link_id, 16)
         c.ffi.memmove(options.context, context, 32)
         c.ffi.memmove(options.secret, secret, 32)
@@ -198,6 +206,9 @@ class NativeLink:
         self.encrypted = bool(options.encrypt)
         self.max_chunk_bytes: int = options.max_chunk
         self.transport = "tcp"
+        self.lanes = 1
+        """The connections that the open byte streams need, to have one for each lane."""
+        self.on_lanes_changed: Callable[[], None] = lambda: None
         self._c = native()
         self._engine = engine
         self._events = engine._events
@@ -326,20 +337,27 @@ class NativeLink:
         return self._start_object_transfer(self._c.lib.nc_amst_receive, fields, sending=False)
 
     def send_pipe(
-        self, number: int, fd: int, *, chunk_bytes: int, priority: int = 0, window_bytes: int
+        self,
+        number: int,
+        fd: int | Handover,
+        *,
+        chunk_bytes: int,
+        priority: int = 0,
+        window_bytes: int,
+        lane: int = 0,
+        coding: Coding | None = None,
     ) -> NativeTransmission:
         """Start sending the bytes read from *fd* to the peer as an ordered stream."""
-        tag = next(self._events.tags)
-        arguments = tag, number, fd, chunk_bytes, priority, window_bytes
-        return self._start_transmission(tag, self._c.lib.nc_amst_pipe_send, arguments, sending=True)
+        fields = coding_fields(coding) | {"number": number, "window": window_bytes, "lane": lane}
+        fields.update(chunk=chunk_bytes, priority=priority)
+        return self._start_pipe(fd, fields, sending=True)
 
-    def receive_pipe(self, number: int, fd: int, *, window_bytes: int) -> NativeTransmission:
+    def receive_pipe(
+        self, number: int, fd: int | Handover, *, window_bytes: int, lane: int = 0
+    ) -> NativeTransmission:
         """Start writing an ordered byte stream from the peer to *fd*."""
-        tag = next(self._events.tags)
-        arguments = tag, number, fd, window_bytes
-        return self._start_transmission(
-            tag, self._c.lib.nc_amst_pipe_receive, arguments, sending=False
-        )
+        fields = {"number": number, "window": window_bytes, "lane": lane}
+        return self._start_pipe(fd, fields, sending=False)
 
     def limit(self, bytes_per_second: int) -> None:
         """Set the link's sending rate limit; 0 removes it."""
@@ -411,8 +429,27 @@ class NativeLink:
         self._event_sender.close()
 
     def _link_lost_error(self) -> LinkLostError:
-        why = str(self._reason) if self._reason is not None else ""
-        return LinkLostError("the link ended", why=why)
+        if self._reason is None:
+            return LinkLostError("the transmission was aborted")
+        return LinkLostError("the link ended", why=str(self._reason))
+
+    def _count_lanes(self) -> None:
+        self.lanes = 1 + max((transmission.lane for transmission in self._objects), default=0)
+        self.on_lanes_changed()
+
+    def _start_pipe(
+        self, end: int | Handover, fields: dict[str, Any], *, sending: bool
+    ) -> NativeTransmission:
+        c = self._c
+        tag = fields["tag"] = next(self._events.tags)
+        fields |= {"fd": end} if isinstance(end, int) else {"handover": end.pointer}
+        function = c.lib.nc_amst_pipe_send if sending else c.lib.nc_amst_pipe_receive
+        struct = c.ffi.new("struct nc_amst_pipe *", fields)
+        transmission = self._start_transmission(tag, function, struct, sending=sending)
+        transmission.lane = fields["lane"]
+        if transmission.lane:
+            self._count_lanes()
+        return transmission
 
     def _start_object_transfer(
         self, function: Pointer, fields: dict[str, Any], *, sending: bool
@@ -422,14 +459,14 @@ class NativeLink:
         chunks = chunk_count(fields["size"], fields["chunk"])
         pinned = fields["memory"], fields["base_memory"]  # the engine copies everything else
         return self._start_transmission(
-            tag, function, (struct,), sending=sending, chunks=chunks, pinned=pinned
+            tag, function, struct, sending=sending, chunks=chunks, pinned=pinned
         )
 
     def _start_transmission(
         self,
         tag: int,
         function: Pointer,
-        arguments: tuple[Any, ...],
+        struct: Pointer,
         *,
         sending: bool,
         chunks: int = 0,
@@ -440,7 +477,7 @@ class NativeLink:
         what = "cannot transfer the object" if pinned else "cannot open the byte stream"
         try:
             pointer = self._c.result(
-                "struct nc_amst_object *", what, function, self._pointer, *arguments
+                "struct nc_amst_object *", what, function, self._pointer, struct
             )
         except NativeError as exc:
             raise LinkLostError(what, why=exc.why) from exc

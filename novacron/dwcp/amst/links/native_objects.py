@@ -30,7 +30,7 @@ from novacron.dwcp.hde.report import (
     Decision,
     StageSeconds,
 )
-from novacron.dwcp.link import Have, Progress, Source, Target
+from novacron.dwcp.link import Coding, Have, Progress, Source, Target
 from novacron.errors import DwcpError
 from novacron.record import Record
 
@@ -103,6 +103,8 @@ class ObjectOwner(Protocol):
 
     def _link_lost_error(self) -> LinkLostError: ...
 
+    def _count_lanes(self) -> None: ...
+
 
 class NativeTransmission:
     """A transmission on a native link; the engine uses the *pinned* buffers until it ends."""
@@ -125,6 +127,7 @@ class NativeTransmission:
         self._sending = sending
         self._chunks = chunks
         self._pinned = pinned
+        self.lane = 0
         self._finished = trio.Event()
         self._ended = trio.Event()
         self._closing = False
@@ -208,6 +211,8 @@ class NativeTransmission:
         self._c.lib.nc_amst_object_free(self._pointer)
         self._pointer = self._pinned = None
         self._link._objects.discard(self)
+        if self.lane:
+            self._link._count_lanes()
         del self._link._events.handlers[self._tag]
         if not self._finished.is_set():
             self._failure = EngineFailure("CLOSED")
@@ -258,10 +263,15 @@ def source_fields(source: Source, have: Have | None) -> dict[str, Any]:
     held = [tuple(part) for part in source.base.held] if source.base is not None else []
     ranges = native().ffi.new("struct nc_amst_range[]", held)
     fields.update(stable=source.stable, held=ranges, held_count=len(held))
-    if (coding := source.coding) is not None:
-        numbers = {"policy": _POLICIES.index(coding.policy), "codec": CODECS.index(coding.codec)}
-        fields["coding"] = coding._asdict() | numbers
-    return fields
+    return fields | coding_fields(source.coding)
+
+
+def coding_fields(coding: Coding | None) -> dict[str, Any]:
+    """Build the ``coding`` field of a source or pipe."""
+    if coding is None:
+        return {}
+    numbers = {"policy": _POLICIES.index(coding.policy), "codec": CODECS.index(coding.codec)}
+    return {"coding": coding._asdict() | numbers}
 
 
 def _read_compression_report(info: Pointer) -> CompressionReport:

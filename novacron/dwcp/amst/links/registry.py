@@ -448,7 +448,7 @@ class LinkRegistry:
             supervisor.expect_rdma(request.stream)
             supervisor.link.add_rdma(channel, request.stream)
         except NovaCronError as exc:
-            supervisor.fall_back_to_tcp(str(exc))
+            supervisor.drop_rdma(request.stream, str(exc))
             raise
         return response
 

@@ -149,7 +149,7 @@ class StreamCountController:
     """Chooses a link's stream count; call :meth:`observe` each interval."""
 
     def __init__(self, *, minimum: int, maximum: int, start: int) -> None:
-        self.minimum = minimum
+        self.minimum = self._configured_minimum = minimum
         self.maximum = maximum
         self.target = min(max(start, minimum), maximum)
         self.history: deque[Decision] = deque(maxlen=MAX_HISTORY)
@@ -167,6 +167,15 @@ class StreamCountController:
         self._converged_goodput = 0.0
         """Goodput when tuning converged; 0 while it has not."""
         self._record_decision(Reason.START, 0.0, f"initial stream count is {self.target}")
+
+    def set_lanes(self, lanes: int) -> None:
+        """Keep a stream for each of *lanes* lanes, within the configured limits."""
+        self.minimum = min(max(lanes, self._configured_minimum), self.maximum)
+        if self._trial is not None and self._trial.before < self.minimum:
+            self._trial = None  # it could not be taken back
+        if self.target < self.minimum:
+            self._trial = None
+            self._set_target_count(self.minimum, Reason.GROW, 0.0, "one stream for each lane")
 
     def observe(self, sample: Sample) -> int:
         """Record one interval's sample and return the target number of streams."""

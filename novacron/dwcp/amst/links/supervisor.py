@@ -26,7 +26,7 @@ from novacron.dwcp.amst.links.metrics import (
 from novacron.dwcp.amst.links.native import NativeLink
 from novacron.dwcp.amst.links.stream_count import Sample, StreamCountController
 from novacron.dwcp.errors import LinkLostError
-from novacron.dwcp.link import Link, LinkCounters, StreamStatistics
+from novacron.dwcp.link import LANES, Link, LinkCounters, StreamStatistics
 from novacron.environment.path import NEAR_RTT_US
 from novacron.errors import DwcpError, NovaCronError
 
@@ -160,7 +160,10 @@ class NativeLinkSupervisor:
         off = "the peer is on the same host" if self._classify_path().name == SAME_HOST else ""
         self._pacer = Pacer(link, settled, off=off)
         self._dial_rdma = dial_rdma
-        self._rdma_stream: int | None = None
+        self._rdma_streams: set[int] = set()
+        self._rdma_failed = False
+        """After a failure, no further channel is dialled."""
+        self._rdma_wanted = trio.Event()
         if dial_rdma is not None:
             rdma_why = SETTING_UP if initiator else NOT_SET_UP
         self.rdma_why = rdma_why
@@ -182,6 +185,7 @@ class NativeLinkSupervisor:
         self._reported_counters = LinkCounters()
         self._unsent = 0
         self._gauge_value = link.transport, 0
+        link.on_lanes_changed = self._follow_lanes
 
     @property
     def has_ended(self) -> bool:
@@ -210,7 +214,7 @@ class NativeLinkSupervisor:
             if self._initiator:
                 nursery.start_soon(self._dial_or_retire_streams)
                 if self._dial_rdma is not None:
-                    nursery.start_soon(self._try_rdma, self._dial_rdma)
+                    nursery.start_soon(self._dial_rdma_channels, self._dial_rdma)
             reason = await self.link.wait_ended()
             nursery.cancel_scope.cancel()
         return reason
@@ -291,23 +295,42 @@ class NativeLinkSupervisor:
             self._congestion_by_stream[stream.id] = choice._replace(got=FALLBACK, why=why)
             self.link.set_congestion(stream.id, FALLBACK)
 
-    async def _try_rdma(self, dial: Callable[[int], Awaitable[None]]) -> None:
-        """Try once to add an RDMA stream; TCP is used until its hello returns, or if it fails."""
-        stream_id = self._next_id
-        self._next_id += 1
-        self._rdma_stream = stream_id
-        try:
-            await dial(stream_id)
-        except NovaCronError as exc:
-            self.fall_back_to_tcp(str(exc))
+    def _follow_lanes(self) -> None:
+        self._controller.set_lanes(self.link.lanes)
+        self._wake.set()
+        self._rdma_wanted.set()
+
+    def _open_rdma_streams(self) -> list[int]:
+        return sorted(self._rdma_streams & self._stream_up_since.keys() - self._retiring)
+
+    async def _dial_rdma_channels(self, dial: Callable[[int], Awaitable[None]]) -> None:
+        """Add an RDMA stream, then one for each further lane; TCP is used until the first is up."""
+        while not self._rdma_failed:
+            parallel = self.link.transport == "rdma" and LANES in self.link.codecs
+            wanted = min(self.link.lanes, self._controller.maximum) if parallel else 1
+            if len(self._rdma_streams - self._retiring) >= wanted:
+                self._rdma_wanted = trio.Event()
+                await self._rdma_wanted.wait()
+                continue
+            stream_id = self._next_id
+            self._next_id += 1
+            self.expect_rdma(stream_id)
+            try:
+                await dial(stream_id)
+            except NovaCronError as exc:
+                self.drop_rdma(stream_id, str(exc))
 
     def expect_rdma(self, stream_id: int) -> None:
-        """Record which of the initiator's streams uses RDMA."""
-        self._rdma_stream = stream_id
+        """Record that one of the initiator's streams uses RDMA."""
+        self._rdma_streams.add(stream_id)
 
-    def fall_back_to_tcp(self, why: str) -> None:
-        """Fall back from RDMA to TCP for the rest of the link's life."""
-        self._rdma_stream = None
+    def drop_rdma(self, stream_id: int, why: str) -> None:
+        """Give up an RDMA stream; without another, use TCP for the rest of the link's life."""
+        self._rdma_streams.discard(stream_id)
+        self._rdma_failed = True
+        if self._open_rdma_streams():
+            logger.debug("RDMA stream %d to %s ended: %s", stream_id, self.link.peer, why)
+            return
         self.rdma_why = why
         self.link.transport = "tcp"
         if self.link.has_ended:
@@ -322,19 +345,24 @@ class NativeLinkSupervisor:
     async def _handle_stream_events(self) -> None:
         async for event in self.link.stream_events:
             self._handshaking.discard(event.stream_id)
-            rdma = event.stream_id == self._rdma_stream
+            rdma = event.stream_id in self._rdma_streams
             if event.kind == "up":
                 if rdma:
                     self.link.transport, self.rdma_why = "rdma", ""
+                    self._rdma_wanted.set()
                 self._stream_up_since[event.stream_id] = trio.current_time()
             else:
                 since = self._stream_up_since.pop(event.stream_id, None)
+                retired = event.stream_id in self._retiring
                 self._retiring.discard(event.stream_id)
                 self._congestion_by_stream.pop(event.stream_id, None)
                 if event.kind == "lost":
                     STREAMS_LOST.inc()
-                if rdma:  # fall back to TCP without a back-off
-                    self.fall_back_to_tcp(event.reason or "the peer closed the RDMA channel")
+                if rdma and retired and self._open_rdma_streams():
+                    self._rdma_streams.discard(event.stream_id)
+                elif rdma:  # fall back to TCP without a back-off
+                    why = event.reason or "the peer closed the RDMA channel"
+                    self.drop_rdma(event.stream_id, why)
                 elif event.kind == "lost":
                     if since is not None and trio.current_time() - since >= STABLE_SECONDS:
                         self._backoff = MIN_BACKOFF_SECONDS
@@ -384,8 +412,10 @@ class NativeLinkSupervisor:
                 await self._wake.wait()
 
     def _target_streams(self) -> int:
-        """Return the target stream count; an RDMA link needs only one."""
-        return 1 if self.link.transport == "rdma" else self._controller.target
+        """Return the target stream count; an RDMA link needs only one for each lane."""
+        if self.link.transport == "rdma":
+            return len(self._open_rdma_streams()[: self.link.lanes])
+        return self._controller.target
 
     async def _dial(self) -> None:
         """Dial one connection and add it to the link; back off on failure."""
@@ -409,7 +439,7 @@ class NativeLinkSupervisor:
 
     def _retire_streams(self, count: int) -> None:
         """Retire the *count* streams that have carried the least data."""
-        spared = self._retiring | {self._rdma_stream}
+        spared = self._retiring | set(self._open_rdma_streams()[: self.link.lanes])
         here = [s for s in self.link.streams() if s.id in self._stream_up_since.keys() - spared]
         here.sort(key=lambda stream: stream.sent_bytes + stream.received_bytes)
         for stream in here[:count]:

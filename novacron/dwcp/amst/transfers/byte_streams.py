@@ -14,30 +14,38 @@ import re
 import secrets
 import socket
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
 from novacron.dwcp.amst.transfers.client import TransferClient, resolve_node
 from novacron.dwcp.amst.transfers.context import TransferContext
-from novacron.dwcp.amst.transfers.messages import OpenStream, Outcome
+from novacron.dwcp.amst.transfers.messages import OpenLane, OpenStream, Outcome
 from novacron.dwcp.errors import (
     LinkLostError,
     StreamDeniedError,
     TransferLimitError,
     TransferRefusedError,
 )
-from novacron.dwcp.link import Link, Transmission
+from novacron.dwcp.link import LANES, Link, Transmission
 from novacron.errors import DwcpError, NovaCronError
+from novacron.record import Record
+
+if TYPE_CHECKING:
+    from novacron._native.handover import Handover
 
 logger = logging.getLogger("novacron.dwcp.streams")
 
 MAX_STREAMS: Final = 64
 """Streams that peers may have open at once; each buffers one window."""
+MAX_BUFFER_STREAMS: Final = 256
+"""The same for streams of buffers, of which one migration opens several."""
 MAX_WINDOW_BYTES: Final = 64 << 20
 DEFAULT_WINDOW_BYTES: Final = 4 << 20
 _CHUNK_BYTES: Final = 1 << 18
 """The maximum read size, a trade-off between overhead and latency."""
+_QUEUE_BYTES: Final = 1 << 20
+"""Bytes that wait between the engine and the local end of a stream."""
 _REASON_TIMEOUT_SECONDS: Final = 1.0
 """How long to wait for the link to report why a stream broke."""
 _numbers = itertools.count(1)
@@ -51,16 +59,37 @@ def next_object_number() -> int:
 
 
 class ByteStream(trio.abc.HalfCloseableStream):
-    """One end of a byte stream to *service*; *peer* is the id of the node at the other end."""
+    """One end of a byte stream to *service*; *peer* is the id of the node at the other end.
 
-    def __init__(self, end: socket.socket, peer: str, service: str) -> None:
+    If the engine works on an attached socket, the stream may only be waited for and closed.
+    """
+
+    def __init__(self, end: socket.socket, peer: str, service: str, lane: int = 0) -> None:
         self.peer = peer
         self.service = service
+        self.lane = lane
         self.sending: Transmission | None = None
         """The object on the link that carries this end's bytes."""
+        self.receiving: Transmission | None = None
+        self._buffers: Handover | None = None
         self._stream = trio.SocketStream(trio.socket.from_stdlib_socket(end))
+        self._attached = False
+        self._broken: DwcpError | None = None
+        self._ended = trio.Event()
         self._failure: DwcpError | None = None
         self._settled = trio.Event()
+
+    @property
+    def buffers(self) -> Handover:
+        """The queue that carries the opener's data, if the stream was opened with *buffers*."""
+        assert self._buffers is not None
+        return self._buffers
+
+    async def wait_closed(self) -> None:
+        """Wait until both directions have ended; raise trio.BrokenResourceError if one broke."""
+        await self._ended.wait()
+        if self._broken is not None:
+            raise trio.BrokenResourceError(str(self._broken)) from self._broken
 
     def fileno(self) -> int:
         """The socket, to hand to another program. After that the stream may only be closed."""
@@ -96,7 +125,23 @@ class ByteStream(trio.abc.HalfCloseableStream):
         await self._stream.send_eof()
 
     async def aclose(self) -> None:
+        self._hang_up()
         await self._stream.aclose()
+
+    def _hang_up(self) -> None:
+        """End what closing this process's socket would leave open."""
+        if self._buffers is not None:
+            self._buffers.abandon()
+        if self._attached:
+            with contextlib.suppress(OSError):
+                self._stream.socket.shutdown(socket.SHUT_RDWR)
+
+    def _end(self, failure: DwcpError | None) -> None:
+        """Record how the whole stream ended."""
+        self._set_outcome(failure)
+        self._broken = failure
+        self._hang_up()
+        self._ended.set()
 
     def _set_outcome(self, failure: DwcpError | None) -> None:
         """Record how the receive direction ended; later calls are ignored."""
@@ -107,93 +152,177 @@ class ByteStream(trio.abc.HalfCloseableStream):
 
 StreamHandler = Callable[[ByteStream], Awaitable[None]]
 """Serves a stream that a peer opened; the stream is closed when the handler returns."""
+SocketSupplier = Callable[[str], Awaitable[socket.socket]]
+"""Returns the socket to attach to a stream of the given node; raises NovaCronError to refuse it."""
+
+
+class _Service(Record):
+    handler: StreamHandler
+    compress: bool
+    attach: SocketSupplier | None
+    buffers: bool
 
 
 class ByteStreams:
     def __init__(self, context: TransferContext) -> None:
         self._context = context
-        self._handlers: dict[str, StreamHandler] = {}
-        self._serving = 0
+        self._services: dict[str, _Service] = {}
+        self._serving = {False: 0, True: 0}
+        """Streams that peers have open, by whether they carry buffers."""
 
-    def register(self, service: str, handler: StreamHandler) -> None:
-        """Register the stream handler of *service*; raise ValueError if taken or invalid."""
+    def register(
+        self,
+        service: str,
+        handler: StreamHandler,
+        *,
+        compress: bool = False,
+        attach: SocketSupplier | None = None,
+        buffers: bool = False,
+    ) -> None:
+        """Register the stream handler of *service*; raise ValueError if taken or invalid.
+
+        The options are those of :meth:`open`, for this end.
+        """
         if not _SERVICE.fullmatch(service):
             raise ValueError(f"invalid service name {service!r} for byte streams")
-        if service in self._handlers:
+        if service in self._services:
             raise ValueError(f"byte stream service {service} already has a handler")
-        self._handlers[service] = handler
+        self._services[service] = _Service(handler, compress, attach, buffers)
 
     def remove_handler(self, service: str) -> None:
-        self._handlers.pop(service, None)
+        self._services.pop(service, None)
+
+    async def supports_lanes(self, node: str) -> bool:
+        """Return whether the link to *node* carries buffers; raise NovaCronError if unreachable."""
+        peer = await resolve_node(self._context.network, node)
+        return LANES in (await self._context.links.link_to(peer)).codecs
 
     async def open(
-        self, node: str, service: str, *, window_bytes: int = DEFAULT_WINDOW_BYTES
+        self,
+        node: str,
+        service: str,
+        *,
+        window_bytes: int = DEFAULT_WINDOW_BYTES,
+        compress: bool = False,
+        lane: int = 0,
+        attach: socket.socket | None = None,
+        buffers: bool = False,
     ) -> ByteStream:
         """Open a byte stream to *service* on *node*; the caller must close it.
 
-        At most *window_bytes* are unread per direction, which caps the data per round trip.
+        Args:
+          window_bytes: The most bytes unread per direction, which caps the data per round trip.
+          compress: Encode what this end sends as ``dwcp.hde`` says, if the node can decode it.
+          lane: Streams on different lanes use different connections and threads.
+          attach: A socket for the engine to read and write. The stream owns it, even on failure.
+          buffers: Send through :attr:`ByteStream.buffers`; see :meth:`supports_lanes`.
 
         Raises:
           TransferRefusedError: the node does not offer the service.
           NovaCronError: the node is unreachable.
         """
         context = self._context
-        peer = await resolve_node(context.network, node)
-        link, number = await context.links.link_to(peer), next_object_number()
-        id, back = secrets.token_bytes(16), _FIRST_REVERSE_NUMBER + number
-        request = OpenStream(id, link.link_id, number, back, window_bytes, service)
-        return await self._attach(
-            link, request, TransferClient(context.network, context.bodies, peer)
-        )
+        try:
+            peer = await resolve_node(context.network, node)
+            link, number = await context.links.link_to(peer), next_object_number()
+            if buffers and LANES not in link.codecs:
+                raise TransferRefusedError(f"the link to node {peer} does not support lanes")
+            id, back = secrets.token_bytes(16), _FIRST_REVERSE_NUMBER + number
+            plain = OpenStream(id, link.link_id, number, back, window_bytes, service)
+            request = OpenLane(plain, lane if LANES in link.codecs else 0, buffers)
+            client = TransferClient(context.network, context.bodies, peer)
+            return await self._connect(link, request, client, attach, compress=compress)
+        except BaseException:
+            if attach is not None:
+                attach.close()
+            raise
 
-    async def accept(self, link: Link, request: OpenStream) -> None:
+    async def accept(self, link: Link, request: OpenLane) -> None:
         """Accept a peer's byte stream and start its handler; raise DwcpError to refuse it."""
-        handler = self._handlers.get(request.service)
-        if handler is None:
+        stream, buffers = request.stream, request.buffers
+        service = self._services.get(stream.service)
+        if service is None:
             raise TransferRefusedError(
-                f"this node has no service {request.service!r} for byte streams"
+                f"this node has no service {stream.service!r} for byte streams"
             )
-        if request.back < _FIRST_REVERSE_NUMBER or request.window > MAX_WINDOW_BYTES:
+        if (
+            stream.back < _FIRST_REVERSE_NUMBER
+            or stream.window > MAX_WINDOW_BYTES
+            or buffers != service.buffers
+            or (buffers and LANES not in link.codecs)
+        ):
             raise StreamDeniedError("invalid byte stream request")
-        if self._serving >= MAX_STREAMS:
-            raise TransferLimitError(f"too many open byte streams (limit {MAX_STREAMS})")
-        stream = await self._attach(link, request, None)
-        self._serving += 1
-        self._context.start(self._run_stream_handler, handler, stream)
+        limit = MAX_BUFFER_STREAMS if buffers else MAX_STREAMS
+        if self._serving[buffers] >= limit:
+            raise TransferLimitError(f"too many open byte streams (limit {limit})")
+        self._serving[buffers] += 1
+        try:
+            attach = await service.attach(link.peer) if service.attach is not None else None
+            accepted = await self._connect(link, request, None, attach, compress=service.compress)
+            self._context.start(self._run_stream_handler, service, accepted)
+        except BaseException:
+            self._serving[buffers] -= 1
+            raise
 
-    async def _attach(
-        self, link: Link, request: OpenStream, client: TransferClient | None
+    async def _connect(
+        self,
+        link: Link,
+        request: OpenLane,
+        client: TransferClient | None,
+        attach: socket.socket | None,
+        *,
+        compress: bool,
     ) -> ByteStream:
-        """Connect a socket pair to the link; the opener also sends *request* via *client*."""
-        out, back = (request.number, request.back) if client else (request.back, request.number)
-        ours, links = socket.socketpair()
-        with links:
-            async with contextlib.AsyncExitStack() as undo:
+        """Connect this end to the link; the opener also sends *request* via *client*."""
+        plain, lane = request.stream, request.lane
+        out, back = (plain.number, plain.back) if client else (plain.back, plain.number)
+        ours, links = socket.socketpair() if attach is None else (attach, None)
+        async with contextlib.AsyncExitStack() as undo:
+            with links or contextlib.nullcontext():
                 undo.callback(ours.close)
-                stream = ByteStream(ours, link.peer, request.service)
-                receiving = link.receive_pipe(back, links.fileno(), window_bytes=request.window)
-                undo.push_async_callback(_close_transmissions, receiving)
-                if client is not None:
-                    await client.request(request, Outcome)
-                chunk_bytes = min(_CHUNK_BYTES, link.max_chunk_bytes)
-                stream.sending = link.send_pipe(
-                    out, links.fileno(), chunk_bytes=chunk_bytes, window_bytes=request.window
+                source: int | Handover = (links or ours).fileno()
+                target = source
+                if attach is not None:
+                    # The engine then writes larger pieces, and is woken less often.
+                    attach.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _QUEUE_BYTES)
+                stream = ByteStream(ours, link.peer, plain.service, lane)
+                stream._attached = attach is not None
+                if request.buffers:
+                    from novacron._native.handover import MAX_BUFFER_BYTES, Handover
+
+                    queue = Handover(min(MAX_BUFFER_BYTES, link.max_chunk_bytes), _QUEUE_BYTES)
+                    stream._buffers = queue
+                    source, target = (queue, target) if client else (source, queue)
+                stream.receiving = link.receive_pipe(
+                    back, target, window_bytes=plain.window, lane=lane
                 )
-                self._context.start(self._supervise, stream, stream.sending, receiving)
+                undo.push_async_callback(_close_transmissions, stream.receiving)
+                if client is not None:
+                    await client.request(request if lane or request.buffers else plain, Outcome)
+                stream.sending = link.send_pipe(
+                    out,
+                    source,
+                    chunk_bytes=min(_CHUNK_BYTES, link.max_chunk_bytes),
+                    window_bytes=plain.window,
+                    lane=lane,
+                    coding=self._context.coding if compress else None,
+                )
+                undo.push_async_callback(_close_transmissions, stream.sending)
+                self._context.start(self._supervise, stream, stream.sending, stream.receiving)
                 undo.pop_all()
         return stream
 
-    async def _run_stream_handler(self, handler: StreamHandler, stream: ByteStream) -> None:
+    async def _run_stream_handler(self, service: _Service, stream: ByteStream) -> None:
         extra = {"peer": stream.peer, "service": stream.service}
         try:
-            await handler(stream)
+            await service.handler(stream)
         except (NovaCronError, trio.BrokenResourceError, trio.ClosedResourceError) as exc:
             logger.info("byte stream failed: %s", exc, extra=extra)
         except Exception:
             # One stream's handler must not end the component.
             logger.exception("byte stream handler failed", extra=extra)
         finally:
-            self._serving -= 1
+            self._serving[service.buffers] -= 1
             with trio.CancelScope(shield=True), contextlib.suppress(trio.BrokenResourceError):
                 await stream.aclose()
 
@@ -201,12 +330,15 @@ class ByteStreams:
         self, stream: ByteStream, sending: Transmission, receiving: Transmission
     ) -> None:
         """Wait for both directions of a stream to end; a failure of one aborts the other."""
+        failure: DwcpError | None = None
 
         async def wait_for_direction_end(transmission: Transmission, settle: bool) -> None:
             """Wait until the stream's sending or receiving half ends, and record the outcome."""
+            nonlocal failure
             try:
                 await transmission.wait()
             except DwcpError as exc:
+                failure = failure or exc
                 stream._set_outcome(exc)
                 nursery.cancel_scope.cancel()
             else:
@@ -217,11 +349,12 @@ class ByteStreams:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(wait_for_direction_end, sending, False)
                 nursery.start_soon(wait_for_direction_end, receiving, True)
+        except BaseException:
+            failure = LinkLostError("the byte stream was aborted", why="the node is shutting down")
+            raise
         finally:
-            stream._set_outcome(
-                LinkLostError("the byte stream was aborted", why="the node is shutting down")
-            )
             await _close_transmissions(sending, receiving)
+            stream._end(failure)
 
 
 async def _close_transmissions(*objects: Transmission) -> None:

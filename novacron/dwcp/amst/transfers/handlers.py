@@ -22,6 +22,7 @@ from novacron.dwcp.amst.transfers.messages import (
     Begin,
     Control,
     ErrorReport,
+    OpenLane,
     OpenStream,
     Pull,
 )
@@ -89,7 +90,11 @@ class TransferRequestHandlers:
             case Pull():
                 await self._start_requested_send(peer, message)
             case OpenStream():
-                await self._streams.accept(self._require_link_to_peer(peer, message.link), message)
+                link = self._require_link_to_peer(peer, message.link)
+                await self._streams.accept(link, OpenLane(message, 0, False))
+            case OpenLane():
+                link = self._require_link_to_peer(peer, message.stream.link)
+                await self._streams.accept(link, message)
             case Control():
                 outgoing = self._registry.get_for_peer(OutgoingTransfer, peer, message.transfer)
                 # Not awaited: it ends with a request to the node waiting for this response.

@@ -16,7 +16,7 @@ from novacron.dwcp.amst.transfers.options import (
     OnChange,
 )
 from novacron.dwcp.hde.blocks.core import DIGEST_BYTES, MAX_BLOCKS, MAX_PLACES_BYTES
-from novacron.dwcp.link import MAX_CHUNK_BYTES, MIN_CHUNK_BYTES
+from novacron.dwcp.link import MAX_CHUNK_BYTES, MAX_LANES, MIN_CHUNK_BYTES
 from novacron.dwcp.messages import (
     Message,
     binary,
@@ -355,6 +355,15 @@ class OpenStream(Checked):
     service: Annotated[str, text(64)]
 
 
+class OpenLane(Checked):
+    """Open a byte stream on a ``lane``; with ``buffers``, the caller's segments are delivered whole.
+    Only on a link that has negotiated ``lanes``."""
+
+    stream: Annotated[OpenStream, nested(OpenStream)]
+    lane: Annotated[int, integer(0, MAX_LANES - 1)]
+    buffers: Annotated[bool, boolean]
+
+
 REQUESTS: Final[dict[type[Message], tuple[str, Callable[[ErrorReport | None], Message]]]] = {
     Begin: ("amst.begin", Begun),
     AskDedup: ("amst.dedup", Dedup),
@@ -370,5 +379,6 @@ REQUESTS: Final[dict[type[Message], tuple[str, Callable[[ErrorReport | None], Me
     Pause: ("amst.pause", Outcome),
     Pull: ("amst.pull", Outcome),
     OpenStream: ("amst.stream", Outcome),
+    OpenLane: ("amst.lane", Outcome),
 }
 """The method and response type of each request; a refusal leaves the other fields default."""

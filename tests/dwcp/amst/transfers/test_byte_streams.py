@@ -123,7 +123,7 @@ async def test_other_nodes_cannot_open_any_number(
             await nodes.a.transfers.streams.open(nodes.b.id, "test.echo")
         for stream in streams:
             await stream.aclose()
-        await until(lambda: nodes.b.transfers.streams._serving == 0)
+        await until(lambda: nodes.b.transfers.streams._serving[False] == 0)
         await (await nodes.a.transfers.streams.open(nodes.b.id, "test.echo")).aclose()
 
 

@@ -18,6 +18,7 @@ from typing import ClassVar, Final, TypeVar
 
 import trio
 
+from novacron._native.handover import Handover
 from novacron.dwcp.amst.links.v1.base import Key, V1Transmission
 from novacron.dwcp.amst.links.v1.inbound import LinkReceiver
 from novacron.dwcp.amst.links.v1.objects import BLOCK_BYTES, ReceivingObject, SendingObject
@@ -25,7 +26,15 @@ from novacron.dwcp.amst.links.v1.outbound import ByteStream, LinkSender, NodeRat
 from novacron.dwcp.amst.links.v1.pipes import ReceivingPipe, SendingPipe
 from novacron.dwcp.amst.links.wire import Frame, FrameType
 from novacron.dwcp.errors import LinkLostError
-from novacron.dwcp.link import Have, LinkCounters, LinkStatistics, Source, StreamStatistics, Target
+from novacron.dwcp.link import (
+    Coding,
+    Have,
+    LinkCounters,
+    LinkStatistics,
+    Source,
+    StreamStatistics,
+    Target,
+)
 from novacron.errors import DwcpError, LocalProtocolError, NovaCronError
 
 T = TypeVar("T")
@@ -127,25 +136,37 @@ class V1Link:
         return transmission
 
     def send_pipe(
-        self, number: int, fd: int, *, chunk_bytes: int, priority: int = 0, window_bytes: int
+        self,
+        number: int,
+        fd: int | Handover,
+        *,
+        chunk_bytes: int,
+        priority: int = 0,
+        window_bytes: int,
+        lane: int = 0,
+        coding: Coding | None = None,
     ) -> SendingPipe:
         """Start sending the bytes read from *fd* to the peer as an ordered stream."""
         self._check_transmission_args((number, 0), self.outbound.active, None)
         if not 0 < chunk_bytes <= self.max_chunk_bytes or window_bytes <= 0:
             raise LinkMisuseError("cannot send a byte stream", why="invalid chunk or window size")
-        transmission = SendingPipe(self, number, fd, chunk_bytes, priority, window_bytes)
+        transmission = SendingPipe(
+            self, number, _descriptor(fd), chunk_bytes, priority, window_bytes
+        )
         self.outbound.add_transmission(transmission)
         self._nursery.start_soon(transmission.run)
         return transmission
 
-    def receive_pipe(self, number: int, fd: int, *, window_bytes: int) -> ReceivingPipe:
+    def receive_pipe(
+        self, number: int, fd: int | Handover, *, window_bytes: int, lane: int = 0
+    ) -> ReceivingPipe:
         """Start writing an ordered byte stream from the peer to *fd*."""
         self._check_transmission_args((number, 0), self.inbound.active, None)
         if window_bytes <= 0:
             raise LinkMisuseError(
                 "cannot receive a byte stream", why="the window size must be positive"
             )
-        transmission = ReceivingPipe(self, number, fd, window_bytes)
+        transmission = ReceivingPipe(self, number, _descriptor(fd), window_bytes)
         self.inbound.active[transmission.key] = transmission
         self._nursery.start_soon(transmission.run)
         return transmission
@@ -298,3 +319,9 @@ class V1Link:
         return LinkLostError(
             f"the link to {self.peer} was lost", why=f"the peer {what} for too long"
         )
+
+
+def _descriptor(end: int | Handover) -> int:
+    if isinstance(end, Handover):
+        raise LinkMisuseError("cannot open a byte stream", why="protocol v1 carries no buffers")
+    return end
