@@ -40,6 +40,11 @@ os.environ["NOVACRON_CONTEXT"] = "local"
 # start, unless it is caught here: then the children begin with the default again.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
+# Linux shares the CPU between sessions, and each QEMU has its own. In one session, all workers with
+# their nodes would get as much as one busy guest. Not at a terminal, where Ctrl-C must reach them.
+if "PYTEST_XDIST_WORKER" in os.environ and os.environ.get("CI") and os.getpgrp() != os.getpid():
+    os.setsid()
+
 # No deadline: two cores shared by two workers make any single example slow now and then.
 settings.register_profile("developer", deadline=None)
 settings.register_profile("gate", deadline=None, derandomize=True, database=None, print_blob=True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
+from functools import cache
 from typing import Any
 
 from hypothesis import given, settings
@@ -120,6 +121,7 @@ def _takes(schema: Schema, value: Any) -> bool:
     return "pattern" not in schema or re.search(schema["pattern"], str(value)) is not None
 
 
+@cache
 def _covers(today: str, recorded: str | None) -> bool:
     """Whether *today* matches what *recorded* did, by examples: a pattern may well be wider."""
     if recorded is None or today == recorded:
