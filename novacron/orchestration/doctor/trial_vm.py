@@ -138,7 +138,7 @@ class TrialVm:
             )
         seconds = trio.current_time() - started_at
         # Without its monitor the node could neither pause nor stop nor migrate a VM.
-        (await QmpMonitor.open(self._run_directory / MONITOR, lambda name, data: None)).close()
+        (await QmpMonitor.open(self._run_directory / MONITOR, lambda *event: None)).close()
         if response not in await driver_for(self._pools, LOCAL).read_file(disk.file):
             return failed(
                 "vm.disk_not_written",

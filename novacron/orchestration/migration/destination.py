@@ -79,7 +79,7 @@ class _IncomingMigration:
         self.prepare_requested, self.prepared = trio.Event(), trio.Event()
         self.take_requested, self.taken = trio.Event(), trio.Event()
         self.prepare_response: PrepareResponse | None = None
-        self.take_response = TakeResponse()
+        self.resumed_at = 0.0
         self.was_running = False
         """Whether the guest ran when it was handed over, rather than being paused or stopped."""
         self.task = ""
@@ -210,13 +210,17 @@ class MigrationDestination:
         return arrival.prepare_response
 
     async def _handle_takeover_request(self, node: str, request: TakeRequest) -> TakeResponse:
+        requested_at = trio.current_time()
         if request.move not in self._arrivals and await self._has_vm_arrived(request):
             return TakeResponse()
         arrival = self._get_incoming_migration(node, request.move)
         arrival.was_running = request.goes_on
         arrival.take_requested.set()
         await self._wait_for(arrival, arrival.taken)
-        return arrival.take_response
+        return TakeResponse(
+            goes_on_after=max(0.0, arrival.resumed_at - requested_at),
+            responded_after=trio.current_time() - requested_at,
+        )
 
     async def _serve_found(self, node: str, request: FoundRequest) -> FoundResponse:
         """Respond once more pages have been read from images than the source knows of."""
@@ -315,10 +319,8 @@ class MigrationDestination:
             arrival.prepared.set()
             task.progress(f"migrating from {arrival.node_name}")
             await self._wait_on_source(arrival, partial(self._wait_for_handover, arrival, guest))
-            requested_at = trio.current_time()
             await self._take_over(arrival, vm, guest)
-            resumed_after = max(0.0, guest.resumed_at - requested_at)
-            arrival.take_response = TakeResponse(goes_on_after=resumed_after)
+            arrival.resumed_at = guest.resumed_at
             arrival.taken.set()
             await self._release_directory_claims(vm, move)
             await self._receipts.delete_oldest()

@@ -55,6 +55,21 @@ class TakeRequest(MigrationRef):
 class TakeResponse(PeerMessage):
     goes_on_after: float = 0.0
     """Seconds from the request until the guest resumed."""
+    responded_after: float | None = None
+    """Seconds from the request until this response. None from an earlier release."""
+
+    def resumed_at(self, requested_at: float, received_at: float) -> float:
+        """Return when the guest resumed, by the source's clock that timed the request.
+
+        The hosts' clocks may differ, so only durations are exchanged. As in NTP, the request is
+        assumed to have travelled as long as the response.
+        """
+        if not self.goes_on_after:
+            return received_at
+        if self.responded_after is None:
+            return requested_at + self.goes_on_after
+        travel_seconds = max(0.0, received_at - requested_at - self.responded_after) / 2
+        return requested_at + travel_seconds + self.goes_on_after
 
 
 class FoundRequest(PeerMessage):

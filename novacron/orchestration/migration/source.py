@@ -385,9 +385,7 @@ class MigrationSource:
             take = TakeRequest(move=move.id, id=vm.id, goes_on=held)
             taken = await TAKE.call(self._peers, node.id, take)
             if not stopped:
-                resumed_at = requested_at + (
-                    taken.goes_on_after or trio.current_time() - requested_at
-                )
+                resumed_at = taken.resumed_at(requested_at, trio.current_time())
                 downtime = resumed_at - guest.stopped_at if held else 0.0
                 result["downtime_seconds"] = round(downtime, 3)
                 result["memory_seconds"] = round(resumed_at - memory_began, 3)

@@ -260,16 +260,16 @@ class Guest:
             if "node-name" in block
         }
 
-    def _handle_qmp_event(self, name: str, data: JsonObject) -> None:
+    def _handle_qmp_event(self, name: str, data: JsonObject, emitted_at: float) -> None:
         match name:
             case "STOP" | "RESUME" if self._reactivating:
                 pass
             case "STOP":
-                self.stopped_at = trio.current_time()
+                self.stopped_at = emitted_at
                 if self.full_disk is None:
                     self._set_state_and_notify("paused", "")
             case "RESUME":
-                self.resumed_at = trio.current_time()
+                self.resumed_at = emitted_at
                 # Without a STOP before it, the guest was restored or has migrated here.
                 if not self.stopped_at or self.resumed_at - self.stopped_at >= LONG_PAUSE_SECONDS:
                     self._clock_behind.set()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import array
 import json
 import socket
+import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
@@ -24,6 +25,11 @@ MAX_ERROR_CHARACTERS = 2000
 UNSOLICITED_PER_SECOND = 1000
 """Limits messages other than replies: a guest can cause events at will, as with a failing disk."""
 UNSOLICITED_BYTES_PER_SECOND = 1024 * 1024
+MAX_EVENT_AGE_SECONDS = 60
+"""An older timestamp means that the host's clock was set, or that QEMU lies."""
+
+EventHandler = Callable[[str, JsonObject, float], None]
+"""Gets an event's name, its data, and when QEMU emitted it by Trio's clock."""
 
 
 class QmpError(VmError):
@@ -40,9 +46,7 @@ class QmpError(VmError):
 class QmpMonitor:
     """A QMP connection to one QEMU. Its owner must run :meth:`listen` in a task."""
 
-    def __init__(
-        self, stream: trio.SocketStream, on_event: Callable[[str, JsonObject], None]
-    ) -> None:
+    def __init__(self, stream: trio.SocketStream, on_event: EventHandler) -> None:
         self._stream = stream
         self._on_event = on_event
         self._waiting: dict[int, _Reply] = {}
@@ -54,7 +58,7 @@ class QmpMonitor:
     async def open(
         cls,
         path: Path,
-        on_event: Callable[[str, JsonObject], None],
+        on_event: EventHandler,
         timeout_seconds: float = TIMEOUT_SECONDS,
     ) -> QmpMonitor:
         """Connect to the QMP socket *path* and negotiate capabilities.
@@ -151,7 +155,7 @@ class QmpMonitor:
                 line, rest = await _read_line(self._stream, rest)
                 match message := _parse_message(line):
                     case {"event": str(name)} if isinstance(data := message.get("data", {}), dict):
-                        self._on_event(name, data)
+                        self._on_event(name, data, trio.current_time() - _age_seconds(message))
                     case {"id": int(number)} if (
                         reply := self._waiting.get(number)
                     ) and reply.message is None:
@@ -225,6 +229,16 @@ def _parse_message(line: bytes) -> JsonObject:
     if not isinstance(message, dict):
         raise ValueError("a QMP message is not a JSON object")
     return message
+
+
+def _age_seconds(event: JsonObject) -> float:
+    """Return how long ago QEMU emitted an event, or 0 if its timestamp is implausible."""
+    match event.get("timestamp"):
+        case {"seconds": int(seconds), "microseconds": int(microseconds)}:
+            age_microseconds = time.time_ns() // 1000 - seconds * 10**6 - microseconds
+            if 0 <= age_microseconds <= MAX_EVENT_AGE_SECONDS * 10**6:
+                return age_microseconds / 1e6
+    return 0.0
 
 
 def _qmp_closed_error(command: str) -> VmUnresponsiveError:

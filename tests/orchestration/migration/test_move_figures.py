@@ -2,7 +2,10 @@
 
 from collections import Counter
 
+import pytest
+
 from novacron.orchestration.migration import metrics
+from novacron.orchestration.migration.messages import TakeResponse
 from novacron.orchestration.requests import MigrateVm
 from tests.orchestration.qemu_host import create, ended, failure, until
 
@@ -29,3 +32,17 @@ async def test_every_move_is_counted_once_by_how_it_ended(hosts):
     assert Counter(metrics.MIGRATIONS.values) - before == {("done",): 2, ("cancelled",): 1}
     assert (Counter(metrics.BYTES.values) - sent).keys() == {("memory",), ("disks",)}
     assert sum(metrics.SECONDS.values[()][0]) == moved + 1
+
+
+@pytest.mark.parametrize(
+    ("response", "resumed_at"),
+    [
+        ({"goes_on_after": 1, "responded_after": 4}, 104),
+        ({"goes_on_after": 1, "responded_after": 10.001}, 101),
+        ({"goes_on_after": 1}, 101),
+        ({}, 110),
+    ],
+    ids=["travel", "faster clock", "earlier release", "repeated request"],
+)
+def test_the_downtime_ends_when_the_destination_resumed_the_guest(response, resumed_at):
+    assert TakeResponse(**response).resumed_at(100, 110) == resumed_at

@@ -3,6 +3,7 @@
 import json
 import os
 import socket
+import time
 
 import pytest
 import trio
@@ -54,6 +55,25 @@ async def test_a_flood_of_events_is_read_at_a_bounded_rate(autojump_clock):
     stream = trio.SocketStream(trio.socket.from_stdlib_socket(near))
     with qemu:
         qemu.sendall(b'{"event":"STOP"}\n' * 3 * UNSOLICITED_PER_SECOND)
-    await QmpMonitor(stream, lambda name, data: times.append(trio.current_time())).listen()
+    await QmpMonitor(stream, lambda *event: times.append(trio.current_time())).listen()
     assert len(times) == 3 * UNSOLICITED_PER_SECOND
     assert times.count(times[0]) <= UNSOLICITED_PER_SECOND
+
+
+@pytest.mark.parametrize(
+    ("seconds", "age_seconds"),
+    [(997, 2.75), (1001, 0), (1, 0), (-(10**400), 0), ("997", 0)],
+    ids=["past", "future", "clock set", "huge", "text"],
+)
+async def test_an_event_is_dated_by_its_timestamp_if_that_is_plausible(
+    seconds, age_seconds, monkeypatch, autojump_clock
+):
+    monkeypatch.setattr(time, "time_ns", lambda: 1000 * 10**9)
+    near, qemu = socket.socketpair()
+    with qemu:
+        event = {"event": "STOP", "timestamp": {"seconds": seconds, "microseconds": 250_000}}
+        qemu.sendall(json.dumps(event).encode() + b"\n")
+    ages = []
+    stream = trio.SocketStream(trio.socket.from_stdlib_socket(near))
+    await QmpMonitor(stream, lambda name, data, at: ages.append(trio.current_time() - at)).listen()
+    assert ages == [pytest.approx(age_seconds)]
