@@ -202,6 +202,9 @@ def _measure_cell(
                 wire_bytes = pages["resent_wire_bytes"] * with_headers
                 figures |= resent_page_cost(pages["resent_pages"], wire_bytes)
         contest.record(name, figures, timeout_seconds)
+        print_progress(
+            f"{time.monotonic() - began:4.0f} s: {name} took {figures['seconds']:.2f} s\n"
+        )
         if cell.write_rate_pages:
             _stop_writing(cell, vm)
         if name == OURS:
