@@ -10,7 +10,7 @@ from pathlib import Path
 from cffi import FFI
 
 MODULES = (
-    *("err", "handover", "clock", "tcp", "verbs", "rdma", "crc", "crypto"),
+    *("err", "handover", "clock", "tcp", "verbs", "rdma", "crc", "crypto", "disk"),
     *("codec", "delta", "zero", "cdc", "landing", "pages", "frame", "amst"),
 )
 """In the order their declarations depend on each other."""

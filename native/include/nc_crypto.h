@@ -50,6 +50,17 @@ int nc_hkdf_expand(const uint8_t prk[NC_CRYPTO_HASH_BYTES], const void *info, si
 int nc_hkdf_extract(const void *salt, size_t salt_size, const void *material, size_t size,
                     uint8_t ret_prk[NC_CRYPTO_HASH_BYTES], struct nc_err *err);
 
+/* A running SHA-256, used by one thread at a time. */
+struct nc_sha256;
+
+int nc_sha256_open(struct nc_sha256 **ret_hash, struct nc_err *err);
+/* Accepts NULL. */
+void nc_sha256_close(struct nc_sha256 *hash);
+int nc_sha256_add(struct nc_sha256 *hash, const void *data, size_t size, struct nc_err *err);
+/* Return the digest, and start a new one. */
+int nc_sha256_finish(struct nc_sha256 *hash, uint8_t ret_digest[NC_CRYPTO_HASH_BYTES],
+                     struct nc_err *err);
+
 /* Zero memory in a way that the compiler cannot optimise away. */
 void nc_crypto_wipe(void *data, size_t size);
 

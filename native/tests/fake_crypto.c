@@ -51,6 +51,43 @@ void ERR_clear_error(void)
     function();
 }
 
+struct evp_md_ctx_st *EVP_MD_CTX_new(void)
+{
+    REAL(EVP_MD_CTX_new);
+
+    return function();
+}
+
+void EVP_MD_CTX_free(struct evp_md_ctx_st *context)
+{
+    REAL(EVP_MD_CTX_free);
+
+    function(context);
+}
+
+int EVP_DigestInit_ex(struct evp_md_ctx_st *context, const struct evp_md_st *hash,
+                      struct engine_st *engine)
+{
+    REAL(EVP_DigestInit_ex);
+
+    return function(context, hash, engine);
+}
+
+int EVP_DigestUpdate(struct evp_md_ctx_st *context, const void *data, size_t size)
+{
+    REAL(EVP_DigestUpdate);
+
+    return function(context, data, size);
+}
+
+int EVP_DigestFinal_ex(struct evp_md_ctx_st *context, unsigned char *ret_digest,
+                       unsigned int *ret_size)
+{
+    REAL(EVP_DigestFinal_ex);
+
+    return function(context, ret_digest, ret_size);
+}
+
 const struct evp_cipher_st *EVP_aes_256_gcm(void)
 {
     REAL(EVP_aes_256_gcm);

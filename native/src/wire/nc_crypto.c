@@ -192,6 +192,68 @@ int nc_aead_unseal(struct nc_aead *aead, uint64_t sequence, const void *aad, siz
     return NC_ERR_OK;
 }
 
+/* --- SHA-256 --------------------------------------------------------------------------------- */
+
+struct nc_sha256 {
+    const struct libcrypto *libcrypto;
+    struct evp_md_ctx_st *context;
+};
+
+static int sha256_result(const struct nc_sha256 *hash, int succeeded, struct nc_err *err)
+{
+    if (succeeded)
+        return NC_ERR_OK;
+    hash->libcrypto->ERR_clear_error();
+    return nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "libcrypto does not provide SHA-256");
+}
+
+static int sha256_start(const struct nc_sha256 *hash)
+{
+    return hash->libcrypto->EVP_DigestInit_ex(hash->context, hash->libcrypto->EVP_sha256(), NULL) ==
+           1;
+}
+
+int nc_sha256_open(struct nc_sha256 **ret_hash, struct nc_err *err)
+{
+    struct nc_sha256 *hash;
+    int code = nc_crypto_load(NULL, err);
+
+    *ret_hash = NULL;
+    if (code != NC_ERR_OK)
+        return code;
+    if ((hash = malloc(sizeof *hash)) == NULL)
+        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "out of memory for a hash");
+    hash->libcrypto = atomic_load_explicit(&loaded, memory_order_acquire);
+    hash->context = hash->libcrypto->EVP_MD_CTX_new();
+    code = sha256_result(hash, hash->context != NULL && sha256_start(hash), err);
+    if (code == NC_ERR_OK)
+        *ret_hash = hash;
+    else
+        nc_sha256_close(hash);
+    return code;
+}
+
+void nc_sha256_close(struct nc_sha256 *hash)
+{
+    if (hash != NULL)
+        hash->libcrypto->EVP_MD_CTX_free(hash->context);
+    free(hash);
+}
+
+int nc_sha256_add(struct nc_sha256 *hash, const void *data, size_t size, struct nc_err *err)
+{
+    return sha256_result(hash, hash->libcrypto->EVP_DigestUpdate(hash->context, data, size) == 1,
+                         err);
+}
+
+int nc_sha256_finish(struct nc_sha256 *hash, uint8_t ret_digest[NC_CRYPTO_HASH_BYTES],
+                     struct nc_err *err)
+{
+    int finished = hash->libcrypto->EVP_DigestFinal_ex(hash->context, ret_digest, NULL) == 1;
+
+    return sha256_result(hash, finished && sha256_start(hash), err);
+}
+
 /* --- HKDF-SHA256 ----------------------------------------------------------------------------- */
 
 static int hmac(const struct libcrypto *libcrypto, const void *key, size_t key_size,

@@ -11,6 +11,7 @@
 struct engine_st;
 struct evp_cipher_ctx_st;
 struct evp_cipher_st;
+struct evp_md_ctx_st;
 struct evp_md_st;
 
 /* X(name, return type, parameters): generates the pointer table and the loader. */
@@ -36,6 +37,13 @@ struct evp_md_st;
        const unsigned char *in, int size))                                                         \
     X(EVP_DecryptFinal_ex, int,                                                                    \
       (struct evp_cipher_ctx_st * context, unsigned char *out, int *out_size))                     \
+    X(EVP_MD_CTX_new, struct evp_md_ctx_st *, (void))                                              \
+    X(EVP_MD_CTX_free, void, (struct evp_md_ctx_st * context))                                     \
+    X(EVP_DigestInit_ex, int,                                                                      \
+      (struct evp_md_ctx_st * context, const struct evp_md_st *hash, struct engine_st *engine))    \
+    X(EVP_DigestUpdate, int, (struct evp_md_ctx_st * context, const void *data, size_t size))      \
+    X(EVP_DigestFinal_ex, int,                                                                     \
+      (struct evp_md_ctx_st * context, unsigned char *ret_digest, unsigned int *ret_size))         \
     X(HMAC, unsigned char *,                                                                       \
       (const struct evp_md_st *hash, const void *key, int key_size, const unsigned char *data,     \
        size_t size, unsigned char *ret_mac, unsigned int *ret_size))
