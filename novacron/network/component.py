@@ -39,7 +39,7 @@ from novacron.network.registry import SessionRegistry
 from novacron.network.seeds import SeedDialer
 from novacron.network.session import PeerSession, RequestHandler
 from novacron.network.tcp_tls import TlsIncoming, open_tls_listener
-from novacron.protocol.codes import FEATURE_REQUESTS, FEATURE_TRACES, GoodbyeReason
+from novacron.protocol.codes import FEATURE_LZ4, FEATURE_REQUESTS, FEATURE_TRACES, GoodbyeReason
 from novacron.protocol.events import Closed
 from novacron.protocol.session import LocalParty
 from novacron.security import Security
@@ -245,7 +245,7 @@ class Network(ObservableComponent, Component):
             self._node.boot_id,
             # Peers cannot dial a wildcard, and no address is better than a wrong one.
             address=settings.advertise_address or ("" if is_wildcard(bound) else listener.address),
-            optional=FEATURE_REQUESTS | FEATURE_TRACES,
+            optional=FEATURE_REQUESTS | FEATURE_TRACES | FEATURE_LZ4,
             max_frame_bytes=settings.max_frame_bytes,
             handshake_timeout=settings.handshake_timeout,
             idle_timeout=settings.idle_timeout,

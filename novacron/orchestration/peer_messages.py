@@ -10,6 +10,8 @@ from novacron.errors import NetworkError, RemoteProtocolError
 from novacron.network.fragments import MAX_MESSAGE_BYTES
 
 MAX_UNCOMPRESSED_BYTES: Final = 4096
+LZ4_PREFIX: Final = b"L"
+"""Followed by the size in four bytes, little-endian, and an lz4 block."""
 
 
 class MessageInvalidError(NetworkError, RemoteProtocolError):
@@ -18,10 +20,27 @@ class MessageInvalidError(NetworkError, RemoteProtocolError):
     code = "network.message"
 
 
-def encode(content: Any) -> bytes:
-    """Encode a message for a peer as JSON, compressed if it is long."""
+def encode(content: Any, *, lz4: bool = False) -> bytes:
+    """Encode a message for a peer as JSON, compressed if it is long: with *lz4*, or deflate."""
     text = json.dumps(content, separators=(",", ":")).encode()
-    return text if len(text) <= MAX_UNCOMPRESSED_BYTES else zlib.compress(text, 1)
+    if len(text) <= MAX_UNCOMPRESSED_BYTES:
+        return text
+    if not lz4:
+        return zlib.compress(text, 1)
+    from lz4 import block
+
+    return LZ4_PREFIX + bytes(block.compress(text))
+
+
+def _decompress_lz4(data: bytes) -> bytes:
+    from lz4 import block
+
+    if int.from_bytes(data[:4], "little") > MAX_MESSAGE_BYTES:
+        raise ValueError(f"the decompressed message is larger than {MAX_MESSAGE_BYTES} bytes")
+    try:
+        return bytes(block.decompress(data))
+    except block.LZ4BlockError as exc:
+        raise ValueError("invalid lz4 data") from exc
 
 
 def decode(message: bytes) -> Any:
@@ -29,6 +48,8 @@ def decode(message: bytes) -> Any:
     try:
         if message[:1] == b"{":
             return json.loads(message)
+        if message[:1] == LZ4_PREFIX:
+            return json.loads(_decompress_lz4(message[1:]))
         decompressor = zlib.decompressobj()
         text = decompressor.decompress(message, MAX_MESSAGE_BYTES)
         if not decompressor.eof:

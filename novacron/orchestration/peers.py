@@ -21,6 +21,7 @@ from novacron.network.errors import RequestFailedError
 from novacron.network.fragments import Fragments, max_fragment_bytes
 from novacron.network.session import STATUS_UNKNOWN_METHOD, PeerSession
 from novacron.orchestration import peer_messages
+from novacron.protocol.codes import FEATURE_LZ4
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm import errors
@@ -162,7 +163,8 @@ class NodePeers:
     def _encode_message(self, session: PeerSession, method: str, content: JsonObject) -> bytes:
         message = json.dumps(content).encode()
         if method in COMPRESSED_METHODS or len(message) > max_fragment_bytes(session):
-            message = peer_messages.encode(content)
+            lz4 = bool(session.peer and session.peer.features & FEATURE_LZ4)
+            message = peer_messages.encode(content, lz4=lz4)
         return self._fragments.split(session, message)
 
     def register_handler(self, method: str, handler: RequestHandler) -> None:

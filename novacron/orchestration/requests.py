@@ -377,12 +377,23 @@ class OpenPort(OfVm):
     port: int = Field(ge=1, le=65535, description="The guest's TCP port to connect to.")
 
 
+DataBytes = Annotated[
+    int | None,
+    Field(
+        ge=0,
+        lt=2**63,
+        description="Upload a sparse file without its holes: the total length of its extents. Each is sent as its offset and length (big-endian, 8 bytes each), then its data. Extents ascend, and start and end at multiples of 4096 or at `size`, which is required. Null: the file is sent whole.",
+    ),
+]
+
+
 class SendVm(Request):
     """Upload the archive of an exported VM."""
 
     name: Name | None = Field(None, description="The VM's name. Null: the name in the archive.")
     size: int = Field(0, ge=0, lt=2**63, description="Size of the archive, in bytes; 0: unknown.")
     pool: Reference = Field("local", description="Storage pool for the VM's disks and images.")
+    data_bytes: DataBytes = None
 
 
 class SendImage(Request):
@@ -398,6 +409,7 @@ class SendImage(Request):
     )
     size: int = Field(0, ge=0, lt=2**63, description="Size of the file, in bytes; 0: unknown.")
     pool: Reference = Field("local", description="Storage pool for the image.")
+    data_bytes: DataBytes = None
 
 
 class ListImages(Request):

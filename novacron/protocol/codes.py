@@ -15,8 +15,10 @@ FEATURE_REQUESTS = 1 << 0
 """Request and Response may be sent."""
 FEATURE_TRACES = 1 << 1
 """A Request's method may be followed by the caller's trace span."""
+FEATURE_LZ4 = 1 << 2
+"""Long messages about VMs may be compressed with lz4 instead of deflate."""
 
-FEATURE_NAMES: dict[int, str] = {0: "requests", 1: "traces"}
+FEATURE_NAMES: dict[int, str] = {0: "requests", 1: "traces", 2: "lz4"}
 
 
 def format_features(bits: int) -> str:

@@ -1,6 +1,6 @@
 """Export and import of a whole VM as one tar archive.
 
-The archive holds ``machine.json``, the disks as compressed qcow2 files without backing files, ISOs,
+The archive holds ``machine.json``, the disks as qcow2 files (zstd, no backing files), ISOs,
 kernel, initrd and state files. ``SHA256SUMS`` (for ``sha256sum -c``) comes last, so that the
 archive can be streamed while it is written. Snapshots are left out.
 """
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import io
 import json
 import re
 import shutil
@@ -30,9 +31,9 @@ from novacron.vm.devices.cdrom import IDE_CHANNELS, with_iso
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.spec import NAME_PATTERN, Disk, Image, Vm, VmSpec
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.images import store
+from novacron.vm.storage.images import extents, store
 from novacron.vm.storage.images.formats import COMPRESSION_FORMATS
-from novacron.vm.storage.images.incoming import Progress, Received
+from novacron.vm.storage.images.incoming import Progress, Received, SparseFileWriter
 from novacron.vm.storage.pools import Pool, Pools, publish
 from novacron.vm.versions import FIRST_SPEC_VERSION, required_version
 
@@ -42,6 +43,7 @@ SPEC_MEMBER, CHECKSUMS_MEMBER = "machine.json", "SHA256SUMS"
 BOOT_PARTS = ("kernel", "initrd")
 CHUNK_BYTES = MIB
 MAX_METADATA_BYTES = 4 * MIB
+MAX_STATE_FILE_BYTES = 256 * MIB
 REGULAR_TYPES = (tarfile.REGTYPE, tarfile.AREGTYPE)
 
 Send = Callable[[bytes], Awaitable[None]]
@@ -246,7 +248,8 @@ async def unpack(
     """
     name = received.name
     try:
-        await pools.require_space(pool, received.size_bytes, f"the VM in {name}")
+        needed = await trio.to_thread.run_sync(extents.data_bytes, received.path)
+        await pools.require_space(pool, needed, f"the VM in {name}")
         contents = await trio.to_thread.run_sync(_read_contents, received.path, name)
         vm, media = _relocate_vm(contents, pool, id, name)
         vm = await adapt(vm)
@@ -275,9 +278,18 @@ class _ArchiveIndex(Record):
     sums: Mapping[str, str]
 
 
+class _MetadataReader(io.BufferedReader):
+    """Refuses long reads: with holes, a small upload can hold a tar header of terabytes."""
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        if size is None or not 0 <= size <= MAX_METADATA_BYTES:
+            raise ValueError("a tar header is too large")
+        return super().read(size)
+
+
 def _read_contents(path: Path, name: str) -> _ArchiveIndex:
     """Index the archive and check its members against its VM spec. Blocks."""
-    with open(path, "rb") as file:
+    with _MetadataReader(io.FileIO(path)) as file:
         head = file.read(512)
         for magic, title, command in COMPRESSION_FORMATS:
             if head.startswith(magic):
@@ -311,6 +323,9 @@ def _read_contents(path: Path, name: str) -> _ArchiveIndex:
         raise _vm_import_error(name, f"{missing} is missing", "export the VM again")
     for unknown in set(members) - expected - optional:
         raise _vm_import_error(name, f"unexpected file {unknown}", "remove it from the archive")
+    for member in optional & set(members):
+        if members[member][1] > MAX_STATE_FILE_BYTES:
+            raise _vm_import_error(name, f"{member} is too large", "export the VM again")
     for unsummed in set(members) - set(sums) - {CHECKSUMS_MEMBER}:
         raise _vm_import_error(name, f"SHA256SUMS has no entry for {unsummed}", "add its checksum")
     return _ArchiveIndex(vm, members, sums)
@@ -379,18 +394,19 @@ async def _extract(
         """Extract one file of the VM's tar archive into the temporary directory."""
         nonlocal done
         at, left = contents.members[member]
-        digest = hashlib.sha256()
-        with open(path, "rb") as source, open(temp_dir / member, "xb") as target:
+        target = SparseFileWriter(temp_dir / member)
+        with open(path, "rb") as source, contextlib.closing(target.open()):
             source.seek(at)
             while left:
                 trio.from_thread.check_cancelled()
-                data = _read_and_hash_chunk(source, min(CHUNK_BYTES, left), digest)
+                data = source.read(min(CHUNK_BYTES, left))
                 target.write(data)
                 left -= len(data)
                 done += len(data)
                 if progress is not None:
                     trio.from_thread.run_sync(progress, done, total_bytes)
-        if digest.hexdigest() != contents.sums[member]:
+            digest = target.finish()
+        if digest != contents.sums[member]:
             raise _vm_import_error(name, f"SHA-256 mismatch for {member}", "copy the archive again")
 
     for member in contents.members:

@@ -6,6 +6,7 @@ import pytest
 
 from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
+from novacron.vm.storage.images.file_streams import Upload
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.volumes import Volume, directory_of, new_name
 from tests.vm.disk_files import CONTENT
@@ -141,6 +142,10 @@ async def the_record_follows_a_guest_that_was_never_switched(driver, image):
     owner.check()
 
 
+async def in_one_chunk(data):
+    yield data
+
+
 @case
 async def stored_bytes_arrive_as_the_same_volume(driver, image):
     owner = await Owner(driver).create()
@@ -150,8 +155,10 @@ async def stored_bytes_arrive_as_the_same_volume(driver, image):
     backing = ""
     for name in (lower, owner.disk):
         copy, size = new_name("0b", "root"), (await driver.info(name)).stored_bytes
-        async with driver.stream_volume_bytes(name) as chunks:
-            staged = await driver.stage(copy, chunks, size, backing=backing)
+        with await driver.open_file(name) as file:
+            stored = file.read()
+        assert 0 < await driver.data_bytes(name) <= size
+        staged = await driver.stage(copy, Upload(in_one_chunk(stored)), size, backing=backing)
         assert not await driver.exists(copy)
         await staged.publish()
         await staged.discard()

@@ -48,6 +48,7 @@ if TYPE_CHECKING:
 
     from novacron.api.operations.caller import Caller
     from novacron.orchestration import requests
+    from novacron.vm.storage.images.file_streams import Upload
 
 STOPPED = "the node is shutting down; reconnect once it is back"
 TOKEN_RECHECK_SECONDS = 5.0
@@ -147,7 +148,7 @@ class Streams(Group):
             request.size,
             request.pool,
             str(caller),
-            _receive_upload(stream),
+            _uploaded_file(stream, request.data_bytes),
             request.file,
         )
         await stream.send_json(self._task_response(task))
@@ -159,7 +160,11 @@ class Streams(Group):
         vms: Any = self._orchestration.vms
         await stream.accept()
         task = await vms.receive(
-            request.name or "", request.size, str(caller), _receive_upload(stream), request.pool
+            request.name or "",
+            request.size,
+            str(caller),
+            _uploaded_file(stream, request.data_bytes),
+            request.pool,
         )
         await stream.send_json(self._task_response(task))
 
@@ -316,6 +321,12 @@ async def _send_error(stream: WebSocket, error: NovaCronError) -> None:
     document = problem_document(problem.status, problem.title, problem.detail, **problem.members)
     with trio.move_on_after(1):
         await stream.send_json({"error": document})
+
+
+def _uploaded_file(stream: WebSocket | HttpUpload, data_bytes: int | None) -> Upload:
+    from novacron.vm.storage.images.file_streams import Upload
+
+    return Upload(_receive_upload(stream), data_bytes)
 
 
 async def _receive_upload(stream: WebSocket | HttpUpload) -> AsyncIterator[bytes]:

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import os
 import re
 import stat
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from io import BufferedReader
 from pathlib import Path
 from urllib.parse import urlencode
 
 from novacron import locales, rights
+from novacron.cli.client_errors import NodeRefusedError
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.progress_bar import ProgressDisplay
 from novacron.cli.stored import ArgumentError
@@ -60,13 +62,31 @@ def upload(runner: TaskRunner, path: str, query: Mapping[str, object], text: str
     Empty *query* parameters are omitted. Raises ArgumentError if the file is unreadable, ApiError
     if the node rejects it.
     """
-    file, length = open_file(text, "send")
-    with file:
-        parameters = {name: value for name, value in query.items() if value}
-        target = f"{path}?{urlencode({**parameters, 'size': length})}"
-        blocks = _read_blocks(file, length, Path(text).name, runner.progress)
-        task: Task = runner.client.put(target, blocks, length)["task"]
+    from novacron.vm.storage.images import extents
+
+    file, size = open_file(text, "send")
+    name = Path(text).name
+    parameters = {key: value for key, value in query.items() if value} | {"size": size}
+
+    def put(data: Sequence[tuple[int, int]] | None, body_bytes: int, **more: int) -> Task:
+        blocks = _read_blocks(file, size, data, name, runner.progress)
+        target = f"{path}?{urlencode(parameters | more)}"
+        task: Task = runner.client.put(target, blocks, body_bytes)["task"]
         return task
+
+    with file:
+        runner.progress.show(f"reading {name}")
+        with _reading(name):
+            data = extents.without_zeros(file.fileno(), extents.find_data(file.fileno(), size))
+        data_bytes = extents.total_bytes(data)
+        if (body_bytes := data_bytes + len(data) * extents.HEADER.size) < size:
+            try:
+                return put(data, body_bytes, data_bytes=data_bytes)
+            except NodeRefusedError as exc:
+                # An earlier release rejects the parameter, also if another node forwards to it.
+                if not re.search(r"query\.data_bytes|\(ValidationError\)", str(exc)):
+                    raise
+        return put(None, size)
 
 
 def upload_image(runner: TaskRunner, query: Mapping[str, object], text: str) -> Task:
@@ -105,38 +125,49 @@ def resolve_image(runner: TaskRunner, text: str, kind: str) -> str:
     return name
 
 
-def _read_file_block(file: BufferedReader, count: int, name: str) -> bytes:
+@contextlib.contextmanager
+def _reading(name: str) -> Iterator[None]:
     try:
-        return file.read(count)
+        yield
     except OSError as exc:
         raise ArgumentError(f"cannot read {name}", why=exc.strerror or str(exc)) from exc
 
 
 def _read_blocks(
-    file: BufferedReader, length: int, name: str, progress: ProgressDisplay
+    file: BufferedReader,
+    size: int,
+    data: Sequence[tuple[int, int]] | None,
+    name: str,
+    progress: ProgressDisplay,
 ) -> Iterator[bytes]:
-    """Yield the blocks of *file* while updating the progress bar."""
-    began, sent = time.monotonic(), 0
-    while block := _read_file_block(file, min(BLOCK_BYTES, length - sent), name):
-        # Check before sending the last block, without which the node discards the upload.
-        if sent + len(block) == length and _read_file_block(file, 1, name):
-            raise ArgumentError(
-                f"cannot send {name}",
-                why="the file grew during the upload",
-                remedy="retry when nothing is writing to the file",
+    """Yield the extents *data* of *file*, or with None all of it, while updating the progress bar."""
+    from novacron.vm.storage.images import extents
+
+    def read(offset: int, count: int) -> bytes:
+        with _reading(name):
+            return os.pread(file.fileno(), count, offset)
+
+    parts = [(0, size)] if data is None else data
+    began, sent, total = time.monotonic(), 0, extents.total_bytes(parts)
+    for extent in parts:
+        header = b"" if data is None else extents.HEADER.pack(*extent)
+        for offset, length in extents.split(*extent, BLOCK_BYTES):
+            block = read(offset, length)
+            sent += length
+            # Check before sending the last block, without which the node discards the upload.
+            at_end = len(read(size - 1, 2)) if sent == total else 1
+            if len(block) < length or at_end != 1:
+                raise ArgumentError(
+                    f"cannot send {name}",
+                    why=f"the file {'grew' if at_end > 1 else 'shrank'} during the upload",
+                    remedy="retry when nothing is writing to the file",
+                )
+            yield header + block
+            header = b""
+            speed = sent / max(0.001, time.monotonic() - began)
+            progress.show(
+                f"uploading {name}: {format_size(sent)} of {format_size(total)}, {format_size(speed)}/s",
+                sent,
+                total,
             )
-        yield block
-        sent += len(block)
-        speed = sent / max(0.001, time.monotonic() - began)
-        progress.show(
-            f"uploading {name}: {format_size(sent)} of {format_size(length)}, {format_size(speed)}/s",
-            sent,
-            length,
-        )
-    if sent < length:
-        raise ArgumentError(
-            f"cannot send {name}",
-            why="the file shrank during the upload",
-            remedy="retry when nothing is writing to the file",
-        )
-    progress.show(f"verifying {name}", sent, length)
+    progress.show(f"verifying {name}", sent, total)

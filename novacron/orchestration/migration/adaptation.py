@@ -72,7 +72,7 @@ class StorageMapping:
     def disk_bytes(self) -> dict[str, int]:
         """Return the bytes to receive per disk id, excluding disks in shared pools."""
         here = {disk.id: disk for disk in self.local_vm().disks}
-        sizes = {image.id: image.file_bytes for image in self._offer.images}
+        sizes = {image.id: self._offer.bytes_of(image) for image in self._offer.images}
         found = {}
         for disk in self._offer.machine.disks:
             if drive_of(disk).writable and disk.pool not in self.shared_pools:

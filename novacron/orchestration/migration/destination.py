@@ -140,6 +140,7 @@ class MigrationDestination:
             disk_bytes=sum(adaptation.disk_bytes().values()),
             missing=tuple(image.id for image in adaptation.missing_images()),
             files=tuple((file.pool, file.file) for file in adaptation.snapshot_files()),
+            takes_extents=True,
         )
         if offer.dry_run or offer.report:
             return response

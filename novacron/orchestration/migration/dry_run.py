@@ -135,7 +135,9 @@ def _file_bytes_to_send(node: Node, offer: Offer, response: OfferResponse) -> di
     return {
         "disk_bytes": response.disk_bytes,
         "snapshot_bytes": sum(
-            file.size_bytes for file in files_to_send(offer, response, node.name)
+            offer.bytes_of(file) for file in files_to_send(offer, response, node.name)
         ),
-        "image_bytes": sum(one.file_bytes for one in offer.images if one.id in response.missing),
+        "image_bytes": sum(
+            offer.bytes_of(one) for one in offer.images if one.id in response.missing
+        ),
     }

@@ -10,26 +10,26 @@ from functools import partial
 import trio
 
 from novacron.component import JsonObject
+from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.orchestration.migration import metrics
 from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.messages import OfferResponse
 from novacron.orchestration.migration.offer import Offer
-from novacron.orchestration.peers import Peers, call_handler, unwrap_response
+from novacron.orchestration.peers import Node, Peers, call_handler, unwrap_response
 from novacron.orchestration.vms.images import Images
 from novacron.tasks.queue import TaskContext, Tasks
 from novacron.tasks.record import check_done
-from novacron.units import MIB
 from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError
-from novacron.vm.spec import Image, Vm
-from novacron.vm.storage import transfer
+from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.images import extents, file_streams
+from novacron.vm.storage.images.file_streams import PeerFile
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.transfer import SnapshotFile, StagedSnapshotFiles
+from novacron.vm.storage.volumes import Volume
 
 MAX_HEADER_BYTES = 4096
-
-Write = Callable[[bytes], Awaitable[None]]
 
 
 def files_to_send(offer: Offer, response: OfferResponse, node: str) -> list[SnapshotFile]:
@@ -44,40 +44,46 @@ def files_to_send(offer: Offer, response: OfferResponse, node: str) -> list[Snap
     return [file for file in offer.files if (file.pool, file.file) in requested]
 
 
-async def send_image(peers: Peers, node: str, move: str, pools: Pools, image: Image) -> None:
-    async with _open_upload(peers, node, f"vm.image.{move}", image.id) as write:
-        await transfer.stream_volume_to(driver_for(pools, image.pool), image_file(image), write)
-
-
-async def send_snapshots(
-    peers: Peers,
-    node: str,
-    move: str,
-    pools: Pools,
-    files: Collection[SnapshotFile],
-    task: TaskContext,
+async def send_files(
+    peers: Peers, node: Node, pools: Pools, offer: Offer, response: OfferResponse, task: TaskContext
 ) -> None:
-    total_bytes = sum(file.size_bytes for file in files)
-    sent_bytes = 0
+    """Send the images and snapshot files that the destination requested."""
 
-    async def write_with_progress(write: Write, data: bytes) -> None:
-        nonlocal sent_bytes
-        await write(data)
-        sent_bytes += len(data)
-        task.progress("sending snapshots", min(sent_bytes, total_bytes), total_bytes, "bytes")
+    def progress_of(step: str, total_bytes: int) -> Callable[[int], None]:
+        sent_bytes = 0
 
+        def report(count: int) -> None:
+            nonlocal sent_bytes
+            sent_bytes += count
+            metrics.BYTES.inc("files", by=count)
+            task.progress(step, min(sent_bytes, total_bytes), total_bytes, "bytes")
+
+        return report
+
+    async def send(kind: str, head: str, volume: Volume, progress: Callable[[int], None]) -> None:
+        progress(0)
+        with await driver_for(pools, volume.pool).open_file(volume.name) as file:
+            data = await file_streams.find_data(file) if response.takes_extents else None
+            head += "" if data is None else f"\t{extents.total_bytes(data)}"
+            async with _open_upload(peers, node.id, f"vm.{kind}.{offer.move}", head) as stream:
+                await file_streams.send(stream, file, data, progress)
+
+    for image in offer.images:
+        if image.id in response.missing:
+            progress = progress_of(f"sending image {image.name}", offer.bytes_of(image))
+            await send("image", image.id, Volume(image.pool, image_file(image)), progress)
+    files = files_to_send(offer, response, node.name)
+    progress = progress_of("sending snapshots", sum(map(offer.bytes_of, files)))
     for file in files:
-        async with _open_upload(peers, node, f"vm.file.{move}", _encode_file_header(file)) as write:
-            await transfer.stream_volume_to(
-                driver_for(pools, file.pool), file.file, partial(write_with_progress, write)
-            )
+        await send("file", _encode_file_header(file), Volume(file.pool, file.file), progress)
 
 
 async def send_file_content(
     peers: Peers, node: str, move: str, file: SnapshotFile, data: bytes
 ) -> None:
-    async with _open_upload(peers, node, f"vm.file.{move}", _encode_file_header(file)) as write:
-        await write(data)
+    async with _open_upload(peers, node, f"vm.file.{move}", _encode_file_header(file)) as stream:
+        await stream.send_all(data)
+        metrics.BYTES.inc("files", by=len(data))
 
 
 def _encode_file_header(file: SnapshotFile) -> str:
@@ -86,18 +92,18 @@ def _encode_file_header(file: SnapshotFile) -> str:
 
 
 @contextlib.asynccontextmanager
-async def _open_upload(peers: Peers, node: str, service: str, head: str) -> AsyncIterator[Write]:
-    """Open a stream for one file; on exit, await the destination's confirmation. Raises VmError."""
+async def _open_upload(
+    peers: Peers, node: str, service: str, head: str
+) -> AsyncIterator[ByteStream]:
+    """Open a stream for one file; on exit, await the destination's confirmation. Raises VmError.
 
-    async def send_and_count_bytes(data: bytes) -> None:
-        await stream.send_all(data)
-        metrics.BYTES.inc("files", by=len(data))
-
+    *head* names the file. If extents follow, it ends with a tab and their total length.
+    """
     response = bytearray()
     try:
         async with await peers.open_stream(node, service) as stream:
             await stream.send_all(f"{head}\n".encode())
-            yield send_and_count_bytes
+            yield stream
             await stream.send_eof()
             while some := await stream.receive_some(65536):
                 response += some
@@ -150,28 +156,23 @@ class FileReceiver:
         await self._staging.discard()
 
     async def _handle_upload_stream(
-        self,
-        take: Callable[[str, AsyncIterator[bytes]], Awaitable[None]],
-        stream: trio.abc.HalfCloseableStream,
+        self, take: Callable[[str, PeerFile], Awaitable[None]], stream: ByteStream
     ) -> None:
         head = b""
-        while b"\n" not in head and len(head) < MAX_HEADER_BYTES:
-            head += await stream.receive_some(MAX_HEADER_BYTES) or b"\n"
-        name, _, first = head.partition(b"\n")
-
-        async def read_upload_chunks() -> AsyncIterator[bytes]:
-            yield first
-            while data := await stream.receive_some(MIB):
-                yield bytes(data)
+        # Byte by byte, so that all of the file stays in the socket.
+        while not head.endswith(b"\n") and len(head) < MAX_HEADER_BYTES:
+            head += await stream.receive_some(1) or b"\n"
+        name, _, data_bytes = head.decode().removesuffix("\n").partition("\t")
+        what = f"a file of {self._offer.machine.name}"
 
         async def receive_upload(node: str, body: JsonObject) -> JsonObject:
-            await take(name.decode(), read_upload_chunks())
+            await take(name, PeerFile(stream, what, int(data_bytes) if data_bytes else None))
             return {}
 
         await stream.send_all(json.dumps(await call_handler(receive_upload, "", {})).encode())
         await stream.send_eof()
 
-    async def _receive_image(self, id: str, chunks: AsyncIterator[bytes]) -> None:
+    async def _receive_image(self, id: str, source: PeerFile) -> None:
         image = next((one for one in self._offer.images if one.id == id), None)
         if image is None:
             raise VmNotFoundError("the image is not part of this migration")
@@ -183,18 +184,18 @@ class FileReceiver:
             # The disks that it backs will be in this pool.
             self._fit().pool(image.pool),
             self._caller,
-            chunks,
+            source,
             image.name,
         )
         check_done(await self._tasks.wait_ended(taken.id))
 
-    async def _receive_file(self, name: str, chunks: AsyncIterator[bytes]) -> None:
+    async def _receive_file(self, name: str, source: PeerFile) -> None:
         found = self._files.get(tuple(json.loads(name)))
         if found is None:
             raise VmNotFoundError("the uploaded file is not part of this migration")
         adaptation = self._fit()
         driver = driver_for(self._pools, adaptation.pool(found.pool))
-        await self._staging.receive(found, driver, adaptation.image(found.image), chunks)
+        await self._staging.receive(found, driver, adaptation.image(found.image), source)
 
     async def publish(self, vm: Vm, shared: Collection[str]) -> None:
         """Publish the snapshot files and create empty overlays, except in *shared* pools."""

@@ -26,6 +26,8 @@ class OfferResponse(PeerMessage):
     """Ids of the images to send."""
     files: tuple[tuple[str, str], ...] | None = None
     """Pool and name of the snapshot files to send. None if the release cannot receive them."""
+    takes_extents: bool = False
+    """Whether images and snapshot files may be sent without their holes."""
 
 
 class MigrationRef(PeerMessage):

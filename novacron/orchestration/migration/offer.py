@@ -31,6 +31,8 @@ class Offer(PeerMessage):
     used_bytes: dict[str, int] = Field(default_factory=dict)
     """Space used per disk id, excluding backing files."""
     images: tuple[Image, ...] = ()
+    data_bytes: dict[str, int] = Field(default_factory=dict)
+    """Size without holes of each image, by id, and of each of *files*, by name."""
     stands_on: dict[str, str] = Field(default_factory=dict)
     """Id of the backing image, by disk id."""
     accelerator: str = ""
@@ -70,6 +72,12 @@ class Offer(PeerMessage):
             if not own.fullmatch(name):
                 raise ValueError(f"{name} is outside the VM's directory")
         return self
+
+    def bytes_of(self, one: Image | SnapshotFile) -> int:
+        """Return the bytes to send and store for an image or a snapshot file."""
+        if isinstance(one, Image):
+            return self.data_bytes.get(one.id, one.file_bytes)
+        return self.data_bytes.get(one.file, one.size_bytes)
 
     def check_cpu(self, here: GuestCpu) -> None:
         """Raise VmUnavailableError if the running guest cannot continue on the CPU *here*."""

@@ -150,7 +150,7 @@ class MigrationPreflight:
     ) -> str:
         await self._check_storage(offer, adaptation, vm)
         files = () if files_received else adaptation.snapshot_files()
-        file_sizes = [(adaptation.pool(file.pool), file.size_bytes) for file in files]
+        file_sizes = [(adaptation.pool(file.pool), offer.bytes_of(file)) for file in files]
         sizes = adaptation.disk_bytes()
         found = []
         for name in sorted(transfer.owned_pools(vm)):

@@ -21,7 +21,7 @@ from novacron.orchestration.catalog.pool_records import read_pool_records
 from novacron.orchestration.migration import metrics, promises
 from novacron.orchestration.migration.destination_watch import DestinationWatch, watch_destination
 from novacron.orchestration.migration.dry_run import dry_run, estimate_load
-from novacron.orchestration.migration.files import files_to_send, send_image, send_snapshots
+from novacron.orchestration.migration.files import files_to_send, send_files
 from novacron.orchestration.migration.forecast import MigrationLoad
 from novacron.orchestration.migration.history import VmHistoryTransfer
 from novacron.orchestration.migration.memory_source import MemorySource
@@ -233,6 +233,7 @@ class MigrationSource:
             next=vm.hardware(),
             used_bytes=used_bytes,
             images=images,
+            data_bytes=await transfer.data_bytes(self._pools, images, files),
             stands_on=stands_on,
             accelerator=accelerator if guest is not None else "",
             memory_bytes=command_line.memory_bytes(described, accelerator, facts.qemu.version),
@@ -318,12 +319,8 @@ class MigrationSource:
             await task.record_undo(Stay(id=vm.id, move=move, stopped=stopped))
         offer = await self._build_migration_offer(vm, node, offline=stopped)
         offer = offer.model_copy(update={"move": move.id, "drained": arguments.drained})
-        accepted, files = await self._send_offer(node, offer)
-        for image in offer.images:
-            if image.id in accepted.missing:
-                task.progress(f"sending image {image.name}")
-                await send_image(self._peers, node.id, move.id, self._pools, image)
-        await send_snapshots(self._peers, node.id, move.id, self._pools, files, task)
+        accepted, _ = await self._send_offer(node, offer)
+        await send_files(self._peers, node, self._pools, offer, accepted, task)
         task.progress(f"preparing {node.name}")
         indexed = await self._page_indexes(offer)
         prepare = PrepareRequest(move=move.id, id=vm.id, images=tuple(indexed))

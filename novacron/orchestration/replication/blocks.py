@@ -1,35 +1,34 @@
 """The block stream of one replication round, which synchronises a replica's disks with the VM's.
 
 If QEMU tracked the writes since the last round, only those are sent. Otherwise both sides compare
-digests, so the result never depends on the replica's earlier contents.
+digests, so the result never depends on the replica's earlier contents. Python chooses the ranges,
+and C moves their data.
 """
 
 from __future__ import annotations
 
-import hashlib
-import struct
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from itertools import groupby
-from typing import Final
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Final, TypeVar
 
 import trio
 
+from novacron._native import disk as native_disk
+from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.errors import NovaCronError
-from novacron.units import KIB, MIB
+from novacron.orchestration.replication import frames
+from novacron.orchestration.replication.frames import Action, Range
+from novacron.units import MIB
 from novacron.vm.live.point_in_time import DiskView
 from novacron.vm.storage import nbd
+from novacron.vm.storage.images.extents import split
+from novacron.vm.storage.socket_threads import run_transfer
 
-BLOCK_BYTES: Final = 64 * KIB
-"""The unit that is compared and sent: one qcow2 cluster."""
-READ_BYTES: Final = 8 * MIB
 SPACE_CHECK_BYTES: Final = 64 * MIB
 """Bytes written to a replica between checks of its pool's free space."""
 ROUND_ERRORS: Final = (NovaCronError, OSError, trio.BrokenResourceError, trio.TooSlowError)
 
-_FRAME: Final = struct.Struct(">cBQI")
-"""Kind, number of the disk, offset, length."""
-_DATA, _ZEROES, _COMPARE, _END = b"D", b"Z", b"C", b"E"
-_DIGEST_BYTES: Final = hashlib.sha256().digest_size
+Result = TypeVar("Result")
 
 
 def describe_failure(failure: Exception) -> str:
@@ -40,115 +39,67 @@ def describe_failure(failure: Exception) -> str:
 
 
 class ReplicaSender:
-    def __init__(self, stream: trio.abc.Stream) -> None:
+    def __init__(self, stream: ByteStream) -> None:
         self._stream = stream
         self.sent_bytes = 0
 
     async def send(self, number: int, view: DiskView) -> None:
         """Send the blocks of one disk that the replica lacks."""
-        for span in _split_byte_range(0, view.size_bytes, nbd.MAX_RANGE_BYTES):
-            for offset, length, flags in await view.export.extents(*span):
-                if not view.tracked and flags & nbd.ZERO:
-                    await self._send_frame(_ZEROES, number, offset, length)
-                elif not view.tracked or flags & nbd.DIRTY:
-                    for piece in _split_byte_range(offset, length, READ_BYTES):
-                        await self._send_changed_blocks(number, view, *piece)
+        for span in split(0, view.size_bytes, nbd.MAX_RANGE_BYTES):
+            extents = await view.export.extents(*span)
+            if ranges := list(_ranges_to_send(extents, tracked=view.tracked)):
+                self.sent_bytes += await self._send_ranges(view.export, number, ranges)
+
+    async def _send_ranges(self, disk: nbd.Export, number: int, ranges: Sequence[Range]) -> int:
+        if not native_disk.available():
+            return await frames.send_ranges(self._stream, disk, number, ranges)
+        sockets = self._stream.fileno(), disk.fileno()
+        return await _run_native(
+            sockets, partial(native_disk.send_replica, *sockets, number, ranges)
+        )
 
     async def end(self) -> None:
         """End the replication round and wait until the receiver has stored it durably."""
-        await self._send_frame(_END, 0, 0, 0)
-        await _receive_exactly(self._stream, len(_END))
+        await frames.send_frame(self._stream, frames.END, 0, 0, 0)
+        await frames.receive_exactly(self._stream, len(frames.END))
 
-    async def _send_changed_blocks(
-        self, number: int, view: DiskView, offset: int, length: int
-    ) -> None:
-        if not view.tracked:
-            # Request the digests first, so that both sides read in parallel.
-            await self._send_frame(_COMPARE, number, offset, length)
-        data = await view.export.read(offset, length)
-        kinds = await trio.to_thread.run_sync(_classify_zero_or_data_blocks, data)
-        if not view.tracked:
-            own = await trio.to_thread.run_sync(_block_digests, data)
-            theirs = await _receive_exactly(self._stream, len(own) * _DIGEST_BYTES)
-            for index, digest in enumerate(own):
-                if theirs.startswith(digest, index * _DIGEST_BYTES):
-                    kinds[index] = b""
-        start = 0
-        for kind, run in groupby(kinds):
-            part = data[start : start + BLOCK_BYTES * len(list(run))]
-            if kind:
-                content = bytes(part) if kind == _DATA else b""
-                await self._send_frame(kind, number, offset + start, len(part), content)
-            start += len(part)
 
-    async def _send_frame(
-        self, kind: bytes, number: int, offset: int, length: int, data: bytes = b""
-    ) -> None:
-        with trio.fail_after(nbd.REQUEST_TIMEOUT_SECONDS):
-            await self._stream.send_all(_FRAME.pack(kind, number, offset, length) + data)
-        self.sent_bytes += len(data)
+def _ranges_to_send(extents: Iterable[nbd.Extent], *, tracked: bool) -> Iterator[Range]:
+    for offset, length, flags in extents:
+        if not tracked and flags & nbd.ZERO:
+            yield offset, length, Action.ZERO
+        elif not tracked or flags & nbd.DIRTY:
+            for piece in split(offset, length, frames.MAX_DATA_BYTES):
+                yield *piece, Action.COPY if tracked else Action.COMPARE
 
 
 async def receive(
-    stream: trio.abc.Stream,
-    disks: Sequence[nbd.Export],
-    check_room: Callable[[int], Awaitable[None]],
+    stream: ByteStream, disks: Sequence[nbd.Export], check_room: Callable[[int], Awaitable[None]]
 ) -> None:
     """Receive a replication round into *disks* and flush. *check_room* raises if one is full."""
-    unflushed = 0
-    while True:
-        kind, number, offset, length = _FRAME.unpack(await _receive_exactly(stream, _FRAME.size))
-        if kind == _END:
-            break
-        most = {_DATA: READ_BYTES, _COMPARE: READ_BYTES, _ZEROES: nbd.MAX_RANGE_BYTES}.get(kind, 0)
-        if number >= len(disks) or not 0 < length <= most:
-            raise trio.BrokenResourceError("the peer sent an invalid replication frame")
-        disk = disks[number]
-        if kind == _COMPARE:
-            digests = await trio.to_thread.run_sync(_block_digests, await disk.read(offset, length))
-            with trio.fail_after(nbd.REQUEST_TIMEOUT_SECONDS):
-                await stream.send_all(b"".join(digests))
-        elif kind == _ZEROES:
-            # Zeroes in a hole would take space in the file's tables.
-            for extent in await disk.extents(offset, length):
-                if not extent.flags & nbd.ZERO:
-                    await disk.zero(extent.offset, extent.length)
-        else:
-            await disk.write(offset, await _receive_exactly(stream, length))
-            unflushed += length
-            if unflushed >= SPACE_CHECK_BYTES:
-                unflushed = 0
-                await disk.flush()
-                await check_room(number)
+    while (number := await _apply_frames(stream, disks)) is not None:
+        await disks[number].flush()
+        await check_room(number)
     for disk in disks:
         await disk.flush()
 
 
+async def _apply_frames(stream: ByteStream, disks: Sequence[nbd.Export]) -> int | None:
+    if not native_disk.available():
+        return await frames.apply_frames(stream, disks, SPACE_CHECK_BYTES)
+    wire, nbds = stream.fileno(), [disk.fileno() for disk in disks]
+    apply = partial(native_disk.receive_replica, wire, nbds, SPACE_CHECK_BYTES)
+    return await _run_native([wire, *nbds], apply)
+
+
+async def _run_native(sockets: Sequence[int], work: Callable[[float], Result]) -> Result:
+    """Call *work* with the timeout in seconds, and raise the errors of :class:`nbd.Export`."""
+    try:
+        return await run_transfer("nc-replica", sockets, partial(work, nbd.REQUEST_TIMEOUT_SECONDS))
+    except OSError as exc:
+        raise nbd.server_error(exc.strerror or str(exc)) from exc
+
+
 async def confirm(stream: trio.abc.Stream) -> None:
     """Send the confirmation that :meth:`ReplicaSender.end` waits for."""
-    await stream.send_all(_END)
-
-
-async def _receive_exactly(stream: trio.abc.Stream, count: int) -> bytes:
-    with trio.fail_after(nbd.REQUEST_TIMEOUT_SECONDS):
-        return await nbd.receive_exactly(stream, count)
-
-
-def _split_byte_range(offset: int, length: int, most: int) -> Iterator[tuple[int, int]]:
-    """Split a byte range into (offset, length) pieces of at most *most* bytes."""
-    end = offset + length
-    return ((start, min(most, end - start)) for start in range(offset, end, most))
-
-
-def _split_blocks(data: memoryview) -> Iterator[memoryview]:
-    """Split disk *data* into the fixed-size blocks that replication compares."""
-    return (data[start : start + BLOCK_BYTES] for start in range(0, len(data), BLOCK_BYTES))
-
-
-def _block_digests(data: memoryview) -> list[bytes]:
-    return [hashlib.sha256(block).digest() for block in _split_blocks(data)]
-
-
-def _classify_zero_or_data_blocks(data: memoryview) -> list[bytes]:
-    zeroes = bytes(BLOCK_BYTES)
-    return [_ZEROES if zeroes.startswith(block) else _DATA for block in _split_blocks(data)]
+    await stream.send_all(frames.END)

@@ -14,6 +14,7 @@ from typing import Any
 import trio
 
 from novacron.database.host_records import HostRecords, Put, Remove
+from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.errors import NovaCronError
 from novacron.orchestration.hosts.status import HeldImage
 from novacron.orchestration.peer_calls import Empty
@@ -157,7 +158,7 @@ class ReplicaStore:
         round: Round,
         known: list[str],
         scope: trio.CancelScope,
-        stream: trio.abc.Stream,
+        stream: ByteStream,
     ) -> None:
         id = round.machine.id
         try:
@@ -189,7 +190,7 @@ class ReplicaStore:
                 extra={"vm": round.machine.name},
             )
 
-    async def _receive_disks(self, round: Round, known: list[str], stream: trio.abc.Stream) -> None:
+    async def _receive_disks(self, round: Round, known: list[str], stream: ByteStream) -> None:
         id, disks = round.machine.id, data_disks(round.machine)
         async with contextlib.AsyncExitStack() as stack:
             exports = []

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import secrets
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final
+from typing import BinaryIO, Final
 
 import trio
 
@@ -22,10 +22,11 @@ from novacron.orchestration.vms.inventory import Inventory
 from novacron.record import Record
 from novacron.tasks.queue import Tasks
 from novacron.tasks.record import check_done
-from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Image
 from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.images import extents, file_streams
+from novacron.vm.storage.images.file_streams import PeerFile
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pools import LOCAL, Pools
 
@@ -37,10 +38,13 @@ IMAGE_FIELDS: Final = {"image": "disk", "iso": "iso", "kernel": "boot", "initrd"
 
 class ImageRequest(PeerMessage):
     sha256: str
+    takes_extents: bool = False
 
 
 class ImageResponse(PeerMessage):
     service: str
+    data_bytes: int | None = None
+    """The total length of the extents that follow; None if the file is sent whole."""
 
 
 SEND: Final = PeerCall("image.send", ImageRequest, ImageResponse)
@@ -176,8 +180,17 @@ class ImageFetcher:
             if any(one.sha256 == image.sha256 for one in self._inventory.images.values()):
                 return
             response = await SEND.call(
-                self._peers, source.node.id, ImageRequest(sha256=image.sha256)
+                self._peers, source.node.id, ImageRequest(sha256=image.sha256, takes_extents=True)
             )
+            step = f"fetching {image.name} from {source.node.name}"
+            done_bytes, total_bytes = 0, response.data_bytes or image.file_bytes
+
+            def report(count: int) -> None:
+                nonlocal done_bytes
+                done_bytes += count
+                progress(step, done_bytes, total_bytes, "bytes")
+
+            report(0)
             stream = await self._peers.open_stream(source.node.id, response.service)
             async with stream:
                 task = await self._images.receive(
@@ -187,7 +200,7 @@ class ImageFetcher:
                     image.file_bytes,
                     LOCAL,
                     caller,
-                    _receive_image_chunks(progress, source, stream),
+                    PeerFile(stream, f"image {image.name}", response.data_bytes, report),
                     image.name,
                 )
             check_done(await self._tasks.wait_ended(task.id))
@@ -197,43 +210,33 @@ class ImageFetcher:
         image = next((one for one in self._inventory.images.values() if one.sha256 == sha256), None)
         if image is None or self._catalog.is_held_for_deletion(image):
             raise VmNotFoundError("the image is no longer on this node")
+        data = None
+        if request.takes_extents:
+            with await self._open_image(image) as file:
+                data = await file_streams.find_data(file)
         service = f"{SEND.method}.{secrets.token_hex(16)}"
-        self._peers.serve_streams(service, partial(self._stream_image, service, image))
+        self._peers.serve_streams(service, partial(self._stream_image, service, image, data))
         self._unopened.append(service)
         while len(self._unopened) > MAX_UNOPENED_STREAMS:
             self._peers.stop_serving_streams(self._unopened.pop(0))
-        return ImageResponse(service=service)
+        return ImageResponse(
+            service=service, data_bytes=None if data is None else extents.total_bytes(data)
+        )
+
+    async def _open_image(self, image: Image) -> BinaryIO:
+        return await driver_for(self._pools, image.pool).open_file(image_file(image))
 
     async def _stream_image(
-        self, service: str, image: Image, stream: trio.abc.HalfCloseableStream
+        self, service: str, image: Image, data: Sequence[extents.Extent] | None, stream: ByteStream
     ) -> None:
         self._peers.stop_serving_streams(service)
         if service in self._unopened:
             self._unopened.remove(service)
-        async with driver_for(self._pools, image.pool).stream_volume_bytes(
-            image_file(image)
-        ) as chunks:
-            async for data in chunks:
-                await stream.send_all(data)
+        with await self._open_image(image) as file:
+            await file_streams.send(stream, file, data)
         await stream.send_eof()
 
 
 def _image_report_entry(image: Image) -> HeldImage:
     """Summarise a local image for the list of images that this node reports to peers."""
     return HeldImage(image.id, image.name, image.kind, image.sha256, image.file_bytes)
-
-
-async def _receive_image_chunks(
-    progress: Callable[..., None], source: Source, stream: ByteStream
-) -> AsyncIterator[bytes]:
-    name, size, done = source.image.name, source.image.file_bytes, 0
-    while data := await stream.receive_some(MIB):
-        done += len(data)
-        progress(f"fetching {name} from {source.node.name}", done, size, "bytes")
-        yield bytes(data)
-    if done < size:
-        raise VmUnavailableError(
-            f"cannot fetch image {name}",
-            why=f"{source.node.name} sent {done} of {size} bytes",
-            remedy="try again",
-        )

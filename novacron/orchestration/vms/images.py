@@ -24,6 +24,7 @@ from novacron.vm.spec import Image
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images import store
 from novacron.vm.storage.images.download import download, parse
+from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.formats import Kind
 from novacron.vm.storage.images.incoming import Received, receive
 from novacron.vm.storage.pools import Pools
@@ -208,7 +209,7 @@ class Images:
         size: int,
         pool: str,
         caller: str,
-        chunks: AsyncIterable[bytes],
+        content: AsyncIterable[bytes] | FileSource,
         file_name: str = "",
     ) -> Task:
         """Receive an uploaded image and queue the task that imports it. Raises VmError."""
@@ -217,7 +218,7 @@ class Images:
         if name:
             self._names.check(name, pool or "local")
         target = self._pools.get(pool or "local")
-        received = await receive(self._pools, target, chunks, file_name or name, size=size)
+        received = await receive(self._pools, target, content, file_name or name, size=size)
         arguments = ImportTask.model_validate(
             {
                 "id": new_id(),
@@ -292,7 +293,8 @@ class Images:
     async def _verify_and_store_image(
         self, context: TaskContext, task: _NewImage, received: Received
     ) -> None:
-        context.progress("verifying the image")
+        step = "verifying the image"
+        context.progress(step)
         async with self._pools.changing(self._pools.get(received.pool)):
             await context.record_undo(RemoveImage(id=task.id, pool=received.pool))
             image = await store.accept(
@@ -302,6 +304,7 @@ class Images:
                 kind=task.kind,
                 sha256=task.sha256,
                 id=task.id,
+                progress=lambda done, total: context.progress(step, done, total, "bytes"),
             )
         if known := await self._names.find_duplicate(image):
             await self._remove(RemoveImage(id=task.id, pool=received.pool))

@@ -23,6 +23,7 @@ from novacron.vm.devices.registry import with_image
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Image, Publish, Vm
 from novacron.vm.storage.images import store
+from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.incoming import receive
 from novacron.vm.storage.pools import LOCAL, Pool, Pools
 
@@ -63,7 +64,12 @@ class VmImports:
         tasks.register_undo(RemoveImport, self._remove_unpacked_files, safe_later=True)
 
     async def receive(
-        self, name: str, size: int, caller: str, chunks: AsyncIterable[bytes], pool: str = LOCAL
+        self,
+        name: str,
+        size: int,
+        caller: str,
+        content: AsyncIterable[bytes] | FileSource,
+        pool: str = LOCAL,
     ) -> Task:
         """Receive an archive into *pool* and queue a task that creates a stopped VM from it.
 
@@ -75,7 +81,7 @@ class VmImports:
         if name:
             await self._admission.names.check(name)
         target = self._pools.get(pool)
-        received = await receive(self._pools, target, chunks, name or "the archive", size=size)
+        received = await receive(self._pools, target, content, name or "the archive", size=size)
         arguments = Import(id=new_id(), name=name, received=archive.upload_to_dict(received))
         return await self._tasks.enqueue(arguments, subject, caller=caller, holds=[arguments.id])
 

@@ -7,7 +7,7 @@ A new kind of pool is one subclass of :class:`PoolDriver`, one line in
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any, BinaryIO, ClassVar, Protocol
@@ -15,6 +15,7 @@ from typing import Any, BinaryIO, ClassVar, Protocol
 from novacron.record import Record
 from novacron.vm.spec import Image
 from novacron.vm.storage.block_nodes import RunningVm
+from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.pools import Pool, Pools
 from novacron.vm.storage.qemu_img import Progress
 from novacron.vm.storage.volumes import Volume
@@ -212,8 +213,8 @@ class PoolDriver(ABC):
         """Return the QMP ``transaction`` action that switches the guest's writes to *overlay*."""
 
     @abstractmethod
-    def stream_volume_bytes(self, name: str) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """Stream the stored bytes of an idle volume or image, without its backing volumes."""
+    async def data_bytes(self, name: str) -> int:
+        """Return the stored bytes of a volume or image without its holes; 0 if it is missing."""
 
     @abstractmethod
     def as_qcow2(self, name: str) -> AbstractAsyncContextManager[Path]:
@@ -223,13 +224,13 @@ class PoolDriver(ABC):
     async def stage(
         self,
         name: str,
-        chunks: AsyncIterable[bytes],
+        source: FileSource,
         stored_bytes: int,
         *,
         backing: str = "",
         image: Image | None = None,
     ) -> StagedVolume:
-        """Receive a volume that another node sent with :meth:`stream_volume_bytes`.
+        """Receive a volume that another node read with :meth:`open_file`.
 
         Whatever its header claims, a disk is rebased onto *backing*, *image* or nothing. Raises
         VmInvalidError if the length is wrong or it uses an external data file.
@@ -237,7 +238,10 @@ class PoolDriver(ABC):
 
     @abstractmethod
     async def open_file(self, name: str, *, create: bool = False) -> BinaryIO:
-        """Open a large state file, or *create* it in place; the caller deletes a failed one."""
+        """Open the stored bytes of a large state file, an image or an idle volume, unbuffered.
+
+        *create* makes a state file in place; the caller deletes a failed one.
+        """
 
     @abstractmethod
     async def read_file(self, name: str) -> bytes:

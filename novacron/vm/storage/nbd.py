@@ -51,11 +51,15 @@ class Extent(Record):
 class Export:
     """A client for one NBD export, unusable after VmError, BrokenResourceError or TooSlowError."""
 
-    def __init__(self, stream: trio.abc.Stream) -> None:
+    def __init__(self, stream: trio.SocketStream) -> None:
         self._stream = stream
 
+    def fileno(self) -> int:
+        """Return the socket, on which C may send requests between two calls."""
+        return self._stream.socket.fileno()
+
     @classmethod
-    async def open(cls, stream: trio.abc.Stream, name: str, context: str = ALLOCATION) -> Export:
+    async def open(cls, stream: trio.SocketStream, name: str, context: str = ALLOCATION) -> Export:
         """Negotiate the NBD export *name*; :meth:`extents` reports on the metadata *context*."""
         export = cls(stream)
         with trio.fail_after(REQUEST_TIMEOUT_SECONDS):
@@ -107,7 +111,7 @@ class Export:
             _, _, kind, length = _OPTION_REPLY.unpack(head)
             payload = await receive_exactly(self._stream, length)
             if kind & _REFUSED:
-                raise _nbd_server_error(payload.decode(errors="replace"))
+                raise server_error(payload.decode(errors="replace"))
 
     async def _send_nbd_request(
         self, command: int, offset: int, length: int, data: bytes = b"", flags: int = 0
@@ -123,12 +127,12 @@ class Export:
                 if magic == _SIMPLE_MAGIC:
                     # A simple reply has its errno where a structured chunk has its type.
                     if kind:
-                        raise _nbd_server_error(os.strerror(kind))
+                        raise server_error(os.strerror(kind))
                     return found
                 size = int.from_bytes(await receive_exactly(stream, 4))
                 payload = await receive_exactly(stream, size)
                 if kind & _ERROR_CHUNK:
-                    raise _nbd_server_error(os.strerror(int.from_bytes(payload[:4])))
+                    raise server_error(os.strerror(int.from_bytes(payload[:4])))
                 found = payload or found
                 if marks & _LAST_CHUNK:
                     return found
@@ -139,7 +143,7 @@ def _encode_length_prefixed(text: str) -> bytes:
     return len(text.encode()).to_bytes(4) + text.encode()
 
 
-def _nbd_server_error(why: str) -> VmError:
+def server_error(why: str) -> VmError:
     return VmError("QEMU cannot read or write a disk", why=why, remedy="check the disk's pool")
 
 

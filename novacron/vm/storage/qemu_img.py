@@ -321,12 +321,24 @@ async def convert(
     what: str,
     progress: Progress | None = None,
 ) -> None:
-    """Flatten *source* and its backing chain into one qcow2 file."""
-    options = ["-c"] if compressed else []
-    await run(
-        "convert", *options, "-f", format, "-O", "qcow2", source, target,
-        what=what, stall_seconds=COPY_STALL_SECONDS, progress=progress,
-    )  # fmt: skip
+    """Flatten *source* and its backing chain into one qcow2 file, *compressed* with zstd."""
+
+    async def convert_with(*options: str) -> None:
+        await run(
+            "convert", *options, "-f", format, "-O", "qcow2", source, target,
+            what=what, stall_seconds=COPY_STALL_SECONDS, progress=progress,
+        )  # fmt: skip
+
+    if not compressed:
+        await convert_with()
+        return
+    try:
+        # Only with writes out of order (-W) does qemu-img compress in several threads.
+        await convert_with("-c", "-W", "-o", "compression_type=zstd")
+    except VmError as exc:
+        if not re.search(r"compression.type|parameter.*zstd", exc.why):
+            raise
+        await convert_with("-c", "-W")  # This QEMU was built without zstd.
 
 
 async def rebase(

@@ -6,7 +6,7 @@ import contextlib
 import errno
 import os
 import shutil
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
+from collections.abc import Iterable
 from pathlib import Path
 
 import trio
@@ -19,6 +19,7 @@ from novacron.vm.storage import volumes
 from novacron.vm.storage.driver import PoolDriver, StagedVolume
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images import page_index as image_index
+from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.store import image_file, index_file
 from novacron.vm.storage.pools import DIRECTORY_MODE, Pool, Pools, sync
 from novacron.vm.storage.volumes import Volume, volumes_of
@@ -92,13 +93,15 @@ async def page_index(pools: Pools, image: Image) -> Path | None:
     return pool.path_of(index_file(image.id)) if exists else None
 
 
-async def stream_volume_to(
-    driver: PoolDriver, name: str, consume: Callable[[bytes], Awaitable[None]]
-) -> None:
-    """Read a volume's stored bytes and pass each chunk to *consume*."""
-    async with driver.stream_volume_bytes(name) as chunks:
-        async for data in chunks:
-            await consume(data)
+async def data_bytes(
+    pools: Pools, images: Iterable[Image], files: Iterable[SnapshotFile]
+) -> dict[str, int]:
+    """Return the size without holes of each image, by id, and of each file, by name."""
+    stored = {image.id: Volume(image.pool, image_file(image)) for image in images}
+    stored |= {file.file: Volume(file.pool, file.file) for file in files}
+    return {
+        key: await driver_for(pools, one.pool).data_bytes(one.name) for key, one in stored.items()
+    }
 
 
 async def is_staged(pools: Pools, pool: Pool, file: str) -> bool:
@@ -218,11 +221,11 @@ class StagedSnapshotFiles:
         file: SnapshotFile,
         driver: PoolDriver,
         image: Image | None,
-        chunks: AsyncIterable[bytes],
+        source: FileSource,
     ) -> None:
         """Stage a snapshot file; *image* is this node's copy of its backing image."""
         self._files[file] = await driver.stage(
-            file.file, chunks, file.size_bytes, backing=file.below, image=image
+            file.file, source, file.size_bytes, backing=file.below, image=image
         )
         if self._discarded:
             # The migration ended while this file was in transit.

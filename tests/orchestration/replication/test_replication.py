@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from novacron.orchestration.failover.hosted import Description
-from novacron.orchestration.replication import blocks, service
+from novacron.orchestration.replication import blocks, frames, service
 from novacron.orchestration.requests import (
     AddDisk,
     CloneReplica,
@@ -40,7 +40,7 @@ from tests.orchestration.qemu_host import (
 )
 from tests.orchestration.replicas import content, hurry, next_round, write
 
-BLOCK = blocks.BLOCK_BYTES
+BLOCK = frames.BLOCK_BYTES
 HOURLY = {"replicate_seconds": 3600, "disk_bytes": 4 * MIB}
 
 

@@ -7,7 +7,7 @@ import os
 import re
 import secrets
 import shutil
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Collection, Iterable
+from collections.abc import AsyncIterator, Collection, Iterable
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -17,7 +17,6 @@ import trio
 
 from novacron.durable import fsync_directory
 from novacron.text import format_size
-from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.spec import Image
 from novacron.vm.storage import block_nodes, qemu_img
@@ -38,6 +37,8 @@ from novacron.vm.storage.driver import (
     VolumeInfo,
     VolumeOwner,
 )
+from novacron.vm.storage.images import extents
+from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.incoming import receive
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pools import publish, sync
@@ -105,8 +106,9 @@ class DirectoryDriver(PoolDriver):
             return size
         # A file must not depend on another pool, which may be unavailable.
         source = await self._image_file_path(image)
+        needed = await trio.to_thread.run_sync(extents.data_bytes, source)
         async with self._creating_volume_file(
-            name, image.file_bytes, f"a copy of image {image.name}"
+            name, needed, f"a copy of image {image.name}"
         ) as path:
             await qemu_img.convert(source, path, format=image.format, what=what, progress=progress)
             if size > image.size_bytes:
@@ -398,24 +400,14 @@ class DirectoryDriver(PoolDriver):
         block_nodes.register_node(guest, node, path)
         return {"type": "blockdev-snapshot-sync", "data": data}
 
-    @contextlib.asynccontextmanager
-    async def stream_volume_bytes(self, name: str) -> AsyncIterator[AsyncIterator[bytes]]:
-        try:
-            file = await trio.open_file(self.pool.path_of(name), "rb")
-        except FileNotFoundError:
-            raise chains.missing_volume_error(self.pool, name) from None
-
-        async def read_file_chunks() -> AsyncGenerator[bytes]:
-            while data := await file.read(MIB):
-                yield data
-
-        async with file, contextlib.aclosing(read_file_chunks()) as chunks:
-            yield chunks
+    async def data_bytes(self, name: str) -> int:
+        with files.translate_pool_os_errors(self.pool):
+            return await trio.to_thread.run_sync(extents.data_bytes, self.pool.path_of(name))
 
     async def stage(
         self,
         name: str,
-        chunks: AsyncIterable[bytes],
+        source: FileSource,
         stored_bytes: int,
         *,
         backing: str = "",
@@ -425,7 +417,7 @@ class DirectoryDriver(PoolDriver):
         temp_dir = self.pool.new_temp_path()
         path = temp_dir / os.path.basename(name)
         is_disk = path.suffix == ".qcow2"
-        received = await receive(self._pools, self.pool, chunks, path.name, size=stored_bytes)
+        received = await receive(self._pools, self.pool, source, path.name, size=stored_bytes)
         try:
             async with self._changing():
                 await trio.Path(temp_dir).mkdir(0o700)
@@ -462,15 +454,13 @@ class DirectoryDriver(PoolDriver):
         elif image.pool == self.pool.name:
             await rename(chains.backing_reference(name, image_file(image)), format=image.format)
         else:
-            await rename(str(await self._image_file_path(image)), format=image.format)
-            await self._pools.require_space(
-                self.pool, image.file_bytes, f"a copy of image {image.name}"
-            )
+            source = await self._image_file_path(image)
+            await rename(str(source), format=image.format)
+            needed = await trio.to_thread.run_sync(extents.data_bytes, source)
+            await self._pools.require_space(self.pool, needed, f"a copy of image {image.name}")
             await qemu_img.rebase(path, "", format="", what=what)
 
     async def open_file(self, name: str, *, create: bool = False) -> BinaryIO:
-        """Open or create a large state file in the pool, such as saved memory."""
-
         def open_unbuffered_file() -> BinaryIO:
             opener = partial(os.open, mode=0o600)
             return open(self.pool.path_of(name), "xb" if create else "rb", 0, opener=opener)

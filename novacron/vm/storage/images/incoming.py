@@ -1,19 +1,24 @@
-"""Receives files into a pool's ``incoming/`` directory, hashing them and keeping them sparse."""
+"""Receives files into a pool's ``incoming/`` directory, keeping them sparse."""
 
 from __future__ import annotations
 
 import contextlib
 import hashlib
 import os
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable
+import sys
+from collections.abc import AsyncIterable, AsyncIterator, Callable
 from pathlib import Path
 from typing import Self
 
 import trio
 
+from novacron._native import disk
 from novacron.record import Record
 from novacron.units import KIB, MIB
 from novacron.vm.errors import VmCapacityError, VmInvalidError
+from novacron.vm.storage.images import extents
+from novacron.vm.storage.images.file_streams import FileSource, PeerFile, Upload
+from novacron.vm.storage.images.formats import MAX_DISK_BYTES
 from novacron.vm.storage.pools import Pool, Pools
 
 BLOCK_BYTES = 64 * KIB
@@ -32,7 +37,7 @@ class Received(Record):
     path: Path
     name: str  # the original file name
     source: str  # the name, or the URL without credentials
-    sha256: str
+    sha256: str  # empty if it was not computed on the way
     size_bytes: int
 
 
@@ -43,6 +48,7 @@ class SparseFileWriter:
         self.path = path
         self.size = 0
         self._hash = hashlib.sha256()
+        self._hashed_bytes = 0
         self._descriptor = -1
 
     def open(self) -> Self:
@@ -54,7 +60,9 @@ class SparseFileWriter:
 
     def write(self, data: bytes | bytearray) -> None:
         """Append and hash *data*, leaving holes for blocks of zeros."""
-        self._hash.update(data)
+        if self._hashed_bytes == self.size:
+            self._hash.update(data)
+            self._hashed_bytes += len(data)
         view = memoryview(data)
         while view:
             # Align blocks to the file, so that holes are found however the data is chunked.
@@ -66,17 +74,22 @@ class SparseFileWriter:
             self.size += len(block)
             view = view[len(block) :]
 
+    def write_from_socket(self, wire: int, length: int, timeout_seconds: float) -> None:
+        """Append *length* bytes from a socket, leaving holes. Raises as :mod:`disk` does."""
+        disk.receive_file(wire, self._descriptor, self.size, length, timeout_seconds)
+        self.size += length
+
     def restart(self) -> None:
         """Discard everything written so far."""
         os.ftruncate(self._descriptor, 0)
-        self.size = 0
+        self.size = self._hashed_bytes = 0
         self._hash = hashlib.sha256()
 
     def finish(self) -> str:
-        """Give the file its whole size, make it durable, and return its SHA-256."""
+        """Give the file its whole size, make it durable, and return its SHA-256 if known."""
         os.ftruncate(self._descriptor, self.size)
         os.fsync(self._descriptor)
-        return self._hash.hexdigest()
+        return self._hash.hexdigest() if self._hashed_bytes == self.size else ""
 
     def close(self) -> None:
         if self._descriptor >= 0:
@@ -113,51 +126,61 @@ def _close_and_delete_partial_file(writer: SparseFileWriter) -> None:
 async def receive(
     pools: Pools,
     pool: Pool,
-    chunks: AsyncIterable[bytes],
+    content: AsyncIterable[bytes] | FileSource,
     name: str,
     *,
     size: int = 0,
     progress: Progress | None = None,
 ) -> Received:
-    """Store an upload in *pool*. *size* is its announced length, or 0 if unknown.
+    """Store an arriving file in *pool*. *size* is its announced length, or 0 if unknown.
 
-    Raises VmCapacityError, VmUnavailableError, or VmInvalidError if the length differs from *size*.
+    Raises VmCapacityError, VmUnavailableError, or VmInvalidError if it is not as announced.
     """
-    await pools.require_space(pool, size, name)
-    async with _closing(chunks), writing(pool, name) as writer:
-        pending = bytearray()
-        checked_at = 0
-        async for chunk in chunks:
-            pending += chunk
-            if len(pending) >= BATCH_BYTES:
-                await trio.to_thread.run_sync(writer.write, pending)
-                pending = bytearray()
-                if progress is not None:
-                    progress(writer.size, size)
-            if size and writer.size + len(pending) > size:
-                break
-            if writer.size - checked_at >= SPACE_CHECK_INTERVAL_BYTES:
-                checked_at = writer.size
+    source = content if isinstance(content, FileSource) else Upload(content)
+    data_bytes = source.data_bytes
+    if data_bytes is not None and not (data_bytes <= size <= MAX_DISK_BYTES):
+        raise _invalid_upload_error(
+            name, f"size must be between data_bytes ({data_bytes}) and {MAX_DISK_BYTES}"
+        )
+    expected = size if data_bytes is None else data_bytes
+    await pools.require_space(pool, expected, name)
+    done = checked_at = 0
+
+    async def copy(length: int) -> bool:
+        """Append *length* bytes to the file; return False if the source ends before that."""
+        nonlocal done, checked_at
+        while length and (count := await source.copy_some(writer, length)):
+            length -= count
+            done += count
+            if progress is not None:
+                progress(done, expected)
+            if done - checked_at >= SPACE_CHECK_INTERVAL_BYTES:
+                checked_at = done
                 await pools.require_space(pool, 0, name)
-        await trio.to_thread.run_sync(writer.write, pending)
-        if size and writer.size != size:
-            count = f"only {writer.size}" if writer.size < size else "more"
-            raise VmInvalidError(
-                f"cannot import {name}",
-                why=f"expected {size} bytes, but received {count}",
-                remedy="upload the file again",
-            )
+        return not length
+
+    async with contextlib.aclosing(source), writing(pool, name) as writer:
+        announced = bool(size) or data_bytes is not None or isinstance(source, PeerFile)
+        if data_bytes is None:
+            await copy(size if announced else sys.maxsize)
+        while data_bytes is not None and done < data_bytes:
+            if len(header := await source.read(extents.HEADER.size)) < extents.HEADER.size:
+                break
+            offset, length = extents.HEADER.unpack(header)
+            if fault := extents.fault((offset, length), writer.size, size, data_bytes - done):
+                raise _invalid_upload_error(name, f"the extent at offset {offset} {fault}")
+            writer.size = offset
+            if not await copy(length):
+                break
+        if announced and (done < expected or await source.read(1)):
+            count = f"only {done}" if done < expected else "more"
+            raise _invalid_upload_error(name, f"expected {expected} bytes, but received {count}")
+        writer.size = size or done
         digest = await trio.to_thread.run_sync(writer.finish)
     if progress is not None:
-        progress(writer.size, size or writer.size)
+        progress(done, expected or done)
     return Received(pool.name, writer.path, name, name, digest, writer.size)
 
 
-@contextlib.asynccontextmanager
-async def _closing(chunks: AsyncIterable[bytes]) -> AsyncIterator[None]:
-    """Close *chunks* on exit if it is a generator, instead of leaving it to the collector."""
-    try:
-        yield
-    finally:
-        if isinstance(chunks, AsyncGenerator):
-            await chunks.aclose()
+def _invalid_upload_error(name: str, why: str) -> VmInvalidError:
+    return VmInvalidError(f"cannot import {name}", why=why, remedy="upload the file again")

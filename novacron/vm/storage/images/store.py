@@ -15,8 +15,9 @@ from novacron.stored import new_id
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import NAME_PATTERN, Image
 from novacron.vm.storage import qemu_img
+from novacron.vm.storage.images.checksum import sha256_of
 from novacron.vm.storage.images.formats import ImageFormat, Kind, detect_format
-from novacron.vm.storage.images.incoming import Received
+from novacron.vm.storage.images.incoming import Progress, Received
 from novacron.vm.storage.images.truncation import find_truncation
 from novacron.vm.storage.pools import Pool, Pools, publish
 
@@ -58,6 +59,7 @@ async def accept(
     kind: Kind | None = None,
     sha256: str = "",
     id: str = "",
+    progress: Progress | None = None,
 ) -> Image:
     """Validate a received file and publish it in its pool as an image.
 
@@ -70,6 +72,8 @@ async def accept(
     """
     pool = pools.get(received.pool)
     try:
+        if not received.sha256:
+            received = received._replace(sha256=await sha256_of(received.path, progress))
         if sha256 and received.sha256 != (expected := read_sha256(sha256)):
             raise VmInvalidError(
                 f"cannot import {received.name}",

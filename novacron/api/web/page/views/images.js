@@ -1,6 +1,7 @@
 // Images of all nodes. A node fetches a missing image, or uses it in place in a shared pool.
 
 import { call, get, path, post, upload } from "../parts/api.js";
+import { withoutZeros } from "../parts/extents.js";
 import { clusterHeading } from "../parts/cluster.js";
 import { h, update } from "../parts/dom.js";
 import { bytes, day, ORDER } from "../parts/format.js";
@@ -20,10 +21,16 @@ const imageFields = () => [
 function uploadImage() {
   const bar = h("div", {});
   const fields = [field("File", "file", { type: "file", required: true }), imageFields(), bar];
-  openForm("Upload image", "Upload", fields, ({ file, ...wanted }, signal) => {
-    const query = new URLSearchParams({ ...wanted, file: file.name, size: file.size });
-    const show = ({ loaded }) => update(bar, usageBar(loaded, file.size, "sent", bytes));
-    return upload(`/images/upload?${query}`, file, show, signal).finally(() => update(bar, []));
+  openForm("Upload image", "Upload", fields, async ({ file, ...wanted }, signal) => {
+    try {
+      const scanned = (done) => update(bar, usageBar(done, file.size, "read", bytes));
+      const { body, ...format } = await withoutZeros(file, scanned, signal);
+      const query = new URLSearchParams({ ...wanted, ...format, file: file.name, size: file.size });
+      const show = ({ loaded }) => update(bar, usageBar(loaded, body.size, "sent", bytes));
+      return await upload(`/images/upload?${query}`, body, show, signal);
+    } finally {
+      update(bar, []);
+    }
   });
 }
 
