@@ -5,7 +5,9 @@ import random
 import subprocess
 import sys
 
+import lz4.block
 import pytest
+import zstandard
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -143,6 +145,20 @@ def test_another_size_than_the_agreed_one_is_refused(codec: Codec, name: str) ->
     for wrong in (coded + b"\0", coded[:-1], coded + coded, b""):
         with pytest.raises(NativeIntegrityError):
             codec.decode(name, wrong, 1_000_000)
+
+
+@given(CONTENT, LEVEL)
+def test_the_python_packages_read_what_is_encoded_and_are_read(
+    codec: Codec, content: bytes, level: int
+) -> None:
+    size, room = len(content), len(content) + 600
+    coded = codec.encode("lz4", content, level=max(level, 1), capacity=room)
+    assert lz4.block.decompress(coded, uncompressed_size=size) == content
+    assert codec.decode("lz4", lz4.block.compress(content, store_size=False), size) == content
+    assert (
+        zstandard.decompress(codec.encode("zstd", content, level=level, capacity=room)) == content
+    )
+    assert codec.decode("zstd", zstandard.compress(content), size) == content
 
 
 def test_what_one_call_cannot_take_is_invalid(codec: Codec) -> None:

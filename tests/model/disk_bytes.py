@@ -11,9 +11,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+import zstandard
+
 BLOCK_BYTES = 32 * 1024
 """Half a qcow2 cluster, so that a write has to copy the other half from the backing file."""
 _OFFSET_MASK = 0x00FF_FFFF_FFFF_FE00
+_ZSTD = 1 << 3
 _COMPRESSED, _ZERO = 1 << 62, 1
 
 
@@ -74,7 +77,9 @@ class Reader:
             return content_of(data), (path,)
         name_at, name_length, bits, size, _, _, l1_at = struct.unpack_from(">QIIQIIQ", data, 8)
         (incompatible,) = struct.unpack_from(">Q", data, 72)
-        assert not incompatible, f"{path} is corrupt, or uses qcow2 features {incompatible:#x}"
+        assert not incompatible & ~_ZSTD, (
+            f"{path} is corrupt, or uses qcow2 features {incompatible:#x}"
+        )
         values, below = {}, ()
         if name_at:
             name = Path(data[name_at:][:name_length].decode())
@@ -90,7 +95,10 @@ class Reader:
         for number, entry in enumerate(entries):
             if entry & _COMPRESSED:
                 start = entry & ((1 << (70 - bits)) - 1)
-                stored = zlib.decompressobj(-15).decompress(data[start:], cluster)
+                if incompatible & _ZSTD:
+                    stored = zstandard.ZstdDecompressor().stream_reader(data[start:]).read(cluster)
+                else:
+                    stored = zlib.decompressobj(-15).decompress(data[start:], cluster)
             elif entry & _ZERO:
                 stored = b""
             elif start := entry & _OFFSET_MASK:

@@ -49,14 +49,17 @@ async def test_an_answer_that_is_longer_than_a_frame_comes_whole(tmp_path):
         nursery.cancel_scope.cancel()
 
 
-def test_what_is_no_message_or_would_fill_the_memory_is_refused():
-    assert decode(encode({"a": "b" * 5000})) == {"a": "b" * 5000}
+@pytest.mark.parametrize("lz4", [False, True])
+def test_what_is_no_message_or_would_fill_the_memory_is_refused(lz4):
+    assert encode({"a": "b" * 5000}, lz4=lz4)[:1] == (b"L" if lz4 else b"x")
+    assert decode(encode({"a": "b" * 5000}, lz4=lz4)) == {"a": "b" * 5000}
     for bad in (
         b"",
         b"x",
+        b"L",
         b"{",
-        encode({"a": "b" * 5000})[:-9],
-        encode("b" * (MAX_MESSAGE_BYTES + 1)),
+        encode({"a": "b" * 5000}, lz4=lz4)[:-9],
+        encode("b" * (MAX_MESSAGE_BYTES + 1), lz4=lz4),
     ):
         with pytest.raises(MessageInvalidError):
             decode(bad)

@@ -82,7 +82,12 @@ class ConsoleLogRequest(MigrationRef):
     """Compressed, in base64."""
 
 
-HISTORY = PeerCall("vm.history", HistoryRequest, Empty)
+class HistoryResponse(PeerMessage):
+    takes_zstd: bool = False
+    """Earlier releases know only deflate."""
+
+
+HISTORY = PeerCall("vm.history", HistoryRequest, HistoryResponse)
 CONSOLE_LOG = PeerCall("vm.console_log", ConsoleLogRequest, Empty)
 
 
@@ -110,6 +115,8 @@ class VmHistoryTransfer:
         self._usage = usage
         self._replicas = replicas
         self._peers = peers
+        self._zstd_moves: dict[str, str] = {}
+        """By node id, the last migration in which that node offered zstd."""
         HISTORY.serve(peers, self._receive_history)
         CONSOLE_LOG.serve(peers, self._receive_console_log)
         inventory.observers.append(self._forget_departed_replica)
@@ -148,15 +155,23 @@ class VmHistoryTransfer:
             id=vm.id,
             history=self._collect_history(vm.id, guest, counters),
             readings=readings,
-            graphs=_compress_to_base64(await self._usage.export_history(vm.id)),
+            graphs=self._pack(move, await self._usage.export_history(vm.id)),
             replica=self._replicas.last_complete_round(vm.id),
         )
-        await HISTORY.call(self._peers, move.node, request)
+        if (await HISTORY.call(self._peers, move.node, request)).takes_zstd:
+            self._zstd_moves[move.node] = move.id
+
+    def _pack(self, move: Move, data: bytes) -> str:
+        """Compress *data* for the destination of *move*, and encode it in base64."""
+        import zstandard
+
+        zstd = self._zstd_moves.get(move.node) == move.id
+        return base64.b64encode(zstandard.compress(data) if zstd else zlib.compress(data)).decode()
 
     async def _send_console_log(self, vm: Vm, move: Move) -> None:
         directory = self._hypervisor.directory(vm.id)
         content = await trio.to_thread.run_sync(
-            lambda: _compress_to_base64(console_log.tail(directory, console_log.RETAINED_BYTES)),
+            lambda: self._pack(move, console_log.tail(directory, console_log.RETAINED_BYTES)),
             abandon_on_cancel=True,
         )
         request = ConsoleLogRequest(move=move.id, id=vm.id, content=content)
@@ -174,7 +189,7 @@ class VmHistoryTransfer:
             raise VmNotFoundError("the VM was deleted on the destination, or has migrated again")
         return move
 
-    async def _receive_history(self, node: str, request: HistoryRequest) -> Empty:
+    async def _receive_history(self, node: str, request: HistoryRequest) -> HistoryResponse:
         id, arriving = request.id, self._get_migration(node, request).state == "arriving"
         guest = self._power.running_guest(id)
         with contained("store the history of a migrated VM", self._inventory.vms[id].name):
@@ -188,7 +203,7 @@ class VmHistoryTransfer:
                 # The rest may be late, and the VM restarted since: a new QEMU begins at zero.
                 await self._carry_over_usage_counters(guest, request)
             await self._usage.import_history(id, _unpack(request.graphs))
-        return Empty()
+        return HistoryResponse(takes_zstd=True)
 
     async def _carry_over_usage_counters(self, guest: Guest, request: HistoryRequest) -> None:
         # A source that has restarted since may report less than it sent ahead.
@@ -292,15 +307,17 @@ def _read_stored_vm_histories(paths: Iterable[tuple[str, Path]]) -> dict[str, _S
     return found
 
 
-def _compress_to_base64(data: bytes) -> str:
-    return base64.b64encode(zlib.compress(data)).decode()
-
-
 def _unpack(text: str) -> bytes:
     """Decode and decompress base64 text. Raises VmInvalidError."""
+    import zstandard
+
     try:
-        return zlib.decompressobj().decompress(base64.b64decode(text), console_log.RETAINED_BYTES)
-    except (ValueError, zlib.error) as exc:
+        data = base64.b64decode(text)
+        if data.startswith(zstandard.FRAME_HEADER):
+            with zstandard.ZstdDecompressor().stream_reader(data) as reader:
+                return reader.read(console_log.RETAINED_BYTES)
+        return zlib.decompressobj().decompress(data, console_log.RETAINED_BYTES)
+    except (ValueError, zlib.error, zstandard.ZstdError) as exc:
         raise VmInvalidError(
             "the source sent invalid data for the VM's history", why=str(exc)
         ) from exc
