@@ -1,12 +1,12 @@
 # Fuzzes the parsers of the C extension with libFuzzer, under ASan and UBSan.
 #   make                   builds every target and runs each for RUNS executions
 #   make RUNS=10000000     longer; an input that fails is kept in build/ and named at the end
-# The decoders of codec and delta take many times as long as a header, and get a fifth of the runs.
+# The targets in SLOWER take many times as long as a header, and get a fifth of the runs.
 # What one run found worth keeping stays in build/corpus/ and is where the next one begins; the very
 # first begins with the test vectors.
 
 RUNS ?= 500000
-SLOWER := codec delta
+SLOWER := codec delta replica
 PYTHON ?= python3
 CLANG ?= $(firstword $(foreach name,clang clang-19 clang-18 clang-17 clang-16 clang-15 clang-14,$(if $(shell command -v $(name)),$(name))))
 JOBS ?= $(shell nproc)

@@ -5,7 +5,7 @@
 #   make thread    under ThreadSanitizer (also: make tsan)
 
 CC ?= cc
-MODULES := amst err clock tcp verbs crc crypto frame rdma hde codec copy delta zero cdc landing pages
+MODULES := amst disk err clock tcp verbs crc crypto frame rdma hde codec copy delta zero cdc landing pages
 VARIANT ?= plain
 JOBS ?= $(shell nproc)
 BUILD := build/$(VARIANT)

@@ -367,7 +367,9 @@ def test_a_short_write_is_continued() -> None:
 
 def test_a_file_that_grows_is_not_uploaded_in_part() -> None:
     with open(__file__, "rb") as file, pytest.raises(ArgumentError, match="grew"):
-        next(upload._read_blocks(file, 10, "image", ProgressDisplay(silent=True, lines=False)))
+        next(
+            upload._read_blocks(file, 10, None, "image", ProgressDisplay(silent=True, lines=False))
+        )
 
 
 def test_an_upload_that_is_cut_has_changed_nothing(rest: Answers) -> None:

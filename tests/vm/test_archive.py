@@ -107,6 +107,7 @@ async def test_a_machine_comes_back_as_it_was(
     _shell("sha256sum", "--quiet", "-c", "SHA256SUMS", cwd=tmp_path / "opened")
     described = json.loads((tmp_path / "opened" / "machine.json").read_bytes())
     assert described["machine"]["name"] == "web"
+    assert "compression type: zstd" in qemu_img("info", tmp_path / "opened" / "root.qcow2")
 
     id = new_id()
     found = await _import(pools, path, id)
@@ -279,3 +280,11 @@ async def test_who_is_cancelled_leaves_what_can_be_taken_back(
         with trio.move_on_after(delay):
             await _export(pools, machine, boot, tmp_path / "b.tar")
         assert sorted(pool.path.rglob("*")) == before
+
+
+async def test_a_huge_tar_header_is_not_read(data_directory: DataDirectory, tmp_path: Path) -> None:
+    header = tarfile.TarInfo("name")
+    header.type, header.size = tarfile.GNUTYPE_LONGNAME, 2**40
+    (tmp_path / "a.tar").write_bytes(header.tobuf(tarfile.GNU_FORMAT) + bytes(1024))
+    with pytest.raises(VmInvalidError, match="too large"):
+        await _import(await ready_pools(data_directory), tmp_path / "a.tar", new_id())

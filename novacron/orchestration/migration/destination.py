@@ -34,7 +34,7 @@ from novacron.orchestration.migration.messages import (
     TakeResponse,
     WithdrawResponse,
 )
-from novacron.orchestration.migration.mirrors import exports_of
+from novacron.orchestration.migration.mirrors import exports_of, serve_disks
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.preflight import MigrationPreflight
 from novacron.orchestration.migration.receipts import MigrationReceipts
@@ -305,7 +305,7 @@ class MigrationDestination:
             images = await self._open_images(arrival.images, adaptation, guest)
             arrival.images = list(images)
             await mirroring.export(guest, nodes, list(images.values()))
-            self._peers.serve_streams(services[0], partial(mirroring.serve, guest))
+            serve_disks(self._peers, services[0], guest)
             self._peers.serve_streams(services[1], partial(self._receive_memory, arrival, guest))
             same = [
                 disk.name

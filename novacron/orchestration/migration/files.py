@@ -101,7 +101,7 @@ async def _open_upload(
     """
     response = bytearray()
     try:
-        async with await peers.open_stream(node, service) as stream:
+        async with await peers.open_stream(node, service, compress=True) as stream:
             await stream.send_all(f"{head}\n".encode())
             yield stream
             await stream.send_eof()

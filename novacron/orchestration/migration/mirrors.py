@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Collection
 
+from novacron.orchestration.peers import Peers
 from novacron.vm.devices.registry import state_files, writable_disks
 from novacron.vm.errors import VmConflictError
+from novacron.vm.live import mirroring
 from novacron.vm.live.mirroring import Mirror
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Disk, Vm
@@ -26,6 +29,21 @@ def exports_of(vm: Vm, shared: Collection[str]) -> dict[str, str]:
     """Return the QEMU block node of each NBD export that the destination serves, by name."""
     disks = {disk.name: f"disk-{disk.name}" for disk in _mirrored_disks(vm, shared)}
     return disks | {node: node for node in _state_file_block_nodes(vm, shared)}
+
+
+def serve_disks(peers: Peers, service: str, guest: Guest) -> None:
+    """Have the engine link each stream of *service* to the NBD server of the waiting QEMU."""
+    peers.serve_streams(
+        service,
+        lambda stream: stream.wait_closed(),
+        attach=lambda _: mirroring.connect_to_exports(guest),
+    )
+
+
+async def carry_disk(peers: Peers, node: str, service: str, connection: socket.socket) -> None:
+    """Have the engine link an NBD *connection* of the source's QEMU to *service*, until it ends."""
+    async with await peers.open_stream(node, service, compress=True, attach=connection) as stream:
+        await stream.wait_closed()
 
 
 async def mirrors_of(

@@ -38,7 +38,7 @@ from novacron.orchestration.migration.messages import (
     PrepareRequest,
     TakeRequest,
 )
-from novacron.orchestration.migration.mirrors import mirrors_of
+from novacron.orchestration.migration.mirrors import carry_disk, mirrors_of
 from novacron.orchestration.migration.offer import Offer, OfferedCpu
 from novacron.orchestration.migration.records import Migrate, Settle, Stay
 from novacron.orchestration.migration.shared_storage import SharedStorage
@@ -349,9 +349,9 @@ class MigrationSource:
         mirrors = await mirrors_of(self._pools, guest, vm, prepared.changes_only, shared)
         terms = MigrationLimits(arguments.max_downtime, arguments.limit_bps)
         result: JsonObject = {"id": vm.id, "name": vm.name, "node": node.name}
-        dial = partial(self._peers.open_stream, node.id, f"vm.disk.{move.id}")
+        carry = partial(carry_disk, self._peers, node.id, f"vm.disk.{move.id}")
         async with (
-            mirroring.proxy_socket(guest.directory, dial) as socket,
+            mirroring.proxy_socket(guest.directory, carry) as socket,
             contextlib.AsyncExitStack() as sending,
         ):
             await mirroring.start_mirrors(guest, mirrors, socket)

@@ -77,7 +77,10 @@ async def send_round(
     else:
         reading = point_in_time.open_stopped(pools, vm)
     try:
-        async with await peers.open_stream(holder, response.service) as stream, reading as views:
+        async with (
+            await peers.open_stream(holder, response.service, compress=True) as stream,
+            reading as views,
+        ):
             sender = ReplicaSender(stream)
             for number, view in enumerate(views):
                 await sender.send(number, view)

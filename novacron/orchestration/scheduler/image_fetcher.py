@@ -215,7 +215,9 @@ class ImageFetcher:
             with await self._open_image(image) as file:
                 data = await file_streams.find_data(file)
         service = f"{SEND.method}.{secrets.token_hex(16)}"
-        self._peers.serve_streams(service, partial(self._stream_image, service, image, data))
+        self._peers.serve_streams(
+            service, partial(self._stream_image, service, image, data), compress=True
+        )
         self._unopened.append(service)
         while len(self._unopened) > MAX_UNOPENED_STREAMS:
             self._peers.stop_serving_streams(self._unopened.pop(0))

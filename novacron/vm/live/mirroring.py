@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import contextlib
 import os
+import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
+from weakref import WeakKeyDictionary
 
 import trio
 
@@ -24,7 +26,9 @@ from novacron.vm.storage import block_nodes, nbd
 
 SOCKET = "nbd"  # in the destination VM's run directory
 JOB_PREFIX = "mirror-"
-CHUNK_BYTES = 1 << 20
+PROGRESS_SECONDS = 0.5
+"""Between polls of the jobs' progress. A change of their state comes as an event."""
+EARLY_BITMAP = "mirror-early"
 
 
 class Mirror(Record):
@@ -36,6 +40,18 @@ class Mirror(Record):
     """The block node that the guest writes to."""
     changes_only: bool
     """Whether the destination has the same backing image and needs only the overlay."""
+
+
+_tracked: WeakKeyDictionary[Guest, Sequence[Mirror]] = WeakKeyDictionary()
+"""The mirrors whose early writes are in a dirty bitmap, to be copied again at the end."""
+
+
+def misses_early_writes(version: tuple[int, int, int]) -> bool:
+    """Return whether this QEMU may lose writes while a new mirror job scans the disk for data.
+
+    QEMU's commit 0f51f9c3420b, "mirror: Fix missed dirty bitmap writes during startup", ends that.
+    """
+    return (8, 0, 0) <= version < (10, 0, 13) or (10, 1, 0) <= version < (11, 0, 0)
 
 
 async def export(guest: Guest, nodes: Mapping[str, str], images: Sequence[str] = ()) -> None:
@@ -77,10 +93,16 @@ async def close_exports(guest: Guest) -> None:
         await trio.sleep(POLL_SECONDS / 50)
 
 
-async def serve(guest: Guest, stream: trio.abc.HalfCloseableStream) -> None:
-    """Relay a connection from the source node to the VM's NBD server."""
-    async with await connect(guest.directory / SOCKET) as exports:
-        await relay(stream, exports)
+async def connect_to_exports(guest: Guest) -> socket.socket:
+    """Return a connection to the VM's NBD server, for the engine to attach. Raises VmError."""
+    try:
+        return _detach(await connect(guest.directory / SOCKET))
+    except OSError as exc:
+        raise VmError(f"cannot connect to the disks of {guest.name}", why=str(exc)) from exc
+
+
+def _detach(stream: trio.SocketStream) -> socket.socket:
+    return socket.socket(fileno=stream.socket.detach())
 
 
 @contextlib.asynccontextmanager
@@ -96,9 +118,12 @@ async def connections(guest: Guest, number: int) -> AsyncIterator[list[int]]:
 
 @contextlib.asynccontextmanager
 async def proxy_socket(
-    directory: Path, dial: Callable[[], Awaitable[trio.abc.HalfCloseableStream]]
+    directory: Path, carry: Callable[[socket.socket], Awaitable[None]]
 ) -> AsyncIterator[str]:
-    """Yield the name of a socket in *directory* that proxies NBD to the destination via *dial*."""
+    """Yield the name of a socket in *directory* for QEMU's NBD connections.
+
+    *carry* takes over each connection, and links it to the destination until it ends.
+    """
     name = f"mirror-{os.urandom(4).hex()}"
     opened = os.open(directory, os.O_PATH | os.O_DIRECTORY)
     try:
@@ -111,11 +136,9 @@ async def proxy_socket(
     listener.listen(64)
 
     async def proxy_to_destination(connection: trio.SocketStream) -> None:
-        """Relay one NBD connection from QEMU to the migration's destination node."""
         # QEMU reports the closed connection, which fails the migration with a reason.
         with contextlib.suppress(NovaCronError, trio.BrokenResourceError, trio.ClosedResourceError):
-            async with connection, await dial() as far:
-                await relay(connection, far)
+            await carry(_detach(connection))
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(
@@ -128,15 +151,21 @@ async def proxy_socket(
             (directory / name).unlink(missing_ok=True)
 
 
-async def start_mirrors(guest: Guest, mirrors: Sequence[Mirror], socket: str) -> None:
+async def start_mirrors(guest: Guest, mirrors: Sequence[Mirror], socket_name: str) -> None:
     """Start block jobs that copy the disks and then mirror every guest write."""
+    version = (await guest.execute("query-version"))["qemu"]
+    if misses_early_writes((version["major"], version["minor"], version["micro"])):
+        _tracked[guest] = mirrors
+        await _remove_early_bitmaps(guest, mirrors)  # A node that was killed leaves them behind.
+        for mirror in mirrors:
+            await guest.execute("block-dirty-bitmap-add", _early_bitmap(mirror))
     for mirror in mirrors:
         await guest.execute(
             "blockdev-add",
             {
                 "driver": "nbd",
                 "node-name": f"{JOB_PREFIX}{mirror.name}",
-                "server": {"type": "unix", "path": socket},
+                "server": {"type": "unix", "path": socket_name},
                 "export": mirror.name,
                 "discard": "unmap",
             },
@@ -160,6 +189,7 @@ async def wait_ready(
     guest: Guest, mirrors: Sequence[Mirror], progress: Callable[[int, int], None]
 ) -> None:
     """Wait until all disk mirrors are in sync. Raises VmError if one fails."""
+    scanning = {JOB_PREFIX + mirror.name: mirror for mirror in _tracked.get(guest, ())}
     while mirrors:
         next_event = guest.next_event
         jobs = await _query_disk_mirror_jobs(guest)
@@ -169,18 +199,35 @@ async def wait_ready(
                     f"cannot mirror a disk of {guest.name}",
                     why=str(job.get("error", "the destination disconnected")),
                 )
+            # A job reports its total once it has scanned the disk.
+            if job["id"] in scanning and (job["total-progress"] or job["status"] == "ready"):
+                bitmap = _early_bitmap(scanning.pop(str(job["id"])))
+                await guest.execute("block-dirty-bitmap-disable", bitmap)
         progress(
             sum(int(str(job["current-progress"])) for job in jobs),
             sum(int(str(job["total-progress"])) for job in jobs),
         )
         if all(job["status"] == "ready" for job in jobs):
             return
-        with trio.move_on_after(POLL_SECONDS):
+        with trio.move_on_after(POLL_SECONDS if scanning else PROGRESS_SECONDS):
             await next_event.wait()
 
 
 async def complete_mirrors(guest: Guest) -> None:
     """End the mirror jobs. The copies are complete if they were in sync and the VM is paused."""
+    await _finish_jobs(guest, end_mirrors=True)
+    if mirrors := _tracked.get(guest):
+        for mirror in mirrors:
+            name = JOB_PREFIX + mirror.name
+            job = {"job-id": name, "device": mirror.node, "target": name, "auto-dismiss": False}
+            early = {"sync": "bitmap", "bitmap": EARLY_BITMAP, "bitmap-mode": "never"}
+            await guest.execute("blockdev-backup", job | early, within=IO_TIMEOUT_SECONDS)
+        await _finish_jobs(guest, end_mirrors=False)
+    await _release_mirror_resources(guest)
+
+
+async def _finish_jobs(guest: Guest, *, end_mirrors: bool) -> None:
+    """Wait until the jobs have ended, and dismiss them. Raises VmError if one failed."""
     next_event = guest.next_event
     while jobs := await _query_disk_mirror_jobs(guest):
         for job in jobs:
@@ -189,13 +236,12 @@ async def complete_mirrors(guest: Guest) -> None:
                 if "error" in job:
                     raise VmError(f"cannot mirror a disk of {guest.name}", why=str(job["error"]))
                 await guest.execute("job-dismiss", {"id": id})
-            elif job["status"] in ("running", "ready", "paused", "standby"):
+            elif end_mirrors and job["status"] in ("running", "ready", "paused", "standby"):
                 with contextlib.suppress(QmpError):
                     await guest.execute("block-job-cancel", {"device": id})
         with trio.move_on_after(POLL_SECONDS / 10):
             await next_event.wait()
         next_event = guest.next_event
-    await _delete_mirror_target_nodes(guest)
 
 
 async def cancel_mirrors(guest: Guest) -> None:
@@ -209,32 +255,26 @@ async def cancel_mirrors(guest: Guest) -> None:
                     cancel = {"device": job["id"], "force": True}
                     await guest.execute("block-job-cancel", cancel)
         await trio.sleep(POLL_SECONDS)
-    await _delete_mirror_target_nodes(guest)
+    await _release_mirror_resources(guest)
 
 
 async def _query_disk_mirror_jobs(guest: Guest) -> list[dict[str, object]]:
     return [job for job in await guest.execute("query-jobs") if job["id"].startswith(JOB_PREFIX)]
 
 
-async def _delete_mirror_target_nodes(guest: Guest) -> None:
-    """Remove from QEMU the block nodes that disk mirror jobs wrote to."""
+def _early_bitmap(mirror: Mirror) -> dict[str, str]:
+    return {"node": mirror.node, "name": EARLY_BITMAP}
+
+
+async def _remove_early_bitmaps(guest: Guest, mirrors: Iterable[Mirror]) -> None:
+    for mirror in mirrors:
+        with contextlib.suppress(QmpError):
+            await guest.execute("block-dirty-bitmap-remove", _early_bitmap(mirror))
+
+
+async def _release_mirror_resources(guest: Guest) -> None:
+    """Remove from QEMU the mirrors' bitmaps, and the block nodes that they wrote to."""
+    await _remove_early_bitmaps(guest, _tracked.pop(guest, ()))
     for node in await block_nodes.query_block_node_names(guest):
         if node.startswith(JOB_PREFIX):
             await guest.execute("blockdev-del", {"node-name": node}, within=IO_TIMEOUT_SECONDS)
-
-
-async def relay(one: trio.abc.HalfCloseableStream, other: trio.abc.HalfCloseableStream) -> None:
-    """Copy data in both directions until either stream ends."""
-
-    async def copy_one_direction(
-        source: trio.abc.HalfCloseableStream, target: trio.abc.HalfCloseableStream
-    ) -> None:
-        """Copy data from one stream to the other; end the whole relay at EOF."""
-        with contextlib.suppress(trio.BrokenResourceError, trio.ClosedResourceError):
-            while data := await source.receive_some(CHUNK_BYTES):
-                await target.send_all(data)
-        nursery.cancel_scope.cancel()
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(copy_one_direction, one, other)
-        nursery.start_soon(copy_one_direction, other, one)

@@ -7,6 +7,8 @@ import json
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from novacron.data_directory import DataDirectory
 from tests.cli.conftest import Answers
 from tests.cli.node.test_status import at
@@ -157,3 +159,25 @@ def test_an_exported_machine_comes_back(
     assert rest.uploaded == [(path, {"name": "web-2", "size": "7"}, b"archive")]
     _, out, _ = run("vm", "import", str(file), "--json", *at(node))
     assert json.loads(out)["state"] == "done"
+
+
+@pytest.mark.parametrize(
+    "refusal",
+    [None, "invalid request: query.data_bytes: unknown", "cannot read a call: (ValidationError)"],
+)
+def test_holes_are_not_uploaded_unless_the_node_is_older(
+    run: Run, node: DataDirectory, rest: Answers, tmp_path: Path, refusal: str | None
+) -> None:
+    ends(rest, UPLOAD, subject="debian-12")
+    rest.by_path["/api/v1/images/debian-12"] = (200, image_view())
+    rest.in_turn[UPLOAD] = [(400, {"detail": refusal})] if refusal else []
+    file = tmp_path / "debian-12.raw"
+    with file.open("wb") as opened:
+        opened.write(bytes(2**20) + b"x" * 4096)
+        opened.truncate(2**22)
+    assert run("image", "import", str(file), *at(node))[0] == 0
+    (_, query, body), *again = rest.uploaded
+    assert (query["size"], query["data_bytes"]) == (str(2**22), "4096")
+    assert body == (2**20).to_bytes(8) + (4096).to_bytes(8) + b"x" * 4096
+    whole = [("data_bytes" in query, body == file.read_bytes()) for _, query, body in again]
+    assert whole == [(False, True)] * bool(refusal)
