@@ -137,8 +137,11 @@ async def proxy_socket(
 
     async def proxy_to_destination(connection: trio.SocketStream) -> None:
         # QEMU reports the closed connection, which fails the migration with a reason.
-        with contextlib.suppress(NovaCronError, trio.BrokenResourceError, trio.ClosedResourceError):
-            await carry(_detach(connection))
+        with (
+            _detach(connection) as detached,
+            contextlib.suppress(NovaCronError, trio.BrokenResourceError),
+        ):
+            await carry(detached)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(

@@ -64,7 +64,7 @@ async def fails_and_leaves_nothing(a, b):
 
 
 async def test_one_whose_disk_stream_cannot_connect_fails_with_a_reason(hosts, monkeypatch):
-    async def refuse(*_):
+    async def refuse(*_, **options):
         raise NetworkError("cannot connect", why="Connection refused")
 
     async with hosts[0].running() as a, hosts[1].running() as b:
