@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from novacron._native import disk as native_disk
+from novacron.dwcp import disk_data
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.errors import NovaCronError
 from novacron.orchestration.replication import frames
@@ -22,7 +22,6 @@ from novacron.units import MIB
 from novacron.vm.live.point_in_time import DiskView
 from novacron.vm.storage import nbd
 from novacron.vm.storage.images.extents import split
-from novacron.vm.storage.socket_threads import run_transfer
 
 SPACE_CHECK_BYTES: Final = 64 * MIB
 """Bytes written to a replica between checks of its pool's free space."""
@@ -51,12 +50,10 @@ class ReplicaSender:
                 self.sent_bytes += await self._send_ranges(view.export, number, ranges)
 
     async def _send_ranges(self, disk: nbd.Export, number: int, ranges: Sequence[Range]) -> int:
-        if not native_disk.available():
+        if not disk_data.available():
             return await frames.send_ranges(self._stream, disk, number, ranges)
         sockets = self._stream.fileno(), disk.fileno()
-        return await _run_native(
-            sockets, partial(native_disk.send_replica, *sockets, number, ranges)
-        )
+        return await _run_native(sockets, partial(disk_data.send_replica, *sockets, number, ranges))
 
     async def end(self) -> None:
         """End the replication round and wait until the receiver has stored it durably."""
@@ -85,17 +82,19 @@ async def receive(
 
 
 async def _apply_frames(stream: ByteStream, disks: Sequence[nbd.Export]) -> int | None:
-    if not native_disk.available():
+    if not disk_data.available():
         return await frames.apply_frames(stream, disks, SPACE_CHECK_BYTES)
     wire, nbds = stream.fileno(), [disk.fileno() for disk in disks]
-    apply = partial(native_disk.receive_replica, wire, nbds, SPACE_CHECK_BYTES)
+    apply = partial(disk_data.receive_replica, wire, nbds, SPACE_CHECK_BYTES)
     return await _run_native([wire, *nbds], apply)
 
 
 async def _run_native(sockets: Sequence[int], work: Callable[[float], Result]) -> Result:
     """Call *work* with the timeout in seconds, and raise the errors of :class:`nbd.Export`."""
     try:
-        return await run_transfer("nc-replica", sockets, partial(work, nbd.REQUEST_TIMEOUT_SECONDS))
+        return await disk_data.run_transfer(
+            "nc-replica", sockets, partial(work, nbd.REQUEST_TIMEOUT_SECONDS)
+        )
     except OSError as exc:
         raise nbd.server_error(exc.strerror or str(exc)) from exc
 

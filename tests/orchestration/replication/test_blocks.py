@@ -9,7 +9,7 @@ import struct
 import pytest
 import trio
 
-from novacron._native import disk
+from novacron.dwcp import disk_data
 from novacron.orchestration.replication import blocks
 from novacron.orchestration.replication.frames import BLOCK_BYTES
 from novacron.units import GIB, MIB
@@ -25,7 +25,7 @@ in_c = contextvars.ContextVar("in_c", default=True)
 
 @pytest.fixture(autouse=True)
 def chosen_by_task(monkeypatch):
-    monkeypatch.setattr(disk, "available", in_c.get)
+    monkeypatch.setattr(disk_data, "available", in_c.get)
 
 
 @contextlib.asynccontextmanager

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import trio
 
-from novacron._native import disk
+from novacron.dwcp import disk_data
 from novacron.units import MIB
 from novacron.vm.storage.images import extents
 
@@ -34,8 +34,8 @@ async def sha256_of(path: Path, progress: Callable[[int, int], None] | None = No
 
     def hash_file() -> str:
         with open(path, "rb", 0) as file:
-            if disk.available():
-                return disk.hash_file(file.fileno(), ranges(file.fileno()))
+            if disk_data.available():
+                return disk_data.hash_file(file.fileno(), ranges(file.fileno()))
             digest = hashlib.sha256()
             for offset, count, _ in ranges(file.fileno()):
                 digest.update(os.pread(file.fileno(), count, offset))

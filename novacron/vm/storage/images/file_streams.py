@@ -15,11 +15,10 @@ from typing import BinaryIO, Protocol
 
 import trio
 
-from novacron._native import disk
+from novacron.dwcp import disk_data
 from novacron.units import MIB
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.storage.images import extents
-from novacron.vm.storage.socket_threads import run_transfer
 
 STEP_BYTES = 16 * MIB
 """Between progress reports."""
@@ -81,7 +80,7 @@ async def send(
         trio.from_thread.run_sync(progress, unreported)
 
     try:
-        await run_transfer(THREAD_NAME, [stream.fileno()], send_extents)
+        await disk_data.run_transfer(THREAD_NAME, [stream.fileno()], send_extents)
     except OSError as exc:
         raise VmUnavailableError(
             f"cannot send {file.name}",
@@ -163,10 +162,10 @@ class PeerFile(FileSource):
 
     async def copy_some(self, writer: Writer, max_bytes: int) -> int:
         count, wire = min(max_bytes, STEP_BYTES), self._stream.fileno()
-        if disk.available():
+        if disk_data.available():
             copy = partial(writer.write_from_socket, wire, count, STALL_SECONDS)
             with self._reporting_interruption():
-                await run_transfer(THREAD_NAME, [wire], copy)
+                await disk_data.run_transfer(THREAD_NAME, [wire], copy)
         else:
             count = await super().copy_some(writer, count)
         self._progress(count)

@@ -12,7 +12,7 @@ from typing import Self
 
 import trio
 
-from novacron._native import disk
+from novacron.dwcp import disk_data
 from novacron.record import Record
 from novacron.units import KIB, MIB
 from novacron.vm.errors import VmCapacityError, VmInvalidError
@@ -75,8 +75,8 @@ class SparseFileWriter:
             view = view[len(block) :]
 
     def write_from_socket(self, wire: int, length: int, timeout_seconds: float) -> None:
-        """Append *length* bytes from a socket, leaving holes. Raises as :mod:`disk` does."""
-        disk.receive_file(wire, self._descriptor, self.size, length, timeout_seconds)
+        """Append *length* bytes from a socket, leaving holes. Raises OSError or NativeError."""
+        disk_data.receive_file(wire, self._descriptor, self.size, length, timeout_seconds)
         self.size += length
 
     def restart(self) -> None:

@@ -9,7 +9,7 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron._native import disk
+from novacron.dwcp import disk_data
 from novacron.units import GIB, KIB, MIB
 from novacron.vm.errors import VmCapacityError, VmInvalidError, VmUnavailableError
 from novacron.vm.storage.images import extents, file_streams
@@ -58,7 +58,7 @@ async def upload(pools, body, data_bytes, size):
 @pytest.mark.parametrize("whole", [True, False])
 async def test_a_file_arrives_equal_and_sparse(pools, sparse, monkeypatch, native, whole):
     if not native:
-        monkeypatch.setattr(disk, "available", lambda: False)
+        monkeypatch.setattr(disk_data, "available", lambda: False)
     near, far = wires()
     size, sent = sparse.stat().st_size, []
     with sparse.open("rb", 0) as file:

@@ -1,4 +1,4 @@
-"""Runs a blocking transfer between sockets in a thread, so that it can be cancelled."""
+"""The C routines that move disk data, and the cancellable threads in which they run."""
 
 from __future__ import annotations
 
@@ -10,7 +10,17 @@ from typing import TypeVar
 
 import trio
 
+from novacron._native.disk import available, hash_file, receive_file, receive_replica, send_replica
 from novacron._native.ffi import NativeClosedError, NativeProtocolError, NativeTimeoutError
+
+__all__ = [
+    "available",
+    "hash_file",
+    "receive_file",
+    "receive_replica",
+    "run_transfer",
+    "send_replica",
+]
 
 Result = TypeVar("Result")
 
