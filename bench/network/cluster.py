@@ -142,7 +142,7 @@ class Host:
             task = self.request(f"tasks/{started['id']}")
             return task if task["state"] in ("done", "failed", "cancelled") else None
 
-        task = wait_until(ended, f"the task of {path}")
+        task = wait_until(ended, f"the task of {path}", 0.1)
         if task["state"] != "done":
             raise BenchError(f"{path}: {task['error']}")
         return task["result"]

@@ -95,7 +95,7 @@ def _undelivered(ways: dict[End, End], timeout_seconds: float) -> list[End]:
         waiting = [end for end in waiting if end not in heard]
         if not waiting or time.monotonic() > deadline:
             return waiting
-        time.sleep(0.2)
+        time.sleep(0.05)
 
 
 class Connections:

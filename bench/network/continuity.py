@@ -91,7 +91,7 @@ def measure_migrations(cluster: Cluster, web: Guest, db: Guest, count: int) -> d
     }
 
 
-def _kill_gateway(cluster: Cluster, web: Guest, db: Guest) -> float:
+def _kill_gateway(cluster: Cluster, web: Guest, db: Guest, *, stop_first: bool) -> float:
     """Cut the power of the gateway's host, and return the seconds until *web* answers again."""
     dead = cluster.gateway(NETWORK)
     for guest in web, db:
@@ -99,6 +99,8 @@ def _kill_gateway(cluster: Cluster, web: Guest, db: Guest) -> float:
             guest.migrate(cluster.without(dead)[0])
     with probing(cluster.outside, OUTSIDE_ADDRESS, ECHO_PORT, 0.02) as replies:
         wait_until(lambda: replies, "replies to the probe", 0.05)
+        if stop_first:
+            dead.stop()
         began = time.time()
         dead.power_off()
         off = time.time()
@@ -109,5 +111,7 @@ def _kill_gateway(cluster: Cluster, web: Guest, db: Guest) -> float:
 
 
 def measure_failovers(cluster: Cluster, web: Guest, db: Guest, count: int) -> dict[str, Any]:
-    seconds = [round(_kill_gateway(cluster, web, db), 2) for _ in range(count)]
+    seconds = [
+        round(_kill_gateway(cluster, web, db, stop_first=n % 2 == 1), 2) for n in range(count)
+    ]
     return {"gateway_failover_s": max(seconds), "gateway_failovers_s": seconds}

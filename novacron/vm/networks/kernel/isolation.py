@@ -85,7 +85,7 @@ def inet_text(
         _hook("prerouting", [untracked], priority=-300),
         _hook("input", [*arriving, *tunnels_in]),
         _hook("forward", [*forwarded, *transit_rules]),
-        _hook("output", [*local, *tunnels_out]),
+        _hook("output", [*tunnels_out, *local]),
     ]
 
 
@@ -114,12 +114,15 @@ def bridge_text(description: HostDescription) -> list[str]:
     private = {network.id for network in description.private_networks()}
     secondary = [p.mac for p in description.ports if p.network in private and not p.default_route]
     leaving = [
-        f'oifname "{VXLAN_PREFIX}*" meta priority set {_FROM_BRIDGE}',
+        f'oifname "{VXLAN_PREFIX}*" meta priority set {_FROM_BRIDGE} accept',
+    ]
+    if secondary:
         # All guests get the same advertisement. For a NIC that must not provide the default route,
         # the router lifetime moves to the field of the reachable time, which keeps the checksum.
-        "icmpv6 type nd-router-advert oifname @no_default_route ether saddr @gateways "
-        f"@th,48,48 {ROUTER_LIFETIME_SECONDS << 32} @th,48,48 set {ROUTER_LIFETIME_SECONDS}",
-    ]
+        leaving.append(
+            "icmpv6 type nd-router-advert oifname @no_default_route ether saddr @gateways "
+            f"@th,48,48 {ROUTER_LIFETIME_SECONDS << 32} @th,48,48 set {ROUTER_LIFETIME_SECONDS}"
+        )
     return [
         set_text("leased", f"type ether_addr; {_LEASE}"),
         set_text("gateways", "type ether_addr", macs),
@@ -152,18 +155,16 @@ def _tunnel_rules(description: HostDescription) -> tuple[list[str], list[str]]:
     arriving, leaving = [], []
     if encrypted := matching(True):
         arriving.append(f'{encrypted} iifname != "{WIREGUARD_DEVICE}" drop')
+    # Each rule that a tunnel's packets pass costs throughput, so they leave at the first short one.
     if plain := matching(False):
         for version, ip in IP.items():
             peers = [str(p.address) for p in description.peers if p.address.version == version]
             if peers:
-                arriving.append(f"{plain} {ip} saddr {{ {', '.join(peers)} }} accept")
+                arriving.append(f"{ip} saddr {{ {', '.join(peers)} }} accept")
         arriving.append(f"{plain} drop")
     if every := matching(False, True):
         # Any process, and any guest on QEMU's user network, sends with the address that peers trust.
-        leaving += [
-            f"{every} meta priority != {_FROM_BRIDGE} drop",
-            f"{every} meta priority set none",
-        ]
+        leaving += [f"meta priority {_FROM_BRIDGE} meta priority set none accept", f"{every} drop"]
     return arriving, leaving
 
 

@@ -130,8 +130,10 @@ def chain_text(name: str, rules: Iterable[str]) -> str:
 
 
 def set_text(name: str, declaration: str, elements: Iterable[str] = (), kind: str = "set") -> str:
-    listed = ", ".join(elements)
-    content = f" elements = {{ {listed} }};" if listed else ""
+    listed = list(elements)
+    # With a size, the kernel chooses a hash table that is faster because it cannot grow.
+    size = "" if ";" in declaration else f" size {len(listed)};"
+    content = f"{size} elements = {{ {', '.join(listed)} }};" if listed else ""
     return f"{kind} {name} {{ {declaration};{content} }}"
 
 

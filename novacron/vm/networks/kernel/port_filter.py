@@ -136,7 +136,7 @@ _CHAINS: Final = {
     "check_router_target": [f"iifname . {_TARGET} @gateway_targets drop"],
     "check_source": ["iifname @routers goto check_router", "goto check_guest"],
     "from_guest": [
-        _DROP_BRIDGE_CONTROL,
+        f"meta pkttype multicast {_DROP_BRIDGE_CONTROL}",
         *(
             f"ether type {ip} {_ESTABLISHED} iifname . ether saddr . {ip} saddr @senders_{ip} accept"
             for ip in _IP.values()
