@@ -58,12 +58,14 @@ static void check_frame_limits(const struct nc_frame *frame, uint32_t max_chunk)
 {
     int content = frame->type == NC_FRAME_DATA || frame->type == NC_FRAME_SEGMENT;
     int named = content || frame->type == NC_FRAME_ZERO || frame->type == NC_FRAME_END;
-    uint32_t least = frame->flags != 0 ? NC_FRAME_DELTA_BYTES : 0;
+    uint32_t least = frame->flags == NC_FRAME_DELTA ? NC_FRAME_DELTA_BYTES : 0;
 
     ALWAYS(frame->type >= NC_FRAME_HELLO && frame->type < NC_FRAME_MAX);
-    ALWAYS(frame->type == NC_FRAME_DATA || (frame->flags == 0 && frame->codec == 0));
-    ALWAYS((frame->flags & ~NC_FRAME_DELTA) == 0 && frame->codec < NC_FRAME_CODECS);
-    ALWAYS((frame->flags != 0) == (frame->base != 0));
+    ALWAYS(frame->codec < (content ? NC_FRAME_CODECS : 1));
+    ALWAYS(frame->flags == 0 || (frame->flags == NC_FRAME_DELTA && frame->type == NC_FRAME_DATA) ||
+           (frame->flags == NC_FRAME_SPARSE && frame->type == NC_FRAME_SEGMENT) ||
+           (frame->flags == NC_FRAME_RESET && frame->type == NC_FRAME_END));
+    ALWAYS((frame->flags == NC_FRAME_DELTA) == (frame->base != 0));
     ALWAYS(named == (frame->object != 0));
     ALWAYS(frame->offset <= INT64_MAX);
     if (content) {

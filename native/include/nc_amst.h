@@ -352,6 +352,9 @@ struct nc_amst_pipe {
 /* Send until EOF. Posts DONE once the receiver has delivered all data and the EOF. */
 int nc_amst_pipe_send(struct nc_amst_link *link, const struct nc_amst_pipe *options,
                       struct nc_amst_object **ret_object, struct nc_err *err);
+/* While a pipe of the control class has precedence and is unfinished, the other classes get about a
+ * twentieth of the link's time, so that its data finds the queues empty. */
+void nc_amst_pipe_precedence(struct nc_amst_object *object, int precedes);
 /* Deliver received data in order. At EOF, shuts a socket down for writing and posts DONE. */
 int nc_amst_pipe_receive(struct nc_amst_link *link, const struct nc_amst_pipe *options,
                          struct nc_amst_object **ret_object, struct nc_err *err);

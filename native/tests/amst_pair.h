@@ -12,6 +12,7 @@
 
 #include "check.h"
 #include "nc_amst.h"
+#include "nc_codec.h"
 #include "nc_err.h"
 #include "nc_frame.h"
 
@@ -39,14 +40,15 @@ struct engines {
 static inline void open_end(struct end *end, int initiator, int encrypt, uint32_t threads)
 {
     struct nc_amst_options options = {.threads = threads};
-    struct nc_amst_link_options link = {
-        .tag = 7,
-        .initiator = initiator,
-        .encrypt = encrypt == 1,
-        .max_chunk = 1024 * 1024,
-        .send_window = 16u * 1024 * 1024,
-        .receive_window = 16u * 1024 * 1024,
-        .codecs = NC_AMST_DELTA | (encrypt == BYTE_STREAMS_ONLY ? NC_AMST_SEALED : 0)};
+    struct nc_amst_link_options link = {.tag = 7,
+                                        .initiator = initiator,
+                                        .encrypt = encrypt == 1,
+                                        .max_chunk = 1024 * 1024,
+                                        .send_window = 16u * 1024 * 1024,
+                                        .receive_window = 16u * 1024 * 1024,
+                                        .codecs =
+                                            nc_codec_available() | NC_AMST_DELTA | NC_AMST_LANES |
+                                            (encrypt == BYTE_STREAMS_ONLY ? NC_AMST_SEALED : 0)};
     struct nc_err err;
 
     memset(end, 0, sizeof *end);

@@ -1,5 +1,5 @@
 /* The engine over channels of the false library: instead of TCP, beside it, and until they fail. */
-#include "amst_pair.h"
+#include "amst_lanes.h"
 
 #include <dlfcn.h>
 
@@ -119,6 +119,31 @@ static void carry_pipes(int encrypt)
     nc_rdma_close(rdma);
 }
 
+/* A channel for each lane; if the device `fails` on the way, one TCP stream takes all of them. */
+static void carry_lanes(int encrypt, int fails)
+{
+    struct engines pair;
+    struct nc_rdma *rdma = device();
+    struct lane lanes[LANES];
+
+    open_engines(&pair, encrypt, LANES);
+    for (uint32_t i = 0; i < LANES; i++)
+        join(&pair, rdma, 4, 1 + i);
+    CHECK(await(&pair.a, NC_AMST_STREAM_UP, LANES) && await(&pair.b, NC_AMST_STREAM_UP, LANES));
+    start_lanes(&pair, lanes, (struct nc_amst_coding){.policy = NC_AMST_CODING_OFF});
+    resume_lanes(lanes);
+    if (fails) {
+        raise_event(IBV_EVENT_DEVICE_FATAL);
+        CHECK(await(&pair.a, NC_AMST_STREAM_LOST, LANES));
+        (void)add_stream(&pair, LANES + 1);
+    }
+    finish_lanes(&pair, lanes, 1);
+    if (!fails)
+        check_lanes_kept_apart(&pair, lanes);
+    close_engines(&pair);
+    nc_rdma_close(rdma);
+}
+
 static void say_goodbye(int encrypt)
 {
     struct engines pair;
@@ -212,6 +237,7 @@ int main(void)
         move_both_ways(encrypt, 32, 1, 0);
         move_both_ways(encrypt, 4, 2, 2);
         carry_pipes(encrypt);
+        carry_lanes(encrypt, !encrypt);
         say_goodbye(encrypt);
         fall_back(encrypt, 0);
         fall_back(encrypt, 1);

@@ -224,6 +224,9 @@ class Transmission(Protocol):
     def prioritise(self, priority: int) -> None:
         """Change the :class:`Traffic` class; objects in one class are served round-robin."""
 
+    def set_precedence(self, precedes: bool) -> None:
+        """Have the classes other than CONTROL yield nearly all of the link to this byte stream."""
+
     def bitmap(self) -> bytes:
         """Return the bitmap of an object's completed chunks, in the format of :attr:`Have.bits`.
 

@@ -18,6 +18,8 @@ void nc_flight_end(struct nc_stream *stream, struct nc_flight *flight)
         stream->last_flight = flight->previous;
     link->in_flight -= flight->credit;
     stream->in_flight_bytes -= flight->credit;
+    if (flight->weighted)
+        nc_schedule_weighted_ended(link, flight);
     nc_segment_free(flight->segment);
     free(flight);
     nc_object_release(object);

@@ -49,6 +49,7 @@ struct nc_flight {
     uint8_t frame;                 /* enum nc_frame_type */
     bool hedged;                   /* duplicated on another stream */
     bool building; /* being built outside the lock; only its own thread may end it */
+    bool weighted; /* not of the control class */
     bool delta;    /* sent as a delta against a base */
     uint64_t offset;
     uint64_t bytes;   /* of content */
@@ -214,8 +215,10 @@ struct nc_amst_link {
     uint32_t backlogged; /* bit per class that had data at the last poll */
     uint64_t borrowed;   /* control bytes sent while rate-limited */
     uint64_t in_flight;
-    uint64_t held; /* payload of the arrivals */
-    double ack_ns; /* smoothed chunk acknowledgement latency */
+    uint32_t weighted_flights;
+    uint64_t trickle_ns; /* when the next may start, if a pipe has precedence */
+    uint64_t held;       /* payload of the arrivals */
+    double ack_ns;       /* smoothed chunk acknowledgement latency */
     struct nc_hde_chooser chooser;
     struct nc_link_window window;
     bool aborted;
@@ -338,6 +341,8 @@ void nc_link_remove_stream(struct nc_stream *stream);
 /* Free the link's remaining objects after all threads have stopped. */
 void nc_link_drop_objects(struct nc_amst_link *link);
 
+/* Account for the end of a flight of a weighted class. Link lock held. */
+void nc_schedule_weighted_ended(struct nc_amst_link *link, const struct nc_flight *flight);
 /* Pick the stream's next work item and add its flight; link lock held. If there is none, returns
  * the reason and sets when to retry (0: when woken). */
 enum nc_idle nc_schedule(struct nc_stream *stream, uint64_t now_ns, struct nc_work *ret_work,

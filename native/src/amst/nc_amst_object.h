@@ -74,9 +74,10 @@ struct nc_pipe {
     bool busy;                   /* a thread reads from or writes to fd */
     bool registered;
     bool socket;
-    bool waiting; /* for epoll to report fd ready */
-    bool backlog; /* sender: it encodes, and its last read was large */
-    bool reset;   /* sender: the producer aborted, which the END will say */
+    bool waiting;  /* for epoll to report fd ready */
+    bool precedes; /* sender: see nc_amst_pipe_precedence */
+    bool backlog;  /* sender: it encodes, and its last read was large */
+    bool reset;    /* sender: the producer aborted, which the END will say */
     bool end_known;
     bool end_sent;
     bool end_acked;

@@ -567,6 +567,14 @@ int nc_amst_pipe_send(struct nc_amst_link *link, const struct nc_amst_pipe *opti
     return open_pipe(link, NC_OBJECT_SEND, options, options->chunk, ret_object, err);
 }
 
+void nc_amst_pipe_precedence(struct nc_amst_object *object, int precedes)
+{
+    (void)pthread_mutex_lock(&object->link->lock);
+    if (object->pipe != NULL)
+        object->pipe->precedes = precedes != 0;
+    (void)pthread_mutex_unlock(&object->link->lock);
+}
+
 int nc_amst_pipe_receive(struct nc_amst_link *link, const struct nc_amst_pipe *options,
                          struct nc_amst_object **ret_object, struct nc_err *err)
 {

@@ -17,6 +17,11 @@
 #define MIN_CREDIT_BYTES 64
 /* Smoothing factor of an object's estimated encoding savings. */
 #define SAVINGS_ALPHA 0.25
+/* Beside a pipe with precedence, one frame of the weighted classes is in flight at a time, and is
+ * followed by a pause of this multiple of its duration. */
+#define TRICKLE_PAUSE_FACTOR 20
+#define MAX_TRICKLE_PAUSE_NS UINT64_C(5000000000)
+#define TRICKLE_POLL_NS UINT64_C(50000000)
 
 static struct nc_flight *new_flight(struct nc_stream *stream, struct nc_amst_object *object,
                                     uint8_t frame, uint64_t now_ns)
@@ -31,6 +36,8 @@ static struct nc_flight *new_flight(struct nc_stream *stream, struct nc_amst_obj
     flight->credit = MIN_CREDIT_BYTES;
     flight->sent_ns = now_ns;
     flight->building = true;
+    flight->weighted = object->class != NC_AMST_CLASS_CONTROL;
+    stream->link->weighted_flights += flight->weighted;
     flight->previous = stream->last_flight;
     if (stream->last_flight != NULL)
         stream->last_flight->next = flight;
@@ -335,6 +342,46 @@ static bool pick_control(struct search *search, bool held)
     return true;
 }
 
+/* Return whether a pipe has precedence, and there is something that it precedes. */
+static bool is_preceded(const struct nc_amst_link *link)
+{
+    const struct nc_amst_object *object = link->outgoing;
+    bool precedes = false;
+
+    for (; object != NULL && object->class == NC_AMST_CLASS_CONTROL; object = object->next)
+        precedes |= object->pipe != NULL && object->pipe->precedes && !object->finished;
+    return precedes && object != NULL;
+}
+
+void nc_schedule_weighted_ended(struct nc_amst_link *link, const struct nc_flight *flight)
+{
+    uint64_t now_ns;
+    uint64_t pause_ns;
+
+    link->weighted_flights--;
+    if (!is_preceded(link))
+        return;
+    now_ns = nc_now_ns();
+    pause_ns = (now_ns - flight->sent_ns) * TRICKLE_PAUSE_FACTOR;
+    link->trickle_ns = now_ns + (pause_ns < MAX_TRICKLE_PAUSE_NS ? pause_ns : MAX_TRICKLE_PAUSE_NS);
+}
+
+/* Return whether the weighted classes must wait for a pipe with precedence. */
+static bool must_yield(struct search *search)
+{
+    const struct nc_amst_link *link = search->stream->link;
+    uint64_t at_ns = search->now_ns + TRICKLE_POLL_NS;
+
+    if (!is_preceded(link) || (link->weighted_flights == 0 && search->now_ns >= link->trickle_ns))
+        return false;
+    if (link->weighted_flights == 0 && link->trickle_ns < at_ns)
+        at_ns = link->trickle_ns;
+    /* Not counted as a rate limit: the codec chooser would take the trickle for the link's rate. */
+    if (search->wake_ns == 0 || at_ns < search->wake_ns)
+        search->wake_ns = at_ns;
+    return true;
+}
+
 static enum nc_idle find_work(struct search *search)
 {
     uint64_t held = rate_limit_delay_ns(search->stream->link, search->now_ns);
@@ -345,7 +392,7 @@ static enum nc_idle find_work(struct search *search)
         wait_until(search, search->now_ns + held);
         return NC_IDLE_LIMITED;
     }
-    if (!nc_pace_is_sender(search->stream))
+    if (!nc_pace_is_sender(search->stream) || must_yield(search))
         return search->why;
     if (pick_by_weight(search))
         return NC_IDLE_EMPTY;

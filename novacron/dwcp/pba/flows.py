@@ -19,6 +19,8 @@ MIGRATION_WEIGHT: Final = 64
 """A migration has priority over files; this weight nearly preserves that under limits."""
 MIN_LEFT_FRACTION: Final = 0.2
 """Fraction of a migration's estimated size that always counts as remaining."""
+PRECEDENCE_BYTES: Final = 4 << 30
+"""With less memory left, the switchover may come before the next poll: zero pages pass quickly."""
 
 
 class BandwidthFlow(ABC):
@@ -129,6 +131,12 @@ class MigrationFlow(BandwidthFlow):
         """Remove the migration's cap for good: it would throttle the guest or extend downtime."""
         self._closing = True
         self.set_rate_cap(0)
+
+    def update_precedence(self, remaining_bytes: int) -> None:
+        """Have transfers yield the link near the switchover, unless the migration yields to them."""
+        near = self._closing or (remaining_bytes < PRECEDENCE_BYTES and not self.held_bps)
+        for stream in self._streams:
+            stream.set_precedence(near)
 
     def sent_bytes(self) -> int:
         return sum(stream.progress().moved_bytes for stream in self._streams)

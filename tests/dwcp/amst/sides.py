@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
 import trio
 
+from novacron._native.handover import Handover
 from novacron.config.schema import AmstSettings
 from novacron.dwcp.amst.links.address_book import AddressBook
 from novacron.dwcp.amst.links.congestion import CongestionControl
@@ -20,7 +21,7 @@ from novacron.dwcp.amst.links.registry import LinkRegistry
 from novacron.dwcp.amst.links.v1.connections import V1Connections
 from novacron.dwcp.link import LANES, Source, Target
 from novacron.network.session import PeerSession
-from tests.network.conftest import Node
+from tests.network.conftest import Node, until
 
 CHUNK = 65536
 
@@ -201,3 +202,32 @@ async def move(sender: Any, receiver: Any, size: int, *, number: int = 1) -> Non
         await outgoing.aclose()
         await incoming.aclose()
     assert bytes(memory) == content
+
+
+async def move_in_lanes(sender: Any, receiver: Any, lanes: int, mover: str) -> None:
+    """A buffer on each of *lanes* lanes: each gets a stream of *mover*, which carries just that."""
+
+    def carried() -> dict[int, int]:
+        streams = [one for one in sender.streams() if one.state == "open"]
+        return {one.id: one.sent_bytes for one in streams if one.mover == mover}
+
+    async with AsyncExitStack() as stack:
+        opened = []
+        for lane in range(lanes):
+            near, far = Handover(CHUNK, CHUNK), Handover(CHUNK, CHUNK)
+            terms = {"window_bytes": CHUNK, "lane": lane}
+            incoming = receiver.receive_pipe(100 + lane, far, **terms)
+            stack.push_async_callback(incoming.aclose)
+            outgoing = sender.send_pipe(100 + lane, near, chunk_bytes=CHUNK, **terms)
+            stack.push_async_callback(outgoing.aclose)
+            opened.append((near, far, outgoing))
+        await until(lambda: len(carried()) == len(sender.streams()) == lanes, 60)
+        before = carried()
+        for lane, (near, far, outgoing) in enumerate(opened):
+            content = secrets.token_bytes(CHUNK - lane)
+            near.put(content)
+            near.finish()
+            await outgoing.wait()
+            assert (far.get(), far.get()) == (content, b"")
+        added = [count - before[number] for number, count in carried().items()]
+        assert added == [CHUNK - lane for lane in range(lanes)]

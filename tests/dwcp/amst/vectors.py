@@ -58,6 +58,8 @@ def headers() -> list[Case]:
     cases += [
         ("a chunk of zstd", DATA | {"codec": 2, "wire_size": 5}, MIB),
         ("a delta", DATA | {"flags": 1, "base": 7, "wire_size": 13}, MIB),
+        ("a sparse segment of lz4", SEGMENT | {"flags": 2, "codec": 1, "wire_size": 5}, MIB),
+        ("a reset", END | {"flags": 4}, MIB),
         ("a delta of lz4", DATA | {"flags": 1, "codec": 1, "base": 2**32 - 1}, MIB),
         (
             "every field at its largest",
@@ -139,6 +141,8 @@ def invalid_headers() -> list[Case]:
         ("codec 3", DATA | {"codec": 3}, "invalid frame codec"),
         ("a codec in a ZERO", ZERO | {"codec": 1}, "invalid frame codec"),
         ("a delta in a ZERO", ZERO | {"flags": 1, "base": 1}, "invalid frame flags"),
+        ("a sparse chunk", DATA | {"flags": 2}, "invalid frame flags"),
+        ("a reset in a SEGMENT", SEGMENT | {"flags": 4}, "invalid frame flags"),
         ("a base", DATA | {"base": 1}, "delta flag and base must be set together"),
         ("a delta", DATA | {"flags": 1}, "delta flag and base must be set together"),
         ("coded, of no bytes", DATA | {"codec": 2, "wire_size": 4}, "encoded content is empty"),

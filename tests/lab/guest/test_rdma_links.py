@@ -24,7 +24,7 @@ from novacron.dwcp.errors import LinkLostError
 from novacron.dwcp.link import Source, Target
 from tests.contracts import check_link_control, check_link_objects
 from tests.contracts.check_link import CASES, MAX_CHUNK, WINDOW, Case, Pair
-from tests.dwcp.amst.sides import Side, move, sides
+from tests.dwcp.amst.sides import Side, move, move_in_lanes, sides
 from tests.lab.guest.rxe import RxePair
 from tests.network.authority import Authority, Certificates, node_id
 from tests.network.conftest import Node, until
@@ -173,6 +173,7 @@ async def test_nodes_with_devices_find_out_by_themselves(
         await move(far, near, SIZE)
         assert rxe_pair.left.counter("sent_pkts") - packets[0] > SIZE // 4096
         assert rxe_pair.right.counter("sent_pkts") - packets[1] > SIZE // 4096
+        await move_in_lanes(near, far, 2, "rdma")
     assert warnings(caplog) == []
 
 

@@ -176,6 +176,10 @@ class NativeTransmission:
         if self._pointer:
             self._c.lib.nc_amst_object_priority(self._pointer, priority)
 
+    def set_precedence(self, precedes: bool) -> None:
+        if self._pointer:
+            self._c.lib.nc_amst_pipe_precedence(self._pointer, precedes)
+
     def bitmap(self) -> bytes:
         """Return the bitmap of this transmission's completed chunks."""
         if not self._pointer:

@@ -24,6 +24,10 @@ HEADER_BYTES: Final = 64
 CHECKSUM_BYTES: Final = 4
 DELTA: Final = 1
 """DATA frame flag: the payload is a delta against the named base."""
+SPARSE: Final = 2
+"""SEGMENT frame flag: blocks of zeros are omitted."""
+RESET: Final = 4
+"""END frame flag: the byte stream was aborted."""
 DELTA_BYTES: Final = 8
 """The delta prefix: CRC-32 of the base chunk and the uncompressed delta size."""
 CODECS: Final = 3  # raw, lz4 and zstd
@@ -201,12 +205,20 @@ def _invalid_frame_error(why: str) -> FrameError:
     return FrameError("the peer sent an invalid frame", why=why)
 
 
+_FLAGS_BY_TYPE: Final[dict[int, int]] = {
+    FrameType.DATA: DELTA,
+    FrameType.SEGMENT: SPARSE,
+    FrameType.END: RESET,
+}
+
+
 def _validate_frame(frame: Frame, max_chunk: int) -> str:
     """Return why a frame header is invalid, or "" if it is valid."""
-    data = frame.type == FrameType.DATA
-    if frame.flags & ~DELTA or (frame.flags and not data):
+    if frame.flags & ~_FLAGS_BY_TYPE.get(frame.type, 0):
         return "invalid frame flags"
-    if frame.codec >= CODECS or (frame.codec and not data):
+    if frame.codec >= CODECS or (
+        frame.codec and frame.type not in (FrameType.DATA, FrameType.SEGMENT)
+    ):
         return "invalid frame codec"
     if bool(frame.base) != bool(frame.flags & DELTA):
         return "delta flag and base must be set together"
@@ -242,7 +254,7 @@ def _validate_content_frame(frame: Frame, max_chunk: int) -> str:
     if not 0 < frame.raw_size <= min(max_chunk, MAX_CHUNK_BYTES):
         return "content is empty or exceeds the negotiated size"
     max_size = frame.raw_size + CHECKSUM_BYTES
-    if not frame.codec and not frame.flags & DELTA:
+    if not frame.codec and not frame.flags:
         if frame.wire_size != max_size:
             return "payload size does not match content plus checksum"
     elif frame.wire_size <= CHECKSUM_BYTES + (DELTA_BYTES if frame.flags & DELTA else 0):

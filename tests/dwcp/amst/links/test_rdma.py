@@ -19,7 +19,7 @@ from novacron.dwcp.amst.links import rdma
 from novacron.dwcp.amst.links.supervisor import SETTING_UP
 from novacron.dwcp.link import Source, Target
 from tests._native.conftest import fake_verbs as fake_verbs
-from tests.dwcp.amst.sides import CHUNK, Side, move, sides
+from tests.dwcp.amst.sides import CHUNK, Side, move, move_in_lanes, sides
 from tests.network.authority import Certificates
 from tests.network.conftest import Node, until
 
@@ -89,6 +89,11 @@ async def test_a_link_goes_over_to_rdma_where_both_nodes_have_it(
         await move(near, far, 3_000_000)
         await move(far, near, 3_000_000)
         assert near.statistics().streams[0].sent_bytes >= 3_000_000
+        # The acceptor sends, but the initiator adds the channels, and retires them afterwards.
+        await move_in_lanes(far, near, 3, "rdma")
+        await until(lambda: len(near.streams()) == len(far.streams()) == 1, 60)
+        await move_in_lanes(near, far, 2, "rdma")
+        assert shown(a)["rdma"] == shown(b)["rdma"] == ON
         assert (a.relay.open, b.relay.open) == (0, 0)
     assert warnings(caplog) == []
 

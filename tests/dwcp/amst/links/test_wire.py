@@ -36,13 +36,17 @@ def test_a_header_is_refused_or_taken_within_every_limit_and_written_back(
         return
     assert wire.write_header(frame, SEED, max_chunk) == data
     assert FrameType(frame.type)
-    assert bool(frame.base) == bool(frame.flags)
-    assert frame.type == FrameType.DATA or frame.flags == frame.codec == 0
-    assert frame.flags <= wire.DELTA
+    assert bool(frame.base) == (frame.flags == wire.DELTA)
+    assert frame.type in (FrameType.DATA, FrameType.SEGMENT) or frame.codec == 0
+    assert not frame.flags or (frame.type, frame.flags) in (
+        (FrameType.DATA, wire.DELTA),
+        (FrameType.SEGMENT, wire.SPARSE),
+        (FrameType.END, wire.RESET),
+    )
     assert frame.codec < wire.CODECS
     assert frame.raw_size <= min(max_chunk, wire.MAX_CHUNK_BYTES)
     assert frame.offset + frame.raw_size <= wire.MAX_FILE_BYTES
-    if frame.flags or frame.codec:
+    if frame.raw_size and (frame.flags or frame.codec):
         assert wire.CHECKSUM_BYTES < frame.wire_size <= frame.raw_size + wire.CHECKSUM_BYTES
     elif frame.raw_size:
         assert frame.wire_size == frame.raw_size + wire.CHECKSUM_BYTES

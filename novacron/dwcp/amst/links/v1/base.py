@@ -106,6 +106,9 @@ class V1Transmission:
         self.priority = priority
         self._link.outbound.sort_by_priority()
 
+    def set_precedence(self, precedes: bool) -> None:
+        """Do nothing: on a single connection, the order of the send queue is all there is."""
+
     def bitmap(self) -> bytes:
         """Return the bitmap of completed chunks; empty unless a subclass tracks chunks."""
         return b""

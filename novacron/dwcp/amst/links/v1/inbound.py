@@ -62,6 +62,8 @@ class LinkReceiver:
             frame = wire.read_header(header, SEED, self._max_chunk_bytes)
             if (frame.stream, frame.epoch, frame.sequence) != (0, 0, self._sequence):
                 raise FrameError("protocol violation by the peer", why="frame out of order")
+            if frame.type != FrameType.DATA and (frame.flags or frame.codec):
+                raise FrameError("protocol violation by the peer", why="lanes were not negotiated")
             self._sequence += 1
             await self._wait_for_space(frame)
             payload = await self._read_exactly(frame.wire_size)
