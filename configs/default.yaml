@@ -433,7 +433,7 @@ dwcp:
     # Receive buffer per link, in bytes. Limits the link's rate to this much per round trip.
     # Accepts a whole number of bytes (or 64MiB), at least 4194304 and at most 4294967296.
     window_bytes: 67108864
-    # Data transfer threads. 0: one per CPU, at most 4.
+    # Data transfer threads. 0: one per CPU, at most 8.
     # Accepts a whole number, at least 0 and at most 16.
     threads: 0
     # Total send rate limit of all transfers on this node, in bytes per second. 0: no limit.

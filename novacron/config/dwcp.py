@@ -64,7 +64,7 @@ class AmstSettings(Section):
         description="Receive buffer per link, in bytes. Limits the link's rate to this much per round trip.",
     )
     threads: int = Field(
-        0, ge=0, le=16, description="Data transfer threads. 0: one per CPU, at most 4."
+        0, ge=0, le=16, description="Data transfer threads. 0: one per CPU, at most 8."
     )
     limit_bps: Rate = Field(
         0,

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("novacron.dwcp")
 
-MAX_THREADS: Final = 4
+MAX_THREADS: Final = 8
 """Memory bandwidth limits the engine beyond this, and VMs need the CPUs."""
 READY_POLL_SECONDS: Final = 0.1
 

@@ -256,7 +256,7 @@ class NodePeers:
 
 
 def memory_window_bytes(round_trip: float | None) -> int:
-    """Return the stream window for migrating RAM: just enough for 20 Gbit/s, to limit downtime."""
+    """Return the window of one lane of RAM: just enough for 20 Gbit/s, to limit downtime."""
     if round_trip is None:
         return WINDOW_BYTES
     return min(WINDOW_BYTES, max(4, round(round_trip * 2.5e9 / MIB)) * MIB)

@@ -148,6 +148,9 @@ class Wire(trio.abc.HalfCloseableStream):
                 nursery.start_soon(copy, self._stream, attached)
         self._closed.set()
 
+    def yield_to_migrations(self):
+        pass
+
     async def wait_closed(self):
         await self._closed.wait()
         if self._broken:

@@ -81,6 +81,7 @@ async def send_round(
             await peers.open_stream(holder, response.service, compress=True) as stream,
             reading as views,
         ):
+            stream.yield_to_migrations()
             sender = ReplicaSender(stream)
             for number, view in enumerate(views):
                 await sender.send(number, view)

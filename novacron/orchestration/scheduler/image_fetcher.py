@@ -234,6 +234,7 @@ class ImageFetcher:
         self._peers.stop_serving_streams(service)
         if service in self._unopened:
             self._unopened.remove(service)
+        stream.yield_to_migrations()
         with await self._open_image(image) as file:
             await file_streams.send(stream, file, data)
         await stream.send_eof()

@@ -27,7 +27,7 @@ from novacron.dwcp.errors import (
     TransferLimitError,
     TransferRefusedError,
 )
-from novacron.dwcp.link import LANES, Link, Transmission
+from novacron.dwcp.link import LANES, Link, Traffic, Transmission
 from novacron.errors import DwcpError, NovaCronError
 from novacron.record import Record
 
@@ -84,6 +84,11 @@ class ByteStream(trio.abc.HalfCloseableStream):
         """The queue that carries the opener's data, if the stream was opened with *buffers*."""
         assert self._buffers is not None
         return self._buffers
+
+    def yield_to_migrations(self) -> None:
+        """Send as bulk data: behind migrations and control traffic, but ahead of most files."""
+        if self.sending is not None:
+            self.sending.prioritise(Traffic.STATE)
 
     async def wait_closed(self) -> None:
         """Wait until both directions have ended; raise trio.BrokenResourceError if one broke."""
