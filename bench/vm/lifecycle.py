@@ -33,7 +33,6 @@ READY = b"NovaCron guest ready"
 TIMEOUT_SECONDS = 300.0
 POLL_SECONDS = 0.002
 MEMORY_BYTES = 256 * 1024**2
-MEMORY_FD = 3
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -189,15 +188,11 @@ def _without_seed_disk(command: list[str]) -> list[str]:
 def _time_bare_qemu(command: list[str], folder: Path) -> float:
     """Return the seconds from starting QEMU until the guest is ready."""
     folder.mkdir()
-    memory = os.memfd_create("pc.ram")
     try:
-        size = next(part for part in command if part.startswith("memory-backend-file"))
-        os.truncate(memory, int(size.split("size=")[1].split(",")[0]))
         began = time.monotonic()
         process = subprocess.Popen(
-            ["sh", "-c", f'exec "$@" {MEMORY_FD}<>/proc/self/fd/{memory}', "sh", *command],
+            command,
             cwd=folder,
-            pass_fds=(memory,),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
@@ -208,7 +203,6 @@ def _time_bare_qemu(command: list[str], folder: Path) -> float:
             process.kill()
             process.wait()
     finally:
-        os.close(memory)
         shutil.rmtree(folder)
 
 

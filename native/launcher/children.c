@@ -8,6 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/fsuid.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/resource.h>
@@ -268,6 +269,28 @@ void child_forget_output(struct child *child)
 {
     if (child->ended && child->report < 0 && strncmp(child->id, "output-", 7) == 0)
         child_remove(child);
+}
+
+/* Yama grants this to an ancestor alone. An unreaped child keeps its pid. */
+int child_open_proc_file(const struct child *child, const char *name, int flags)
+{
+    const struct identity *identity = &launcher.identity;
+    char path[64];
+    int file, reason;
+
+    (void)snprintf(path, sizeof path, "/proc/%d/%s", (int)child->pid, name);
+    file = open(path, flags | O_CLOEXEC);
+    if (file >= 0 || !identity->change)
+        return file;
+    /* Root lacks CAP_SYS_PTRACE in most containers, but the child's own user needs none. */
+    (void)setfsgid(identity->gid);
+    (void)setfsuid(identity->uid);
+    file = open(path, flags | O_CLOEXEC);
+    reason = errno;
+    (void)setfsuid(geteuid());
+    (void)setfsgid(getegid());
+    errno = reason;
+    return file;
 }
 
 void children_reap(void)

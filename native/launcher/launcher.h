@@ -1,4 +1,4 @@
-/* The launcher starts VM processes, outlives the node, and holds guest RAM.
+/* The launcher starts VM processes, outlives the node, and gives it access to guest RAM.
  *
  * A single event loop without growing allocations: all client requests are bounded here. */
 #ifndef LAUNCHER_H
@@ -16,7 +16,7 @@
 #include <sys/types.h>
 
 /* Bump on each change, so that a node replaces an older running launcher. */
-#define LAUNCHER_VERSION 5
+#define LAUNCHER_VERSION 6
 
 enum {
     MAX_CHILDREN = 4096,
@@ -37,7 +37,7 @@ struct child {
     int status;       /* From waitpid(2), once ended. */
     bool ended;
     bool limited;
-    int memory;        /* Descriptor of the guest's memory, or -1. */
+    int memory;        /* Descriptor of the guest's memory if that is shared, or -1. */
     int report;        /* Pipe that carries an exec error or closes on success; then -1. */
     int client;        /* The client waiting for that result, or -1. */
     bool bound;        /* Dies with the launcher, which is its watchdog. */
@@ -99,6 +99,8 @@ bool child_finish_start(struct child *child, char text[static MAX_TEXT_BYTES]);
 void child_remove(struct child *child);
 /* Remove an ended child named output-…: only its output matters, not its exit status. */
 void child_forget_output(struct child *child);
+/* Open a file of a running child in /proc; returns -1 with errno if that is not permitted. */
+int child_open_proc_file(const struct child *child, const char *name, int flags);
 void children_reap(void);
 /* Count the running processes that would die with the launcher. */
 size_t children_count_bound(void);
@@ -151,6 +153,9 @@ uint64_t watchdog_now_ms(void);
 void watchdog_check(void);
 /* Set a child's deadline; returns false if it has ended or would outlive the launcher. */
 bool watchdog_set(struct child *child, uint64_t deadline);
+
+/* aio.c */
+int aio_probe(const char *mode);
 
 /* kvm.c */
 int kvm_probe(void);

@@ -20,7 +20,8 @@ static const char usage[] = "usage: novacron-launcher serve [--user NAME] [--all
                             "       novacron-launcher supervise [--allow NAME] SOCKET\n"
                             "       novacron-launcher insert-supervisor [--allow NAME] SOCKET\n"
                             "       novacron-launcher version\n"
-                            "       novacron-launcher kvm\n";
+                            "       novacron-launcher kvm\n"
+                            "       novacron-launcher aio io_uring|native\n";
 
 enum { EXIT_USAGE = 2, EXIT_ALREADY_RUNNING = 3 };
 
@@ -95,7 +96,7 @@ static void open_signalfd(void)
         exit_with_error("handle", "signals");
 }
 
-/* Raise the open file limit: each guest's RAM needs one fd. */
+/* Raise the open file limit: each guest with shared RAM needs one fd. */
 static void raise_fd_limit(void)
 {
     struct rlimit files;
@@ -180,6 +181,8 @@ int main(int count, char **arguments)
     }
     if (strcmp(command, "kvm") == 0)
         return kvm_probe();
+    if (count == 3 && strcmp(command, "aio") == 0)
+        return aio_probe(arguments[2]);
     if (strcmp(command, "serve") != 0 && !supervise && !insert) {
         (void)fputs(usage, stderr);
         return EXIT_USAGE;

@@ -1,6 +1,7 @@
 #include "launcher.h"
 
 #include <errno.h>
+#include <fcntl.h>
 #include <signal.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -113,9 +114,39 @@ static void serve_memory(const struct request *request)
     if (child == NULL)
         return;
     if (child->memory < 0)
-        send_error(request->client, "unknown", "the process has no guest RAM");
+        send_error(request->client, "unknown", "the process has no shared guest RAM");
     else
         request_respond(request->client, "ok", 2, child->memory);
+}
+
+/* Open a child's mem, pagemap or smaps. Fields: name, pid, start time and the file's name. */
+static void serve_proc(const struct request *request)
+{
+    const struct child *child = require_child(request);
+    const char *name = request->count == 5 ? request->fields[4] : "";
+    bool memory = strcmp(name, "mem") == 0;
+    int file;
+
+    if (child == NULL)
+        return;
+    if (!memory && strcmp(name, "pagemap") != 0 && strcmp(name, "smaps") != 0) {
+        send_error(request->client, "invalid", "proc requires mem, pagemap or smaps");
+        return;
+    }
+    /* Until its exec, a child is a copy of the launcher, with the launcher's privileges. */
+    if (child->ended || child->report >= 0 || child->pid != atoi(request->fields[2]) ||
+        child->started != strtoull(request->fields[3], NULL, 10)) {
+        send_error(request->client, "unknown", "the process is not running");
+        return;
+    }
+    file = child_open_proc_file(child, name, memory ? O_RDWR : O_RDONLY);
+    if (file < 0) {
+        send_error(request->client, "failed", "cannot open /proc/%d/%s: %s", (int)child->pid, name,
+                   strerror(errno));
+        return;
+    }
+    request_respond(request->client, "ok", 2, file);
+    (void)close(file);
 }
 
 /* Signal a child. Fields: name, signal and optionally pid and start time (for orphans). */
@@ -311,6 +342,8 @@ static void dispatch_request(struct request *request)
         serve_list(request);
     else if (strcmp(name, "memory") == 0)
         serve_memory(request);
+    else if (strcmp(name, "proc") == 0)
+        serve_proc(request);
     else if (strcmp(name, "kill") == 0)
         serve_kill(request);
     else if (strcmp(name, "watch") == 0)

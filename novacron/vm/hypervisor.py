@@ -6,6 +6,7 @@ Its caller, ``VmPower`` in :mod:`novacron.orchestration.vms.power`, checks capac
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import signal
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -34,10 +35,20 @@ from novacron.vm.errors import (
 from novacron.vm.networks.bridges import Bridges
 from novacron.vm.networks.driver import PortOpener, TapSources
 from novacron.vm.networks.drivers import driver_of, with_live_settings
-from novacron.vm.qemu import allowances, command_line, error_log, freeze, loopback_guard, processes
+from novacron.vm.qemu import (
+    allowances,
+    command_line,
+    error_log,
+    freeze,
+    loopback_guard,
+    processes,
+    ram,
+)
 from novacron.vm.qemu.accelerator import Accelerator, probe
+from novacron.vm.qemu.aio_probe import AioProbe
 from novacron.vm.qemu.command_line import Invocation
 from novacron.vm.qemu.cpu_probe import CpuProbe
+from novacron.vm.qemu.disk_io import DiskIo
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.installation import Qemu, QemuLocator
 from novacron.vm.qemu.launcher import Child, Launch, Launcher
@@ -45,6 +56,8 @@ from novacron.vm.qemu.processes import Process
 from novacron.vm.spec import Disk, Hardware, Image, Nic, Vm
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
+
+log = logging.getLogger("novacron.vm")
 
 START_TIMEOUT_SECONDS = 30.0  # how long a new QEMU may make no progress before it responds
 OLDER_LAUNCHER_MAX_DESCRIPTORS = 15  # what one below version 4 passes to QEMU
@@ -84,6 +97,7 @@ class Hypervisor:
         self.qemu_missing = False
         """Whether the latest :meth:`capabilities` call found no usable QEMU."""
         self.cpu = CpuProbe(self._launcher)
+        self._aio = AioProbe(self._launcher, pools)
 
     async def capabilities(self) -> Capabilities:
         """Return this host's QEMU and accelerator. Raises VmUnavailableError without a usable QEMU."""
@@ -142,7 +156,14 @@ class Hypervisor:
         capabilities = await self.capabilities()
         version, accelerator = capabilities.qemu.version, capabilities.accelerator.name
         context = LaunchContext(version, accelerator, self._pools, images)
-        invocation = Invocation(capabilities.qemu.path, version, accelerator, incoming, paused)
+        invocation = Invocation(
+            capabilities.qemu.path,
+            version,
+            accelerator,
+            incoming,
+            paused,
+            noreserve=ram.needs_noreserve(),
+        )
         sandbox = registry.sandbox(vm, context)
         directory = self.directory(vm.id)
         await self._launcher.check_visible()
@@ -163,31 +184,43 @@ class Hypervisor:
         if bound:
             # A launcher from an earlier release has no watchdog.
             await self._launcher.ensure()
+        migrating = incoming and not paused and vm.move is not None and vm.move.state == "arriving"
+        if migrating:
+            # Nor can it open private RAM.
+            with contextlib.suppress(VmError):
+                await self._launcher.ensure()
+        io = await self._aio.choose(capabilities.qemu, registry.writable_disks(vm), direct=bound)
         descriptors: list[int] = []
         try:
-            context = context._replace(vhost_slots=await self._open_taps(vm, descriptors))
-            argv = command_line.command_line(vm, invocation, registry.device_options(vm, context))
-            child = await self._launch_qemu(
-                Launch(
-                    id=vm.id,
-                    argv=tuple(argv),
-                    directory=str(directory),
-                    memory_bytes=size,
-                    log=str(directory / error_log.FILE_NAME),
-                    read_write=(str(directory), *map(str, sandbox.read_write)),
-                    read_only=tuple(map(str, sandbox.read_only)),
-                    descriptors=tuple(descriptors),
-                    memory_max=allowances.memory_limit_bytes(size, vm.cpus),
-                    cpu_max=float(vm.cpus),
-                    bound=bound,
-                    deadline=deadline,
-                ),
-                vm,
+            vhost_slots = await self._open_taps(vm, descriptors)
+            devices = registry.device_options(
+                vm, context._replace(vhost_slots=vhost_slots, disk_io=io)
             )
+            launch = Launch(
+                id=vm.id,
+                argv=tuple(command_line.command_line(vm, invocation, devices)),
+                directory=str(directory),
+                log=str(directory / error_log.FILE_NAME),
+                read_write=(str(directory), *map(str, sandbox.read_write)),
+                read_only=tuple(map(str, sandbox.read_only)),
+                descriptors=tuple(descriptors),
+                memory_max=allowances.memory_limit_bytes(size, vm.cpus),
+                cpu_max=allowances.cpu_limit(vm.cpus),
+                bound=bound,
+                deadline=deadline,
+            )
+            process = await self._launch_qemu(launch, vm)
+            # Only QEMU itself shows what Yama or a security module permits. It has run no guest yet.
+            if migrating and (why := await ram.why_unreachable(self._launcher, process)):
+                log.warning("VM gets shared memory: %s", why, extra={"vm": vm.name})
+                await self._kill_and_wait(process)
+                argv = command_line.command_line(vm, invocation._replace(shared_ram=True), devices)
+                launch = launch._replace(argv=tuple(argv), memory_bytes=size)
+                process = await self._launch_qemu(launch, vm)
         finally:
             for descriptor in descriptors:
                 os.close(descriptor)
-        return self._make_guest_handle(vm, Process(child.id, child.pid, child.started))
+        return self._make_guest_handle(vm, process)
 
     @property
     def tap_sources(self) -> TapSources:
@@ -205,11 +238,24 @@ class Hypervisor:
             await self._launcher.ensure()
         return vhost_slots
 
-    async def _launch_qemu(self, launch: Launch, vm: Vm) -> Child:
-        if not loopback_guard.is_wanted(vm):
-            return await self._launch_with_retry(launch)
-        async with loopback_guard.guarded(launch, self._launcher) as guarded:
-            return await self._launch_with_retry(guarded)
+    async def _launch_qemu(self, launch: Launch, vm: Vm) -> Process:
+        if loopback_guard.is_wanted(vm):
+            async with loopback_guard.guarded(launch, self._launcher) as guarded:
+                child = await self._launch_with_retry(guarded)
+        else:
+            child = await self._launch_with_retry(launch)
+        return Process(child.id, child.pid, child.started)
+
+    async def _kill_and_wait(self, process: Process) -> None:
+        """Kill a QEMU, and wait until the launcher has reaped it and accepts its id again."""
+        with contextlib.suppress(VmNotFoundError):
+            await self._launcher.kill(process.vm_id, signal.SIGKILL)
+        with trio.move_on_after(START_TIMEOUT_SECONDS):
+            while any(  # noqa: ASYNC110 - no event for this
+                child.id == process.vm_id and not child.ended
+                for child in await self._launcher.children()
+            ):
+                await trio.sleep(0.01)
 
     async def _launch_with_retry(self, launch: Launch) -> Child:
         """Start QEMU through the launcher; kill a stuck earlier launch and retry once."""
@@ -233,12 +279,7 @@ class Hypervisor:
         """
         for child in await self._launcher.children():
             if child.id == id and child.is_before_exec():
-                with contextlib.suppress(VmNotFoundError):
-                    await self._launcher.kill(id, signal.SIGKILL)
-                with trio.move_on_after(START_TIMEOUT_SECONDS):
-                    # The launcher rejects the id until it has reaped the process.
-                    while child in await self._launcher.children():  # noqa: ASYNC110
-                        await trio.sleep(0.01)
+                await self._kill_and_wait(Process(id, child.pid, child.started))
                 return True
         return False
 
@@ -266,9 +307,9 @@ class Hypervisor:
         await self._save_hardware(vm.id, changed)
         return changed
 
-    def blockdev(self, vm: Vm, disk: Disk) -> dict[str, Any] | None:
+    def blockdev(self, vm: Vm, disk: Disk, io: DiskIo) -> dict[str, Any] | None:
         """Return the ``blockdev-add`` arguments for a *disk* of *vm*."""
-        return registry.drive_of(disk).qemu_blockdev_arguments(vm, self._pools)
+        return registry.drive_of(disk).qemu_blockdev_arguments(vm, self._pools, io)
 
     async def hardware(self, vm: Vm) -> Hardware:
         """Return the hardware that the VM is running with, including its current disks."""
@@ -297,11 +338,24 @@ class Hypervisor:
     @contextlib.asynccontextmanager
     async def open_memory(self, guest: Guest) -> AsyncIterator[GuestRam]:
         """Open the RAM of a QEMU that waits for a migration. Raises VmError."""
-        memory = await self._launcher.open_memory(guest.id)
+        async with ram.open_ram(self._launcher, guest) as (found, _):
+            if (status := (await guest.execute("query-status"))["status"]) != "inmigrate":
+                raise VmConflictError(
+                    f"cannot write to the RAM of {guest.name}", why=f"QEMU's status is {status}"
+                )
+            yield found
+
+    async def estimate_memory(
+        self, guest: Guest, compressed_size: Callable[[GuestRam], int]
+    ) -> tuple[int, int]:
+        """Return the bytes of RAM that the guest has touched, and their *compressed_size*."""
         try:
-            yield GuestRam(memory, os.fstat(memory).st_size)
-        finally:
-            os.close(memory)
+            async with ram.open_ram(self._launcher, guest) as (found, used):
+                return used, min(used, await trio.to_thread.run_sync(compressed_size, found))
+        except (VmError, OSError):
+            # As after a restart of the launcher, which then is no longer QEMU's parent.
+            resident = await trio.to_thread.run_sync(ram.resident_bytes, guest.process.pid)
+            return (min(resident, guest.memory_bytes),) * 2
 
     async def grant_access(self, *paths: str) -> None:
         """Let QEMU, which may run as another user, write to files created since it started."""

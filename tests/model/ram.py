@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from novacron.vm.qemu.command_line import MEMORY_DESCRIPTOR
+from tests.vm.qemu.mappings import guest_ram
 
 _ADDRESS = 16 * 1024 * 1024
 
 
 def write_mark(pid: int, mark: int) -> None:
-    with open(f"/proc/{pid}/fd/{MEMORY_DESCRIPTOR}", "r+b", buffering=0) as memory:
-        memory.seek(_ADDRESS)
+    with open(f"/proc/{pid}/mem", "r+b", buffering=0) as memory:
+        memory.seek(guest_ram(pid).address + _ADDRESS)
         memory.write(mark.to_bytes(4))
 
 
 def read_mark(pid: int) -> int:
-    with open(f"/proc/{pid}/fd/{MEMORY_DESCRIPTOR}", "rb", buffering=0) as memory:
-        memory.seek(_ADDRESS)
+    with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
+        memory.seek(guest_ram(pid).address + _ADDRESS)
         return int.from_bytes(memory.read(4))

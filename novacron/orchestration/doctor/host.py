@@ -12,7 +12,8 @@ from novacron.environment.probes import system
 from novacron.errors import NativeError
 from novacron.orchestration.doctor.findings import Finding, ok, skipped, warning
 
-SHMEM_HUGE_PAGES: Final = "/sys/kernel/mm/transparent_hugepage/shmem_enabled"
+HUGE_PAGES: Final = "/sys/kernel/mm/transparent_hugepage/enabled"
+PTRACE_SCOPE: Final = "/proc/sys/kernel/yama/ptrace_scope"
 SHUTDOWN_UNITS: Final = {
     "novacron-guests.service": "a host shutdown powers off every guest without warning",
     "novacron-drain.service": "no VM migrates away before a host shutdown",
@@ -28,19 +29,27 @@ def own_unit(host: Host) -> str | None:
 
 
 async def check_huge_pages(host: Host) -> Finding:
-    """Check that shared memory, which backs guest RAM, can use transparent huge pages."""
-    choices = await trio.to_thread.run_sync(host.read_optional, SHMEM_HUGE_PAGES)
+    """Check that guest RAM can use transparent huge pages."""
+    choices = await trio.to_thread.run_sync(host.read_optional, HUGE_PAGES)
     chosen = re.search(r"\[(\w+)\]", choices or "")
     if chosen is None:
         return skipped("huge_pages.unsupported", "this kernel has no transparent huge pages")
-    if chosen[1] not in ("never", "deny"):
-        return ok(f"guest memory can use huge pages (shmem_enabled is {chosen[1]})")
+    if chosen[1] != "never":
+        scope = (await trio.to_thread.run_sync(host.read_optional, PTRACE_SCOPE) or "").strip()
+        if scope in ("2", "3"):
+            return warning(
+                "huge_pages.shared",
+                f"kernel.yama.ptrace_scope is {scope}, so a VM that migrates here gets shared memory, "
+                "normally without huge pages, until its next start",
+                "set kernel.yama.ptrace_scope to 1 in /etc/sysctl.d, and reboot",
+            )
+        return ok(f"guest memory can use huge pages (transparent_hugepage is {chosen[1]})")
     file = "/etc/tmpfiles.d/novacron-huge-pages.conf"
     return warning(
         "huge_pages.off",
-        f"guest memory gets no huge pages (shmem_enabled is {chosen[1]}), which slows large VMs",
+        "guest memory gets no huge pages (transparent_hugepage is never), which slows large VMs",
         "allow huge pages for programs that ask, as QEMU does; VMs get them at their next start",
-        f"echo 'w {SHMEM_HUGE_PAGES} - - - - advise' > {file}",
+        f"echo 'w {HUGE_PAGES} - - - - madvise' > {file}",
         f"systemd-tmpfiles --create {file}",
     )
 

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import math
-import os
-
-import trio
 
 from novacron.component import JsonObject
 from novacron.dwcp.pba.allocation import BandwidthClaim
@@ -122,13 +119,8 @@ async def estimate_load(
     files = sum(_file_bytes_to_send(node, offer, response).values())
     if guest is None:
         return MigrationLoad(files, 0, 0)
-    async with hypervisor.open_memory(guest) as ram:
-        memory = ram.descriptor
-        # Count only the pages that the guest has touched: the rest cost nothing to send.
-        used = os.fstat(memory).st_blocks * 512
-        return MigrationLoad(
-            files, used, min(used, await trio.to_thread.run_sync(compressed_size, memory))
-        )
+    # Only the pages that the guest has touched count: the rest cost nothing to send.
+    return MigrationLoad(files, *await hypervisor.estimate_memory(guest, compressed_size))
 
 
 def _file_bytes_to_send(node: Node, offer: Offer, response: OfferResponse) -> dict[str, int]:

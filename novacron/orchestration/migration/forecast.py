@@ -9,12 +9,14 @@ import zlib
 import trio
 
 from novacron.dwcp.pba.forecasts import Band
+from novacron.guest_ram import GuestRam
 from novacron.orchestration.peers import Peers
 from novacron.record import Record
 from novacron.units import GIB, KIB, MIB
 from novacron.vm.errors import VmError
 from novacron.vm.live.migration import INITIAL_DOWNTIME_RATIO
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.qemu.ram import read_samples
 
 SERVICE = "vm.rate"
 MIN_PROBE_SECONDS = 0.1
@@ -145,11 +147,10 @@ async def _saturate_link(peers: Peers, node: str) -> None:
                 await stream.send_all(data)
 
 
-def compressed_size(memory: int) -> int:
-    """Estimate the compressed size of the file *memory* by sampling it. Blocks."""
-    size = os.fstat(memory).st_size
-    step = max(1, size // SAMPLE_COUNT // SAMPLE_BYTES) * SAMPLE_BYTES
-    pieces = (os.pread(memory, SAMPLE_BYTES, offset) for offset in range(0, size, step))
+def compressed_size(ram: GuestRam) -> int:
+    """Estimate the compressed size of a guest's *ram* by sampling it. Blocks."""
+    step = max(1, ram.size_bytes // SAMPLE_COUNT // SAMPLE_BYTES) * SAMPLE_BYTES
+    pieces = read_samples(ram, SAMPLE_BYTES, step)
     packed = sum(len(zlib.compress(piece, 1)) for piece in pieces if piece != bytes(SAMPLE_BYTES))
     return packed * step // SAMPLE_BYTES
 

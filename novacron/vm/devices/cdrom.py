@@ -7,6 +7,7 @@ from typing import Any
 
 from novacron.vm.devices import pci
 from novacron.vm.devices.drive import Drive
+from novacron.vm.qemu.disk_io import DiskIo
 from novacron.vm.spec import Disk, Image, Vm
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pools import Pools
@@ -43,13 +44,13 @@ class Cdrom(Drive):
         # A copy boots, so it needs no empty drive. The ISO is shared with the original.
         return None if self.disk.ejected else self.disk
 
-    def qemu_device_arguments(self) -> dict[str, Any]:
+    def qemu_device_arguments(self, io: DiskIo) -> dict[str, Any]:
         medium = {} if self.disk.ejected else {"drive": self.node_name}
         bus = f"ide.{self.disk.slot}"
         return {"driver": "ide-cd", "id": self.device_id, "bus": bus, **medium, "bootindex": 2}
 
-    def qemu_blockdev_arguments(self, vm: Vm, pools: Pools) -> dict[str, Any] | None:
-        return None if self.disk.ejected else super().qemu_blockdev_arguments(vm, pools)
+    def qemu_blockdev_arguments(self, vm: Vm, pools: Pools, io: DiskIo) -> dict[str, Any] | None:
+        return None if self.disk.ejected else super().qemu_blockdev_arguments(vm, pools, io)
 
     def why_not_migratable(self, known_images: Container[str]) -> str:
         if self.disk.ejected or self.disk.image in known_images:

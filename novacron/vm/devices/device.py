@@ -11,6 +11,7 @@ from typing import Any
 from novacron.record import Record
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.qemu.command_line import Option
+from novacron.vm.qemu.disk_io import DiskIo
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage.pools import Pools
 
@@ -24,6 +25,7 @@ class LaunchContext(Record):
     images: Mapping[str, Image]  # by id; at least those that the VM requires
     vhost_slots: Container[int] = ()
     """The PCI slots of the NICs whose taps are followed by vhost-net descriptors."""
+    disk_io: DiskIo = DiskIo()
 
 
 class StateFile(Record):
@@ -66,7 +68,7 @@ class Device(ABC):
         """Return the device's QEMU command-line options.
 
         A NIC takes a number from *descriptors* for each that its driver opens. Saved memory and
-        migration need identical devices, so a released version's output must never change.
+        migration need identical devices, so what the guest sees must never change.
         """
 
     def sandbox_directories(self, vm: Vm, context: LaunchContext) -> Sandbox:

@@ -8,6 +8,7 @@ from typing import Any
 from novacron.vm.devices import pci
 from novacron.vm.devices.device import LaunchContext, Sandbox, with_failover_options
 from novacron.vm.devices.drive import VirtioDrive
+from novacron.vm.qemu.disk_io import IOTHREAD, DiskIo
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
@@ -28,16 +29,19 @@ class VirtioDisk(VirtioDrive):
         """Return this disk's spec for a copy of the VM, with a new file in *pool*."""
         return self.disk.model_copy(update={"pool": pool, "file": new_name(vm_id, self.disk.name)})
 
-    def qemu_device_arguments(self) -> dict[str, Any]:
+    def qemu_device_arguments(self, io: DiskIo) -> dict[str, Any]:
         # A full pool pauses the VM until there is space; other errors reach the guest.
-        found = super().qemu_device_arguments() | {"werror": "enospc", "rerror": "report"}
+        found = super().qemu_device_arguments(io) | {"werror": "enospc", "rerror": "report"}
         if self.disk.slot == pci.BOOT_DISK_SLOT:
             found["bootindex"] = 1
+        if io.iothread:
+            found["iothread"] = IOTHREAD
         return found
 
-    def qemu_blockdev_arguments(self, vm: Vm, pools: Pools) -> dict[str, Any]:
-        node = super().qemu_blockdev_arguments(vm, pools)
+    def qemu_blockdev_arguments(self, vm: Vm, pools: Pools, io: DiskIo) -> dict[str, Any]:
+        node = super().qemu_blockdev_arguments(vm, pools, io)
         assert node is not None
+        node["file"] |= io.file_options(node["file"]["filename"])
         # Blocks that the guest discards or zeroes take no space on the host.
         return with_failover_options(vm, node | {"discard": "unmap", "detect-zeroes": "unmap"})
 

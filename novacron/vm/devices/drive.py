@@ -8,6 +8,7 @@ from typing import Any, ClassVar
 
 from novacron.vm.devices.device import Device, LaunchContext, Sandbox, check_pattern
 from novacron.vm.qemu.command_line import Option, encode_compact_json, encode_qemu_key_values
+from novacron.vm.qemu.disk_io import DiskIo
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
@@ -36,10 +37,10 @@ class Drive(Device):
         """Return this drive's spec for a copy of the VM in *pool*; None if copies omit it."""
 
     @abstractmethod
-    def qemu_device_arguments(self) -> dict[str, Any]:
+    def qemu_device_arguments(self, io: DiskIo) -> dict[str, Any]:
         """Return the arguments of ``-device`` and ``device_add``."""
 
-    def qemu_blockdev_arguments(self, vm: Vm, pools: Pools) -> dict[str, Any] | None:
+    def qemu_blockdev_arguments(self, vm: Vm, pools: Pools, io: DiskIo) -> dict[str, Any] | None:
         """Return the arguments of ``-blockdev`` and ``blockdev-add``; None for an empty drive."""
         volume = driver_for(pools, self.disk.pool).blockdev(self.disk.file, self.disk.format)
         own = {"node-name": self.node_name, "read-only": not self.writable}
@@ -50,8 +51,8 @@ class Drive(Device):
     ) -> Sequence[Option]:
         # QEMU 6.2 never finishes unplugging a device that its command line gave as JSON.
         encode = encode_compact_json if context.qemu_version >= (7, 0) else encode_qemu_key_values
-        frontend = ("device", encode(self.qemu_device_arguments()))
-        node = self.qemu_blockdev_arguments(vm, context.pools)
+        frontend = ("device", encode(self.qemu_device_arguments(context.disk_io)))
+        node = self.qemu_blockdev_arguments(vm, context.pools, context.disk_io)
         return [frontend] if node is None else [("blockdev", encode_compact_json(node)), frontend]
 
     def sandbox_directories(self, vm: Vm, context: LaunchContext) -> Sandbox:
@@ -65,7 +66,7 @@ class VirtioDrive(Drive):
     def occupied_pci_slots(self) -> Sequence[int]:
         return [self.disk.slot]
 
-    def qemu_device_arguments(self) -> dict[str, Any]:
+    def qemu_device_arguments(self, io: DiskIo) -> dict[str, Any]:
         return {
             "driver": "virtio-blk-pci",
             "id": self.device_id,

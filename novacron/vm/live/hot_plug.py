@@ -29,10 +29,11 @@ async def plug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> None
         )
     if not await is_attached(guest, drive_of(disk).device_id):
         await _delete_blockdev(guest, disk)
+        io = await guest.disk_io()
         await guest.execute(
-            "blockdev-add", hypervisor.blockdev(vm, disk), within=IO_TIMEOUT_SECONDS
+            "blockdev-add", hypervisor.blockdev(vm, disk, io), within=IO_TIMEOUT_SECONDS
         )
-        await guest.execute("device_add", drive_of(disk).qemu_device_arguments())
+        await guest.execute("device_add", drive_of(disk).qemu_device_arguments(io))
         await guest.refresh_disks()
     await hypervisor.record_drive(vm, disk.id, disk)
 

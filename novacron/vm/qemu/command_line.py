@@ -1,6 +1,6 @@
 """Builds QEMU's command line from a VM's spec and its device options. Pure.
 
-It depends on the spec alone: to migrate, a VM must get the same devices at the same addresses on
+What the guest sees depends on the spec alone: to migrate, a VM must get the same devices at the same addresses on
 another host and under another QEMU.
 """
 
@@ -18,8 +18,10 @@ CONSOLE, AGENT, MONITOR, OPERATORS_MONITOR, SCREEN = "console", "agent", "qmp", 
 """Socket names in a running VM's run directory, which is QEMU's working directory."""
 CONSOLE_LOG = "console.log"
 
+RAM_ID = "pc.ram"
+"""Names the guest's RAM in the migration stream, whichever kind of memory backs it."""
 MEMORY_DESCRIPTOR = 3
-"""The descriptor of the guest's RAM, which the launcher also holds open."""
+"""The descriptor of shared guest RAM, which the launcher also holds open."""
 FIRST_DEVICE_DESCRIPTOR = 4
 
 CPU_MODEL = "Westmere"
@@ -51,6 +53,10 @@ class Invocation(Record):
     """Whether it waits for saved memory or a migration instead of booting."""
     paused: bool = False
     """Whether the guest stays paused, as when only its disks are needed."""
+    shared_ram: bool = False
+    """Whether RAM is the launcher's shared memory, which gets no huge pages on most hosts."""
+    noreserve: bool = False
+    """Whether private RAM is exempt from the kernel's overcommit check, as shared memory is."""
 
 
 def memory_bytes(vm: Vm, accelerator: str, version: tuple[int, int]) -> int:
@@ -65,7 +71,10 @@ def memory_bytes(vm: Vm, accelerator: str, version: tuple[int, int]) -> int:
 def command_line(vm: Vm, qemu: Invocation, devices: DeviceOptions) -> list[str]:
     """Return QEMU's argv for a VM. Socket paths are relative to its working directory."""
     size = memory_bytes(vm, qemu.accelerator, qemu.version)
-    machine = (vm.machine_type, "memory-backend=pc.ram", *devices.machine_properties)
+    machine = (vm.machine_type, f"memory-backend={RAM_ID}", *devices.machine_properties)
+    if not qemu.shared_ram:
+        # KSM would split huge pages, and let a guest detect another's pages by timing.
+        machine += ("mem-merge=off",)
     options: list[Option] = [
         ("name", f"guest={vm.name},debug-threads=on"),
         ("uuid", vm.id),
@@ -74,11 +83,7 @@ def command_line(vm: Vm, qemu: Invocation, devices: DeviceOptions) -> list[str]:
         ("cpu", (vm.cpu_model or CPU_MODEL) + _physical_address_bits(vm)),
         ("smp", f"cpus={vm.cpus}"),
         ("m", f"size={size // KIB}K"),
-        (
-            "object",
-            f"memory-backend-file,id=pc.ram,size={size},share=on,"
-            f"mem-path=/proc/self/fd/{MEMORY_DESCRIPTOR}",
-        ),
+        ("object", _memory_backend(size, qemu)),
         ("nodefaults", None),
         ("no-user-config", None),
         ("sandbox", SANDBOX),
@@ -97,6 +102,14 @@ def command_line(vm: Vm, qemu: Invocation, devices: DeviceOptions) -> list[str]:
     for name, value in options:
         line += [f"-{name}"] if value is None else [f"-{name}", value]
     return line
+
+
+def _memory_backend(size: int, qemu: Invocation) -> str:
+    if qemu.shared_ram:
+        path = f"/proc/self/fd/{MEMORY_DESCRIPTOR}"
+        return f"memory-backend-file,id={RAM_ID},size={size},share=on,mem-path={path}"
+    backend = f"memory-backend-ram,id={RAM_ID},size={size},dump=off"
+    return backend + (",reserve=off" if qemu.noreserve else "")
 
 
 def _physical_address_bits(vm: Vm) -> str:

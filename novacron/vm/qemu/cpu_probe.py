@@ -88,49 +88,51 @@ class CpuProbe:
     ) -> GuestCpu:
         argv = [qemu.path, "-S", "-nodefaults", "-no-user-config", "-display", "none", "-m", "16"]
         argv += ["-sandbox", SANDBOX, "-machine", machine_type, "-accel", accelerator]
-        argv += ["-cpu", model, "-chardev", f"socket,id=qmp,fd={MONITOR_DESCRIPTOR}"]
-        argv += ["-mon", "chardev=qmp,mode=control"]
+        argv += ["-cpu", model]
         queries = cpu_queries(model, FIRST_VCPU)
         try:
             with trio.fail_after(TIMEOUT_SECONDS):
-                output, replies = await self._query_qemu(argv, queries)
+                output, replies = await query_qemu(self._launcher, argv, queries)
         except trio.TooSlowError:
             raise CpuProbeError(f"QEMU did not respond within {TIMEOUT_SECONDS:g} s") from None
         except (VmError, OSError) as exc:
             raise CpuProbeError(str(exc)) from exc
         try:
-            results = _parse_replies(replies)
+            results = parse_replies(replies)
             if not results:
                 raise _QemuRefusedError(_summarize_qemu_errors(output))
             return parse_cpu_query_results(results)
         except (AttributeError, KeyError, TypeError, ValueError) as exc:
             raise CpuProbeError(f"unexpected response from QEMU: {exc}") from exc
 
-    async def _query_qemu(
-        self, argv: Sequence[str], queries: Sequence[tuple[str, JsonObject]]
-    ) -> tuple[str, bytes]:
-        """Run QEMU with *queries*; return its output and QMP replies, which fit the socket buffer."""
-        commands = [
-            {"execute": "qmp_capabilities"},
-            *({"execute": name, "arguments": arguments, "id": name} for name, arguments in queries),
-            {"execute": "quit"},
-        ]
-        ours, theirs = socket.socketpair(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-        with ours, theirs:
-            ours.sendall("".join(f"{json.dumps(one)}\n" for one in commands).encode())
-            # QEMU drops a disconnected client's commands. As it holds our end too, it reaches
-            # `quit` even if this node dies.
-            output = await self._launcher.run_and_capture(
-                *argv, descriptors=(theirs.fileno(), ours.fileno())
-            )
-            replies = b""
-            with contextlib.suppress(BlockingIOError):
-                while piece := ours.recv(65536):
-                    replies += piece
-        return output, replies
+
+async def query_qemu(
+    launcher: Launcher, argv: Sequence[str], queries: Sequence[tuple[str, JsonObject]]
+) -> tuple[str, bytes]:
+    """Run QEMU with *queries*; return its output and QMP replies, which fit the socket buffer."""
+    commands = [
+        {"execute": "qmp_capabilities"},
+        *({"execute": name, "arguments": arguments, "id": name} for name, arguments in queries),
+        {"execute": "quit"},
+    ]
+    monitor = ["-chardev", f"socket,id=qmp,fd={MONITOR_DESCRIPTOR}"]
+    monitor += ["-mon", "chardev=qmp,mode=control"]
+    ours, theirs = socket.socketpair(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    with ours, theirs:
+        ours.sendall("".join(f"{json.dumps(one)}\n" for one in commands).encode())
+        # QEMU drops a disconnected client's commands. As it holds our end too, it reaches
+        # `quit` even if this node dies.
+        output = await launcher.run_and_capture(
+            *argv, *monitor, descriptors=(theirs.fileno(), ours.fileno())
+        )
+        replies = b""
+        with contextlib.suppress(BlockingIOError):
+            while piece := ours.recv(65536):
+                replies += piece
+    return output, replies
 
 
-def _parse_replies(replies: bytes) -> list[Any]:
+def parse_replies(replies: bytes) -> list[Any]:
     """Return the results in QMP replies. Raises CpuProbeError if a query failed."""
     results = []
     for reply in map(json.loads, replies.splitlines()):

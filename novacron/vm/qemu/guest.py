@@ -20,6 +20,7 @@ from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.qemu.activity import wait_while_active
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.command_line import AGENT, MONITOR
+from novacron.vm.qemu.disk_io import DiskIo, of_process
 from novacron.vm.qemu.forward import open_port
 from novacron.vm.qemu.freeze import FilesystemFreezer
 from novacron.vm.qemu.guest_agent import GuestAgent
@@ -259,6 +260,10 @@ class Guest:
             for block in await self.execute("query-blockstats")
             if "node-name" in block
         }
+
+    async def disk_io(self) -> DiskIo:
+        """Return how this QEMU does its I/O, which new disks and overlays follow."""
+        return await trio.to_thread.run_sync(of_process, self.process.pid)
 
     def _handle_qmp_event(self, name: str, data: JsonObject, emitted_at: float) -> None:
         match name:

@@ -240,8 +240,17 @@ class Launcher:
         return found
 
     async def open_memory(self, id: str) -> int:
-        """Return a descriptor for a VM's RAM, which the caller closes. Raises VmNotFoundError."""
+        """Return a descriptor for a VM's shared RAM, which the caller closes. Raises VmNotFoundError."""
         _, descriptors = await self._request("memory", id)
+        return descriptors[0]
+
+    async def open_proc_file(self, process: Process, name: str) -> int:
+        """Return a descriptor for a VM's ``mem``, ``pagemap`` or ``smaps``, which the caller closes.
+
+        Raises VmError if the process is not the launcher's child, or the host forbids it.
+        """
+        known = process.vm_id, str(process.pid), str(process.started)
+        _, descriptors = await self._request("proc", *known, name)
         return descriptors[0]
 
     async def upgrade(self) -> None:

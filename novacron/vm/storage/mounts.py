@@ -23,8 +23,7 @@ class _Mount(Record):
     type: str
 
 
-def mount_points() -> set[Path]:
-    """Return the host's mount points, except the self-binds of systemd's ``ReadWritePaths=``."""
+def _read_mounts() -> dict[str, _Mount]:
     mounts: dict[str, _Mount] = {}
     for line in _read_file_lines(MOUNTINFO):
         id, parent_id, device, root, point, *rest = line.split(" ")
@@ -32,6 +31,20 @@ def mount_points() -> set[Path]:
         mounts[id] = _Mount(
             parent_id, device, _unescape_mount_path(root), _unescape_mount_path(point), type
         )
+    return mounts
+
+
+def file_system_of(directory: Path) -> str:
+    """Return the type of the file system that contains *directory*; empty if unknown."""
+    real = Path(os.path.realpath(directory))
+    # A later mount hides an earlier one at the same point.
+    types = {mount.point: mount.type for mount in _read_mounts().values()}
+    return next((types[path] for path in (real, *real.parents) if path in types), "")
+
+
+def mount_points() -> set[Path]:
+    """Return the host's mount points, except the self-binds of systemd's ``ReadWritePaths=``."""
+    mounts = _read_mounts()
     return {
         mount.point
         for mount in mounts.values()

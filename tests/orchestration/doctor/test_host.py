@@ -22,17 +22,20 @@ def place(host, path):
 
 
 @pytest.mark.parametrize(
-    ("choices", "code"),
+    ("choices", "ptrace_scope", "code"),
     [
-        ("always within_size advise [never] deny force", "huge_pages.off"),
-        ("always within_size advise never [deny] force", "huge_pages.off"),
-        ("always within_size [advise] never deny force", ""),
-        (None, "huge_pages.unsupported"),
+        ("always madvise [never]", None, "huge_pages.off"),
+        ("always [madvise] never", None, ""),
+        ("[always] madvise never", "1\n", ""),
+        ("always [madvise] never", "2\n", "huge_pages.shared"),
+        (None, None, "huge_pages.unsupported"),
     ],
 )
-async def test_huge_pages(host, choices, code):
+async def test_huge_pages(host, choices, ptrace_scope, code):
     if choices:
-        place(host, checks.SHMEM_HUGE_PAGES).write_text(choices)
+        place(host, checks.HUGE_PAGES).write_text(choices)
+    if ptrace_scope:
+        place(host, checks.PTRACE_SCOPE).write_text(ptrace_scope)
     assert (await checks.check_huge_pages(host)).code == code
 
 

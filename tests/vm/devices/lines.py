@@ -7,6 +7,7 @@ from novacron.data_directory import DataDirectory
 from novacron.vm.devices.device import LaunchContext
 from novacron.vm.devices.registry import device_options
 from novacron.vm.qemu.command_line import Invocation, command_line
+from novacron.vm.qemu.disk_io import DiskIo
 from novacron.vm.spec import Image
 from novacron.vm.storage.pools import Pools
 
@@ -26,9 +27,11 @@ BOOT_IMAGES = {
 }
 
 
-def line(vm, pool="/pool", *, program="qemu", version=(7, 2), accelerator="tcg", incoming=False):
+def line(vm, pool="/pool", *, program="qemu", version=(7, 2), accelerator="tcg", io=None, **mode):
     pools = Pools(VmSettings(pools={"test": str(pool)}), DataDirectory(Path("/nonexistent")))
     disks = tuple(disk.model_copy(update={"pool": "test"}) for disk in vm.disks)
     vm = vm.model_copy(update={"pool": "test", "disks": disks})
-    devices = device_options(vm, LaunchContext(version, accelerator, pools, BOOT_IMAGES))
-    return command_line(vm, Invocation(program, version, accelerator, incoming), devices)
+    devices = device_options(
+        vm, LaunchContext(version, accelerator, pools, BOOT_IMAGES, disk_io=io or DiskIo())
+    )
+    return command_line(vm, Invocation(program, version, accelerator, **mode), devices)

@@ -11,7 +11,7 @@ MEASURED_TABLE_BYTES_PER_GIB = 6.5 * MIB
 @pytest.mark.parametrize("gib", [1, 75, 512, 4096])
 def test_a_guest_that_touched_all_its_memory_stays_below_its_limit(gib):
     spare = memory_limit_bytes(gib * GIB, 1) - gib * (GIB + MEASURED_TABLE_BYTES_PER_GIB)
-    assert 512 * MIB <= spare <= 600 * MIB + gib * GIB / 100
+    assert 768 * MIB <= spare <= 856 * MIB + gib * GIB / 100
 
 
 @pytest.mark.parametrize("gib", [1, 75, 512, 4096])

@@ -11,6 +11,7 @@ from pathlib import Path
 import trio
 
 from novacron.units import KIB
+from novacron.vm.qemu import disk_io
 from novacron.vm.qemu.qmp import QmpMonitor
 from novacron.vm.storage.volumes import new_name
 
@@ -27,6 +28,9 @@ class BareQemu:
 
     async def refresh_disks(self):
         """It reports no disk errors, so it keeps no names."""
+
+    async def disk_io(self):
+        return disk_io.of_process(self.process.pid)
 
 
 class Owner:

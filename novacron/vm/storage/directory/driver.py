@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import re
 import secrets
@@ -390,9 +391,12 @@ class DirectoryDriver(PoolDriver):
         """Return the QMP action that switches the guest's writes to a new overlay."""
         # QEMU's own node names begin with a character that it refuses from others.
         node, path = f"layer-{secrets.token_hex(8)}", str(self.pool.path_of(overlay))
+        # An overlay inherits the cache mode, but not ``aio``.
+        options = (await guest.disk_io()).file_options(path)
+        file = {"driver": "file", "filename": path, **options}
         data = {
             "node-name": await self._require_qemu_block_node(guest, current),
-            "snapshot-file": path,
+            "snapshot-file": "json:" + json.dumps({"file": file}) if options else path,
             "snapshot-node-name": node,
             "format": "qcow2",
             "mode": "existing",

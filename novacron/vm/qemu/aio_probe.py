@@ -1,0 +1,84 @@
+"""Chooses the ``aio`` of a VM's disks: what the file system, the kernel and QEMU all support."""
+
+from __future__ import annotations
+
+import logging
+import os
+
+import trio
+
+from novacron.vm.errors import VmError
+from novacron.vm.qemu import disk_io
+from novacron.vm.qemu.command_line import SANDBOX
+from novacron.vm.qemu.cpu_probe import parse_replies, query_qemu
+from novacron.vm.qemu.disk_io import DiskIo
+from novacron.vm.qemu.installation import Qemu
+from novacron.vm.qemu.launcher import PROGRAM, Launcher
+from novacron.vm.spec import Disk
+from novacron.vm.storage import mounts
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.pools import Pools
+
+log = logging.getLogger("novacron.vm")
+
+TIMEOUT_SECONDS = 20.0
+
+
+class AioProbe:
+    """Probes through the launcher, so with QEMU's user, limits and sandbox."""
+
+    def __init__(self, launcher: Launcher, pools: Pools) -> None:
+        self._launcher = launcher
+        self._pools = pools
+        self._supported: set[tuple[Qemu, str]] = set()
+        self._logged: set[str] = set()
+
+    async def choose(self, qemu: Qemu, disks: list[Disk], *, direct: bool) -> DiskIo:
+        """Return the choices for a QEMU that is about to open *disks*."""
+        if qemu.version < disk_io.FIRST_QEMU_VERSION:
+            return DiskIo()
+        directories = {
+            os.path.dirname(path): self._pools.get(disk.pool)
+            for disk in disks
+            for path in driver_for(self._pools, disk.pool).volume_file_paths(disk.file)
+        }
+        aio = {}
+        for directory, pool in directories.items():
+            found = await self._pools.in_thread(pool, lambda one: mounts.file_system_of(one.vms))
+            for mode in disk_io.fitting_aio_modes(found, direct=direct):
+                if await self._is_usable(qemu, mode):
+                    aio[directory] = mode
+                    break
+        return DiskIo(iothread=True, aio=aio)
+
+    async def _is_usable(self, qemu: Qemu, mode: str) -> bool:
+        why = f"the probe timed out after {TIMEOUT_SECONDS:g} s"
+        with trio.move_on_after(TIMEOUT_SECONDS):
+            try:
+                # At every start: running VMs use up what the kernel grants.
+                answer = (await self._launcher.run_and_capture(str(PROGRAM), "aio", mode)).strip()
+                if answer == "ok":
+                    why = await self._why_qemu_refuses(qemu, mode)
+                else:
+                    why = answer or "the probe exited without a message"
+            except (VmError, OSError, ValueError) as exc:
+                why = str(exc)
+            if not why:
+                return True
+        if mode not in self._logged:
+            self._logged.add(mode)
+            log.info("disks cannot use aio=%s: %s", mode, why)
+        return False
+
+    async def _why_qemu_refuses(self, qemu: Qemu, mode: str) -> str:
+        if (qemu, mode) in self._supported:
+            return ""
+        argv = [qemu.path, "-nodefaults", "-no-user-config", "-display", "none"]
+        argv += ["-sandbox", SANDBOX, "-machine", "none"]
+        file = {"driver": "file", "node-name": "probe", "filename": qemu.path, "locking": "off"}
+        file_options = {**file, "read-only": True, **disk_io.aio_options(mode)}
+        output, replies = await query_qemu(self._launcher, argv, [("blockdev-add", file_options)])
+        if not parse_replies(replies):
+            return output.strip() or "QEMU exited without a message"
+        self._supported.add((qemu, mode))
+        return ""

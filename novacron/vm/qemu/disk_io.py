@@ -1,0 +1,57 @@
+"""How QEMU does a disk's I/O: in which thread, and with which ``aio``. The guest sees neither."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from novacron.record import Record
+
+IOTHREAD = "iothread0"
+"""Serves all disks of a VM, so that a transaction on several stays in one AioContext."""
+FIRST_QEMU_VERSION = (7, 2)
+"""Before it, a mirror job can crash beside an iothread, and io_uring mishandles short reads."""
+
+# Elsewhere, as on NFS, submitting a request can block the iothread, and with it the monitor.
+IO_URING_FILE_SYSTEMS = frozenset({"ext4", "xfs", "btrfs"})
+NATIVE_FILE_SYSTEMS = frozenset({"ext4", "xfs", "gfs2", "ocfs2"})
+
+
+class DiskIo(Record):
+    """The choices for one QEMU. The defaults are its main thread and ``aio=threads``."""
+
+    iothread: bool = False
+    aio: Mapping[str, str] = {}
+    """The mode for the files of each directory."""
+
+    def file_options(self, path: str) -> dict[str, Any]:
+        """Return the additional options of the block node that opens the disk file *path*."""
+        return aio_options(self.aio.get(os.path.dirname(path), "threads"))
+
+
+def aio_options(mode: str) -> dict[str, Any]:
+    if mode == "native":
+        return {"aio": mode, "cache": {"direct": True}}
+    return {} if mode == "threads" else {"aio": mode}
+
+
+def fitting_aio_modes(file_system: str, *, direct: bool) -> list[str]:
+    """Return the modes that beat a thread pool on *file_system*, best first."""
+    modes = ["io_uring"] if file_system in IO_URING_FILE_SYSTEMS else []
+    return [*modes, "native"] if direct and file_system in NATIVE_FILE_SYSTEMS else modes
+
+
+def of_process(pid: int) -> DiskIo:
+    """Return the choices of a running QEMU, which an earlier release may have started. Blocks."""
+    try:
+        argv = os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes()).split("\0")
+        options = list(itertools.pairwise(argv))
+        files = [json.loads(value)["file"] for name, value in options if name == "-blockdev"]
+        aio = {os.path.dirname(file["filename"]): file["aio"] for file in files if "aio" in file}
+    except (OSError, ValueError, LookupError, TypeError):
+        return DiskIo()
+    return DiskIo(("-object", f"iothread,id={IOTHREAD}") in options, aio)

@@ -1,0 +1,142 @@
+"""Reaches a guest's RAM from outside its QEMU, through descriptors that the launcher opens.
+
+RAM is private to QEMU, so that it gets huge pages and reading it allocates nothing. It is shared
+memory if an earlier release started the VM, or if the host forbids access to other processes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import sys
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+
+import trio
+
+from novacron.guest_ram import GuestRam
+from novacron.units import KIB
+from novacron.vm.errors import VmError, VmNotFoundError
+from novacron.vm.qemu.command_line import RAM_ID
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.qemu.launcher import Launcher
+from novacron.vm.qemu.processes import Process, is_running
+
+OVERCOMMIT_MODE = Path("/proc/sys/vm/overcommit_memory")
+PAGE_MAP_ENTRY_BYTES = 8
+PAGE_MAP_USED = 3 << 62  # in memory or in swap
+
+_PRIVATE_ANONYMOUS_MAPPING = re.compile(
+    r"^([0-9a-f]+)-([0-9a-f]+) rw-p 0+ 00:00 0\b.*\n((?:[A-Z].*\n)*)", re.MULTILINE
+)
+
+
+def needs_noreserve() -> bool:
+    """Return whether the kernel would refuse a guest larger than the host, and can be told not to."""
+    try:
+        return OVERCOMMIT_MODE.read_text().strip() == "0"
+    except OSError:
+        return False
+
+
+@contextlib.asynccontextmanager
+async def _proc_files(launcher: Launcher, process: Process) -> AsyncIterator[list[int]]:
+    """Yield descriptors of the process's ``mem``, ``pagemap`` and ``smaps``."""
+    with contextlib.ExitStack() as stack:
+        descriptors = []
+        for name in ("mem", "pagemap", "smaps"):
+            descriptors.append(await launcher.open_proc_file(process, name))
+            stack.callback(os.close, descriptors[-1])
+        yield descriptors
+
+
+async def why_unreachable(launcher: Launcher, process: Process) -> str:
+    """Return why pages could not be written into the private RAM of *process*; else empty."""
+    try:
+        async with _proc_files(launcher, process):
+            return ""
+    except VmError as exc:
+        # A QEMU that has exited has a reason of its own, which its start reports.
+        return (exc.why or exc.what) if is_running(process.pid, process.started) else ""
+
+
+@contextlib.asynccontextmanager
+async def open_ram(launcher: Launcher, guest: Guest) -> AsyncIterator[tuple[GuestRam, int]]:
+    """Yield the guest's RAM and how many bytes of it are allocated. Raises VmError."""
+    async with contextlib.AsyncExitStack() as stack:
+        try:
+            memory = await launcher.open_memory(guest.id)
+        except VmNotFoundError:
+            files = await stack.enter_async_context(_proc_files(launcher, guest.process))
+            found = await _locate_private_ram(guest, *files)
+        else:
+            stack.callback(os.close, memory)
+            status = os.fstat(memory)
+            found = GuestRam(memory, status.st_size), status.st_blocks * 512
+        yield found
+
+
+async def _locate_private_ram(
+    guest: Guest, memory: int, page_map: int, smaps: int
+) -> tuple[GuestRam, int]:
+    """Ask QEMU where its RAM is, and check that against the kernel's list of its mappings."""
+    size_bytes = await guest.execute("qom-get", {"path": f"/objects/{RAM_ID}", "property": "size"})
+    # The pc machine maps the start of its RAM at address 0.
+    answer = await guest.execute("human-monitor-command", {"command-line": "gpa2hva 0"})
+    found = re.search(rf"\({re.escape(RAM_ID)}\) is 0x([0-9a-f]+)", str(answer))
+    if found is None or not isinstance(size_bytes, int):
+        raise VmError(f"cannot find the RAM of {guest.name}", why=f"QEMU answered {answer!r:.200}")
+    address = int(found[1], 16)
+    used_bytes = allocated_bytes(await trio.to_thread.run_sync(_read, smaps), address, size_bytes)
+    if used_bytes is None:
+        raise VmError(
+            f"cannot find the RAM of {guest.name}",
+            why=f"QEMU has no private mapping of {size_bytes} bytes at {address:#x}",
+        )
+    # In another pid namespace the number means a different process.
+    pid = guest.process.pid if is_running(guest.process.pid, guest.process.started) else 0
+    return GuestRam(memory, size_bytes, address, pid, page_map), used_bytes
+
+
+def _read(descriptor: int) -> str:
+    with open(descriptor, errors="replace", closefd=False) as file:
+        with contextlib.suppress(ProcessLookupError):
+            return file.read()
+        return ""
+
+
+def allocated_bytes(smaps: str, address: int, size_bytes: int) -> int | None:
+    """Return the allocated size of the private anonymous mapping with these bounds, if there is one."""
+    for start, end, figures in _PRIVATE_ANONYMOUS_MAPPING.findall(smaps):
+        # QEMU puts a guard page behind RAM, and aligns its start.
+        if int(start, 16) == address and 0 <= int(end, 16) - address - size_bytes < _page_bytes():
+            return sum(map(int, re.findall(r"^(?:Rss|Swap): +(\d+)", figures, re.MULTILINE))) * KIB
+    return None
+
+
+def resident_bytes(pid: int) -> int:
+    """Return a process's memory, which every user may ask for; 0 if it has exited. Blocks."""
+    try:
+        status = Path(f"/proc/{pid}/status").read_text(errors="replace")
+    except OSError:
+        return 0
+    figures = re.findall(r"^(?:RssAnon|RssShmem|VmSwap):\s+(\d+)", status, re.MULTILINE)
+    return sum(map(int, figures)) * KIB
+
+
+def read_samples(ram: GuestRam, sample_bytes: int, step_bytes: int) -> Iterator[bytes]:
+    """Yield evenly spaced pieces of RAM, except unallocated ones. Blocks; raises OSError."""
+    for offset in range(0, ram.size_bytes, step_bytes):
+        address = ram.address + offset
+        if ram.address:
+            # A read would map the zero page there, and the guest might then get no huge page.
+            position = address // _page_bytes() * PAGE_MAP_ENTRY_BYTES
+            entry = os.pread(ram.page_map, PAGE_MAP_ENTRY_BYTES, position)
+            if not int.from_bytes(entry, sys.byteorder) & PAGE_MAP_USED:
+                continue
+        yield os.pread(ram.descriptor, min(sample_bytes, ram.size_bytes - offset), address)
+
+
+def _page_bytes() -> int:
+    return os.sysconf("SC_PAGE_SIZE")

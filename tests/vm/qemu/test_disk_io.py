@@ -1,0 +1,94 @@
+"""Disks get an iothread and the best ``aio`` that works; what is added to a running VM follows."""
+
+import json
+
+import pytest
+
+from novacron.orchestration.requests import AddDisk
+from novacron.vm.errors import VmUnavailableError
+from novacron.vm.qemu import disk_io
+from novacron.vm.qemu.aio_probe import AioProbe
+from novacron.vm.qemu.disk_io import IOTHREAD, DiskIo, fitting_aio_modes
+from novacron.vm.qemu.launcher import Launcher
+from novacron.vm.storage import mounts
+from tests.orchestration.qemu_host import MIB, Host, create, ended, layers, take
+
+
+@pytest.mark.parametrize(
+    ("file_system", "direct", "modes"),
+    [
+        ("ext4", False, ["io_uring"]),
+        ("xfs", True, ["io_uring", "native"]),
+        ("gfs2", True, ["native"]),
+        ("gfs2", False, []),
+        ("nfs4", True, []),
+        ("", False, []),
+    ],
+)
+def test_modes_fit_the_file_system(file_system, direct, modes):
+    assert fitting_aio_modes(file_system, direct=direct) == modes
+
+
+def test_the_innermost_and_latest_mount_tells_the_file_system(tmp_path, monkeypatch):
+    monkeypatch.setattr(mounts, "MOUNTINFO", tmp_path / "mountinfo")
+    mounts.MOUNTINFO.write_text(
+        "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n"
+        "2 1 0:2 / /pool rw - autofs systemd-1 rw\n"
+        "3 2 0:3 / /pool rw - nfs4 server:/pool rw\n"
+    )
+    assert [mounts.file_system_of(path) for path in ("/pool/vms", "/pool2")] == ["nfs4", "ext4"]
+
+
+@pytest.fixture
+def host(tmp_path):
+    host = Host(tmp_path)
+    yield host
+    host.end()
+
+
+async def iothread_of(guest, disk):
+    device = {"path": f"/machine/peripheral/device-{disk}", "property": "iothread"}
+    return await guest.execute("qom-get", device)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("started_with", ["io_uring", "native", "a failed probe", "no iothread"])
+async def test_overlays_and_new_disks_follow_the_running_qemu(host, monkeypatch, started_with):
+    async def as_earlier_releases(*_, **__):
+        return DiskIo()
+
+    async def fail(*_, **__):
+        raise VmUnavailableError("the probe failed")
+
+    monkeypatch.setattr(disk_io, "fitting_aio_modes", lambda *_, **__: ["io_uring"])
+    async with host.running(accelerator="tcg") as parts:
+        with monkeypatch.context() as patched:
+            if started_with == "native":
+                patched.setattr(disk_io, "fitting_aio_modes", lambda *_, **__: ["native"])
+            elif started_with == "no iothread":
+                patched.setattr(AioProbe, "choose", as_earlier_releases)
+            elif started_with == "a failed probe":
+                patched.setattr(Launcher, "run_and_capture", fail)
+            vm = await create(parts, "web")
+        guest = parts.power.guests[vm.id]
+        sent, execute = [], guest.execute
+
+        async def record(command, arguments=None, **options):
+            if command in ("blockdev-add", "transaction"):
+                sent.append(json.dumps(arguments))
+            return await execute(command, arguments, **options)
+
+        monkeypatch.setattr(guest, "execute", record)
+        request = AddDisk(vm="web", name="data", size_bytes=MIB)
+        await ended(parts, await parts.vms.add_disk(request, "test"))
+        await take(parts, "first", memory=False)
+        io, qemu = await guest.disk_io(), await parts.hypervisor.qemu()
+        threaded = started_with != "no iothread" and qemu.version >= disk_io.FIRST_QEMU_VERSION
+        for disk in ("root", "data"):
+            assert await iothread_of(guest, disk) == (f"/objects/{IOTHREAD}" if threaded else "")
+        # A host may lack either mode; then the VM must start all the same.
+        usable = threaded and started_with in ("io_uring", "native")
+        usable = usable and await parts.hypervisor._aio._is_usable(qemu, started_with)
+        assert list(io.aio.values()) == [started_with] * usable
+        assert [text.count("aio") for text in sent] == [usable, 2 * usable]
+        assert layers(parts) == ["data", "data", "root", "root"]
