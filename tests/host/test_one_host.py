@@ -66,6 +66,7 @@ def test_the_first_vm_of_the_guide_runs_as_its_own_user(host: Host) -> None:
     guests.wait_for_counting(host, "web")
     [pid] = host.qemu_pids()
     assert "novacron-launcher.service" in host.run(f"cat /proc/{pid}/cgroup")
+    assert "memory-backend-ram" in host.run(f"tr '\\0' ' ' </proc/{pid}/cmdline")
     host.novacron("vm delete web --force")
     assert not host.qemu_pids()
 

@@ -63,7 +63,12 @@ def test_a_vm_migrates_with_its_disk_and_leaves_before_a_reboot(
     guests.in_guest(first, "web", "memory fill 16; echo moved >/dev/vda; sync")
     first.novacron(f"vm migrate web --to {second.name}")
     wait_for(lambda: not first.qemu_pids(), "the source's QEMU to end")
-    assert second.qemu_pids()
+    # The node wrote into the private RAM of another user's process, from inside its sandbox.
+    [pid] = second.qemu_pids()
+    assert "memory-backend-ram" in second.run(f"tr '\\0' ' ' </proc/{pid}/cmdline")
+    assert guests.in_guest(second, "web", "memory check").startswith("good")
+    plan = second.json(f"vm migrate web --to {first.name} --dry-run")
+    assert plan["memory_bytes"] > 16 * 2**20
 
     second.shut_down("reboot")
     assert first.qemu_pids() or third.qemu_pids()

@@ -35,7 +35,7 @@ class AioProbe:
 
     async def choose(self, qemu: Qemu, disks: list[Disk], *, direct: bool) -> DiskIo:
         """Return the choices for a QEMU that is about to open *disks*."""
-        if qemu.version < disk_io.FIRST_QEMU_VERSION:
+        if qemu.version < disk_io.FIRST_AIO_VERSION:
             return DiskIo()
         directories = {
             os.path.dirname(path): self._pools.get(disk.pool)
@@ -49,7 +49,7 @@ class AioProbe:
                 if await self._is_usable(qemu, mode):
                     aio[directory] = mode
                     break
-        return DiskIo(iothread=True, aio=aio)
+        return DiskIo(iothread=qemu.version >= disk_io.FIRST_IOTHREAD_VERSION, aio=aio)
 
     async def _is_usable(self, qemu: Qemu, mode: str) -> bool:
         why = f"the probe timed out after {TIMEOUT_SECONDS:g} s"

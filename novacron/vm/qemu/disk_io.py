@@ -13,8 +13,11 @@ from novacron.record import Record
 
 IOTHREAD = "iothread0"
 """Serves all disks of a VM, so that a transaction on several stays in one AioContext."""
-FIRST_QEMU_VERSION = (7, 2)
-"""Before it, a mirror job can crash beside an iothread, and io_uring mishandles short reads."""
+FIRST_IOTHREAD_VERSION = (9, 0)
+"""An older QEMU can abort when an NBD client of a disk in an iothread disconnects, as after each
+round of replication or when the node dies (``nbd_blockdev_client_closed``)."""
+FIRST_AIO_VERSION = (7, 2)
+"""An older QEMU mishandles io_uring's short reads."""
 
 # Elsewhere, as on NFS, submitting a request can block the iothread, and with it the monitor.
 IO_URING_FILE_SYSTEMS = frozenset({"ext4", "xfs", "btrfs"})

@@ -6,6 +6,7 @@ import pytest
 
 from novacron.orchestration.requests import AddDisk
 from novacron.vm.errors import VmUnavailableError
+from novacron.vm.live import point_in_time
 from novacron.vm.qemu import disk_io
 from novacron.vm.qemu.aio_probe import AioProbe
 from novacron.vm.qemu.disk_io import IOTHREAD, DiskIo, fitting_aio_modes
@@ -83,12 +84,23 @@ async def test_overlays_and_new_disks_follow_the_running_qemu(host, monkeypatch,
         await ended(parts, await parts.vms.add_disk(request, "test"))
         await take(parts, "first", memory=False)
         io, qemu = await guest.disk_io(), await parts.hypervisor.qemu()
-        threaded = started_with != "no iothread" and qemu.version >= disk_io.FIRST_QEMU_VERSION
+        threaded = started_with != "no iothread" and qemu.version >= disk_io.FIRST_IOTHREAD_VERSION
         for disk in ("root", "data"):
             assert await iothread_of(guest, disk) == (f"/objects/{IOTHREAD}" if threaded else "")
         # A host may lack either mode; then the VM must start all the same.
-        usable = threaded and started_with in ("io_uring", "native")
+        usable = qemu.version >= disk_io.FIRST_AIO_VERSION and started_with in (
+            "io_uring",
+            "native",
+        )
         usable = usable and await parts.hypervisor._aio._is_usable(qemu, started_with)
         assert list(io.aio.values()) == [started_with] * usable
         assert [text.count("aio") for text in sent] == [usable, 2 * usable]
+        # QEMU 7.2 with an iothread would abort when these NBD clients disconnect.
+        vm = parts.inventory.find_vm("web")
+        async with point_in_time.open_running(
+            parts.pools, parts.hypervisor, vm, guest, "now", "", (), freeze=False
+        ) as views:
+            assert len(views) == 2
+        await point_in_time.release(parts.pools, vm, guest)
+        assert (await guest.execute("query-status"))["running"]
         assert layers(parts) == ["data", "data", "root", "root"]
