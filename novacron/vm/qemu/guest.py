@@ -265,6 +265,9 @@ class Guest:
         """Return how this QEMU does its I/O, which new disks and overlays follow."""
         return await trio.to_thread.run_sync(of_process, self.process.pid)
 
+    async def file_options(self, path: str) -> dict[str, Any]:
+        return (await self.disk_io()).file_options(path)
+
     def _handle_qmp_event(self, name: str, data: JsonObject, emitted_at: float) -> None:
         match name:
             case "STOP" | "RESUME" if self._reactivating:

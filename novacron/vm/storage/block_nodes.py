@@ -12,8 +12,6 @@ from collections.abc import Mapping
 from typing import Any, Protocol
 from weakref import WeakKeyDictionary
 
-from novacron.vm.qemu.disk_io import DiskIo
-
 DISK_TIMEOUT_SECONDS = 60.0  # without progress, during a QEMU command that waits for a disk
 LOCKED_FILE_PREFIX = "locked-"  # of file nodes added to give a running QEMU its image lock
 
@@ -33,8 +31,8 @@ class RunningVm(Protocol):
     async def refresh_disks(self) -> None:
         """Reload the mapping from QEMU's block nodes to disk names."""
 
-    async def disk_io(self) -> DiskIo:
-        """Return how QEMU does its I/O, which new overlays follow."""
+    async def file_options(self, path: str) -> dict[str, Any]:
+        """Return the ``aio`` options with which QEMU is to open the disk file *path*."""
 
 
 _files: WeakKeyDictionary[RunningVm, dict[str, str]] = WeakKeyDictionary()

@@ -29,8 +29,8 @@ class BareQemu:
     async def refresh_disks(self):
         """It reports no disk errors, so it keeps no names."""
 
-    async def disk_io(self):
-        return disk_io.of_process(self.process.pid)
+    async def file_options(self, path):
+        return disk_io.of_process(self.process.pid).file_options(path)
 
 
 class Owner:

@@ -392,7 +392,7 @@ class DirectoryDriver(PoolDriver):
         # QEMU's own node names begin with a character that it refuses from others.
         node, path = f"layer-{secrets.token_hex(8)}", str(self.pool.path_of(overlay))
         # An overlay inherits the cache mode, but not ``aio``.
-        options = (await guest.disk_io()).file_options(path)
+        options = await guest.file_options(path)
         file = {"driver": "file", "filename": path, **options}
         data = {
             "node-name": await self._require_qemu_block_node(guest, current),

@@ -54,7 +54,7 @@ async def _reopen_with_file_lock(
     name = LOCKED_FILE_PREFIX + secrets.token_hex(8)
     # Writable also below an overlay, so that the overlay can be committed into it.
     file = {"driver": "file", "node-name": name, "filename": path, "locking": "on"}
-    file_options = file | inherited | (await guest.disk_io()).file_options(path)
+    file_options = file | inherited | await guest.file_options(path)
     await guest.execute("blockdev-add", file_options, within=DISK_TIMEOUT_SECONDS)
     options = inherited | {
         "driver": node["drv"],
