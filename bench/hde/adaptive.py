@@ -36,6 +36,8 @@ _CELL_SECONDS = 6.0
 _MAX_ROUNDS = 15
 _MAX_CELL_SECONDS = 45.0
 """Caps even a cell's minimum rounds; a busy host would otherwise need an hour."""
+_CONTENDER_FACTOR = 1.6
+"""With --brief, a fixed codec that took this much longer than the fastest is not repeated."""
 _FIXED_NAMES = tuple(way.name for way in FIXED)
 
 
@@ -48,6 +50,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--rounds", type=int, help="rounds per data set and link (default: by link and duration)"
     )
     parser.add_argument("--size", help="data set size in bytes, such as 64M (default: by link)")
+    parser.add_argument(
+        "--brief",
+        action="store_true",
+        help="a quarter of the data, only the engine's codecs, and only close ones repeated",
+    )
     parser.add_argument("--seed", type=int, default=1, help="random seed for the data (default: 1)")
     parser.add_argument(
         "--no-micro", action="store_true", help="skip the single-core codec benchmarks"
@@ -75,13 +82,16 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
         for name in names:
             made: dict[int, Dataset] = {}
             for kind, ends in links.open(kinds):
-                wanted = size or (kind.phases_size if name == "phases" else kind.size)
+                usual = kind.phases_size if name == "phases" else kind.size
+                wanted = size or (max(4 * MIB, usual // 4) if args.brief else usual)
                 print_progress(f"\n{name}, {kind.name} ")
                 try:
                     if wanted not in made:
                         made[wanted] = maker.generate(name, wanted)
                     target = Path(directory) / "target"
-                    cells.append(measure_cell(ends, made[wanted], target, args.rounds))
+                    cells.append(
+                        measure_cell(ends, made[wanted], target, args.rounds, brief=args.brief)
+                    )
                 except BenchError as exc:
                     left_out.append({"data": name, "link": kind.name, "why": str(exc)})
             for data in made.values():
@@ -90,7 +100,7 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
     if not cells:
         raise BenchError("all measurements failed: " + "; ".join(one["why"] for one in left_out))
     return {"cells": cells, **summarize(cells), "left_out": left_out} | {
-        "micro": None if args.no_micro else _run_microbenchmarks(left_out),
+        "micro": None if args.no_micro or args.brief else _run_microbenchmarks(left_out),
         "seed": args.seed,
         "threads": default_threads(),
         "peers": {"zstd": zstd_adapt.version()},
@@ -140,7 +150,7 @@ class _LinkPool:
 
 
 def measure_cell(
-    ends: WorkerPair, data: Dataset, target: Path, rounds: int | None
+    ends: WorkerPair, data: Dataset, target: Path, rounds: int | None, *, brief: bool = False
 ) -> dict[str, Any]:
     """Time one data set over one link with every encoding; a failed encoding's time is None."""
     kind = ends.place.kind
@@ -164,20 +174,24 @@ def measure_cell(
     def amst(way: Encoding) -> Callable[[], TransferResult]:
         return lambda: ends.transfer(data, way, target, _TIMEOUT_SECONDS)
 
-    ways = [ADAPTIVE, *FIXED] + ([WITHOUT_BASE] if data.base is not None else [])
-    subjects = [subject(way.name, amst(way)) for way in ways]
-    subjects.append(
-        subject(
+    ways = [ADAPTIVE, *FIXED] + ([WITHOUT_BASE] if data.base is not None and not brief else [])
+    subjects = {way.name: subject(way.name, amst(way)) for way in ways}
+    if not brief:
+        subjects[_BASELINE] = subject(
             _BASELINE,
             lambda: zstd_adapt.transfer(
                 data, ends.place, target, ends.congestion, _TIMEOUT_SECONDS
             ),
         )
-    )
-    run_interleaved(subjects, 1, warm_up=0)
+    run_interleaved(list(subjects.values()), 1, warm_up=0)
+    if brief:
+        first = {name: moved[name][0].seconds for name in _FIXED_NAMES if name in moved}
+        for name, seconds in first.items():
+            if seconds > _CONTENDER_FACTOR * min(first.values()):
+                del subjects[name]
     again = choose_rounds(kind, rounds, sum(runs[0].seconds for runs in moved.values())) - 1
     if again:
-        run_interleaved(subjects, again, warm_up=0)
+        run_interleaved(list(subjects.values()), again, warm_up=0)
     return {"data": data.name, "link": kind.name} | summarize_cell(data, moved, errors)
 
 

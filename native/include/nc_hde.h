@@ -4,7 +4,8 @@
  * Throughput is limited by the encoder threads and by the link, which carries fewer bytes at a
  * higher compression ratio. For each rung c of a ladder of codecs
  *
- *     goodput(c) = min(cores / (encode_ns(c) + content_ns + wire_ns / ratio(c)), link * ratio(c))
+ *     goodput(c) = min(cores / (encode_ns(c) + shrink * content_ns + wire_ns / ratio(c)),
+ *                      link * ratio(c))
  *
  * is predicted from measurements, and the largest wins. Speed and ratio are tracked per content
  * class, determined by how well a small sample of the chunk compresses, so that a change of content
@@ -62,15 +63,17 @@ struct nc_hde_cost {
 struct nc_hde_chooser {
     uint32_t allowed; /* bit per rung; RAW always */
     double cores;     /* threads that encode for the link now */
+    double shrink;    /* content bytes per byte of the next codec input; above 1 for a delta */
     double link;      /* estimated wire bytes per nanosecond */
     bool link_known;
     bool provisional;   /* `link` is a provisional estimate from nc_hde_glimpse */
     bool encoder_bound; /* in the last window */
     bool raised;        /* `link` was raised above the measured rate as a probe */
     double raised_to;
-    uint64_t hold_ns; /* back-off after a failed probe */
+    double unqueued_bytes; /* sent since the threads last waited for the link, or it was raised */
+    uint64_t hold_ns;      /* back-off after a failed probe */
     uint64_t hold_until_ns;
-    struct nc_hde_cost content;       /* per content byte: reading, checksum */
+    struct nc_hde_cost content;       /* per content byte: reading, checksum, delta */
     struct nc_hde_cost wire;          /* per wire byte: sealing, sending */
     struct nc_hde_cost contention;    /* wall time per CPU time: contention */
     double cpu_factor;                /* this host's encoding time relative to the defaults */

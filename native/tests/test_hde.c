@@ -212,6 +212,59 @@ static void a_tiny_piece_does_not_make_the_machine_seem_slow(void)
     CHECK(chooser->known[2][NC_HDE_ZSTD_3].encode_ns < 3.1);
 }
 
+static void observe(struct world *world, double ns, double wire, double idle)
+{
+    struct nc_hde_window window = {
+        .ns = ns, .wire = wire, .content = 4 * MIB, .cores = 2, .idle = idle, .burst = 5};
+
+    nc_hde_observe(&world->chooser, &window);
+}
+
+/* The unchanged start of an image: four tiny deltas, while a thread has not woken yet. */
+static void a_few_small_chunks_do_not_make_the_link_seem_slow(void)
+{
+    struct world world = open_world(0.125, 2, 0);
+
+    observe(&world, 30e6, 3000, 0.3);
+    CHECK(move(&world, &LIBRARIES) == first_rung(0, 0, 0));
+    observe(&world, 100e6, 12000, 0.9); /* for so long, it is: 1 Mbit/s */
+    CHECK(move(&world, &LIBRARIES) >= NC_HDE_ZSTD_6);
+}
+
+/* The better the content compresses, the fewer bytes a window has. */
+static void small_windows_without_a_queue_add_up_to_a_faster_link(void)
+{
+    struct world world = open_world(0.125, 2, 0);
+    double guess = world.chooser.link;
+
+    observe(&world, 20e6, 0.6e6, 0);
+    CHECK(world.chooser.link <= guess);
+    observe(&world, 20e6, 0.6e6, 0);
+    CHECK(world.chooser.link > 2 * guess);
+}
+
+/* Reading a chunk and its base takes longer than sending a small delta, unless the link is slow. */
+static void a_delta_carries_the_cost_of_its_whole_chunk(void)
+{
+    struct world fast = open_world(0.125, 2, 0.125e9);
+    struct world slow = open_world(0.00125, 2, 0.00125e9);
+
+    fast.chooser.cores = slow.chooser.cores = 2;
+    fast.chooser.shrink = slow.chooser.shrink = 150;
+    CHECK(move(&fast, &LIBRARIES) == NC_HDE_RAW);
+    CHECK(move(&slow, &LIBRARIES) >= NC_HDE_ZSTD_6);
+}
+
+static void zeros_and_deltas_are_not_credited_to_the_codec(void)
+{
+    struct world world = open_world(0.125, 2, 0);
+    enum nc_hde_why why;
+    int rung = nc_hde_decide(&world.chooser, LIBRARIES.class, 100000, &why);
+
+    observe(&world, 2e6, 30000, 0);
+    CHECK(world.chooser.calibration[rung] <= 1);
+}
+
 /* What sticks high on a link that became fast is the known fault of choosing by the queue alone. */
 static void it_comes_down_within_a_few_windows_when_the_link_gets_faster(void)
 {
@@ -319,6 +372,10 @@ int main(void)
     a_glimpse_of_the_link_replaces_the_guess_and_nothing_better();
     the_dearest_rungs_are_not_taken_on_a_guess();
     a_tiny_piece_does_not_make_the_machine_seem_slow();
+    a_few_small_chunks_do_not_make_the_link_seem_slow();
+    small_windows_without_a_queue_add_up_to_a_faster_link();
+    a_delta_carries_the_cost_of_its_whole_chunk();
+    zeros_and_deltas_are_not_credited_to_the_codec();
     it_comes_down_within_a_few_windows_when_the_link_gets_faster();
     content_that_changes_is_met_with_what_is_known_of_it();
     a_promise_that_does_not_hold_is_not_believed_for_long();

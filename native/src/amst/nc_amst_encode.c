@@ -215,7 +215,8 @@ static int least_compressible_class(const struct nc_amst_object *object)
 /* Choose the codec rung for a chunk. Also returns its content class, because other threads may
  * change the object's class before the chunk is encoded. */
 static int choose_rung(struct nc_stream *stream, struct nc_amst_object *object,
-                       const uint8_t *content, size_t size, uint64_t now_ns, int *ret_class)
+                       const uint8_t *content, size_t size, double shrink, uint64_t now_ns,
+                       int *ret_class)
 {
     struct nc_amst_link *link = stream->link;
     struct nc_hde_chooser *chooser = &link->chooser;
@@ -233,6 +234,7 @@ static int choose_rung(struct nc_stream *stream, struct nc_amst_object *object,
         return NC_HDE_RAW;
     (void)pthread_mutex_lock(&link->lock);
     nc_encode_seed_estimates(link);
+    chooser->shrink = shrink;
     class = least_compressible_class(object);
     expected_ns =
         (double)size * chooser->cores / nc_hde_goodput(chooser, class, chooser->best[class]);
@@ -256,6 +258,7 @@ static int choose_rung(struct nc_stream *stream, struct nc_amst_object *object,
     (void)pthread_mutex_lock(&link->lock);
     if (within_budget) {
         chooser->allowed = ladder;
+        chooser->shrink = shrink;
         rung = nc_hde_decide(chooser, class, size, &why);
     } else {
         object->coded.budget_chunks++;
@@ -312,7 +315,8 @@ static void try_compress(struct nc_stream *stream, struct nc_amst_object *object
     if (input_size < MIN_CODEC_INPUT_BYTES)
         return;
     if (adaptive) {
-        rung = choose_rung(stream, object, input, input_size, began, &class);
+        rung = choose_rung(stream, object, input, input_size, (double)size / (double)input_size,
+                           began, &class);
         id = nc_hde_codec(rung);
         level = nc_hde_level(rung);
     }
@@ -399,6 +403,9 @@ void nc_encode(struct nc_stream *stream, struct nc_flight *flight, const uint8_t
         try_delta(&stream->thread->scratch, object, flight->offset, content, size, ret_coded);
         delta_ns = nc_cpu_ns() - cpu;
         charge_cpu_budget(link->engine, delta_ns);
+        (void)pthread_mutex_lock(&link->lock);
+        nc_hde_learn_rest(&link->chooser, 0, (double)delta_ns, 0, 0); /* the caller adds the size */
+        (void)pthread_mutex_unlock(&link->lock);
     }
     try_compress(stream, object, content, size, ret_coded);
     (void)pthread_mutex_lock(&link->lock);

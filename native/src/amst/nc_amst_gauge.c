@@ -104,6 +104,32 @@ static double peak_delivery_rate(const struct nc_amst_link *link)
     return (double)most * 1e-9;
 }
 
+/* Return the window's wire bytes. TCP's count is preferred: a short window ends only a few chunks,
+ * and each stream may have sent most of another. */
+static double window_wire_bytes(struct nc_amst_link *link)
+{
+    struct nc_link_window *window = &link->window;
+    uint64_t before = window->tcp_bytes;
+    unsigned streams_before = window->tcp_streams;
+
+    window->tcp_bytes = 0;
+    window->tcp_streams = 0;
+    for (const struct nc_stream *stream = link->streams; stream != NULL;
+         stream = stream->next_in_link) {
+        struct tcp_info info;
+
+        if (!read_tcp_info(stream, &info)) {
+            window->tcp_bytes = 0;
+            break;
+        }
+        window->tcp_bytes += info.tcpi_bytes_acked;
+        window->tcp_streams++;
+    }
+    if (before == 0 || window->tcp_bytes <= before || window->tcp_streams != streams_before)
+        return (double)window->wire;
+    return (double)(window->tcp_bytes - before);
+}
+
 static void report_window(struct nc_amst_link *link, uint64_t now_ns)
 {
     struct nc_link_window *window = &link->window;
@@ -111,7 +137,7 @@ static void report_window(struct nc_amst_link *link, uint64_t now_ns)
     uint64_t held_ns = link->info.starved_ns + link->info.window_ns;
     double ns = (double)(now_ns - window->from_ns);
     struct nc_hde_window seen = {.ns = ns,
-                                 .wire = (double)window->wire,
+                                 .wire = window_wire_bytes(link),
                                  .content = (double)window->content,
                                  .now_ns = now_ns};
     uint32_t serving = link_thread_mask(link);

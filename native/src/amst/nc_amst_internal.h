@@ -186,6 +186,8 @@ struct nc_link_window {
     uint64_t wire;
     uint64_t content;
     unsigned chunks;
+    uint64_t tcp_bytes;   /* acknowledged on all streams at from_ns; 0: unknown */
+    unsigned tcp_streams; /* their number */
     uint64_t held_ns;     /* the link's total at from_ns */
     uint64_t idle_ns[16]; /* each thread's total at from_ns */
 };

@@ -39,7 +39,7 @@ static const struct {
 #define EARLY_SPREAD 1.3
 /* For smaller chunks, codec setup dominates the time. */
 #define FULL_WEIGHT_BYTES 256e3
-/* Smaller windows may only reflect a token bucket's or queue's burst, not the link rate. */
+/* Fewer bytes may only reflect a token bucket's or queue's burst, not the link rate. */
 #define MIN_WINDOW_BYTES 1e6
 /* Maximum factor by which one burst raises the link estimate. */
 #define MAX_RAISE_FACTOR 4
@@ -68,6 +68,8 @@ static const struct {
 #define MAX_HOLD_NS UINT64_C(16000000000)
 /* A window is attributed to a rung that encoded at least this share of its bytes. */
 #define DOMINANT_SHARE 0.8
+/* A window with this much content per byte of codec input was mostly zeros or deltas. */
+#define MAX_CALIBRATION_SHRINK 2
 
 int nc_hde_codec(int rung)
 {
@@ -109,6 +111,7 @@ void nc_hde_open(struct nc_hde_chooser *chooser, uint32_t allowed, double link)
     memset(chooser, 0, sizeof *chooser);
     chooser->allowed = allowed | 1u << NC_HDE_RAW;
     chooser->cores = 1;
+    chooser->shrink = 1;
     chooser->link_known = link > 0;
     chooser->link = link > 0 ? link * 1e-9 : DEFAULT_BYTES_PER_NS;
     chooser->hold_ns = MIN_HOLD_NS;
@@ -191,7 +194,7 @@ static double goodput_at(const struct nc_hde_chooser *chooser, int content_class
     const struct nc_hde_known known = estimate_rung(chooser, content_class, rung);
     double encoders = chooser->calibration[rung] * chooser->cores /
                       (known.encode_ns * cpu_contention(chooser) / speedup +
-                       chooser->content.ns / chooser->content.bytes +
+                       chooser->shrink * chooser->content.ns / chooser->content.bytes +
                        chooser->wire.ns / chooser->wire.bytes / known.ratio);
 
     link *= known.ratio;
@@ -360,6 +363,8 @@ static void calibrate_goodput(struct nc_hde_chooser *chooser, const struct nc_hd
 
     for (int rung = 0; rung < NC_HDE_RUNGS; rung++)
         all += chooser->window_bytes[rung];
+    if (window->content > MAX_CALIBRATION_SHRINK * all)
+        return;
     for (int rung = 0; rung < NC_HDE_RUNGS; rung++) {
         if (all <= 0 || chooser->window_bytes[rung] < DOMINANT_SHARE * all)
             continue;
@@ -381,13 +386,16 @@ uint64_t nc_hde_window_ns(const struct nc_hde_chooser *chooser)
 void nc_hde_observe(struct nc_hde_chooser *chooser, const struct nc_hde_window *window)
 {
     double rate = window->wire / window->ns;
+    /* A few small chunks fill no link: threads that waited meanwhile had no work yet. */
+    bool too_brief = window->wire < EARLY_MIN_BYTES && window->ns < (double)WINDOW_NS;
 
     chooser->windows++;
     chooser->cores = window->cores > 0 ? window->cores : 1;
-    if (!window->held) {
+    if (!window->held && !(too_brief && window->idle >= NC_HDE_BUSY_IDLE)) {
         chooser->encoder_bound = window->idle < NC_HDE_BUSY_IDLE;
         if (!chooser->encoder_bound) {
             /* The threads waited for the link, so this is its capacity. */
+            chooser->unqueued_bytes = 0;
             if (chooser->raised) {
                 bool wrong = rate < 0.7 * chooser->raised_to;
 
@@ -408,9 +416,11 @@ void nc_hde_observe(struct nc_hde_chooser *chooser, const struct nc_hde_window *
 
             if (rate > chooser->link && window->wire >= MIN_WINDOW_BYTES)
                 chooser->link = rate; /* observed, so a lower bound */
-            if (seen > 1.1 * chooser->link && window->wire >= MIN_WINDOW_BYTES &&
+            chooser->unqueued_bytes += window->wire;
+            if (seen > 1.1 * chooser->link && chooser->unqueued_bytes >= MIN_WINDOW_BYTES &&
                 window->now_ns >= chooser->hold_until_ns) {
                 chooser->link = chooser->raised_to = seen;
+                chooser->unqueued_bytes = 0;
                 chooser->raised = true;
                 chooser->link_known = true;
                 /* Shorten the next windows to verify or raise again soon. */
