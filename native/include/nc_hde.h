@@ -45,6 +45,10 @@ enum nc_hde_why {
     NC_HDE_WHY_MAX
 };
 
+/* Whether data waits for the link as a chunk is decided. It settles the choice while the link's
+ * rate is only guessed. */
+enum nc_hde_queue { NC_HDE_QUEUE_UNKNOWN, NC_HDE_QUEUE_EMPTY, NC_HDE_QUEUE_LONG };
+
 struct nc_hde_known {
     double encode_ns; /* CPU time per content byte */
     double ratio;     /* content bytes per wire byte */
@@ -70,15 +74,17 @@ struct nc_hde_chooser {
     bool encoder_bound; /* in the last window */
     bool raised;        /* `link` was raised above the measured rate as a probe */
     double raised_to;
+    double proven; /* while raised: the rate before, or the highest seen since */
+    enum nc_hde_queue queue;
     double unqueued_bytes; /* sent since the threads last waited for the link, or it was raised */
     uint64_t hold_ns;      /* back-off after a failed probe */
     uint64_t hold_until_ns;
-    struct nc_hde_cost content;       /* per content byte: reading, checksum, delta */
-    struct nc_hde_cost wire;          /* per wire byte: sealing, sending */
-    struct nc_hde_cost contention;    /* wall time per CPU time: contention */
-    double cpu_factor;                /* this host's encoding time relative to the defaults */
-    double calibration[NC_HDE_RUNGS]; /* observed goodput / predicted goodput */
-    double window_bytes[NC_HDE_RUNGS];
+    struct nc_hde_cost content;    /* per content byte: reading, checksum, delta */
+    struct nc_hde_cost wire;       /* per wire byte: sealing, sending */
+    struct nc_hde_cost contention; /* wall time per CPU time: contention */
+    double cpu_factor;             /* this host's encoding time relative to the defaults */
+    double calibration;            /* observed goodput / predicted goodput */
+    double window_bytes;
     double window_predicted_ns;
     uint32_t windows;
     struct nc_hde_known known[NC_HDE_CLASSES][NC_HDE_RUNGS];

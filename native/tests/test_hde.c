@@ -259,10 +259,49 @@ static void zeros_and_deltas_are_not_credited_to_the_codec(void)
 {
     struct world world = open_world(0.125, 2, 0);
     enum nc_hde_why why;
-    int rung = nc_hde_decide(&world.chooser, LIBRARIES.class, 100000, &why);
 
+    (void)nc_hde_decide(&world.chooser, LIBRARIES.class, 100000, &why);
     observe(&world, 2e6, 30000, 0);
-    CHECK(world.chooser.calibration[rung] <= 1);
+    CHECK(world.chooser.calibration <= 1);
+}
+
+static void a_probe_of_the_link_ends_while_data_waits(void)
+{
+    struct world world = open_world(0.125, 2, 0);
+    enum nc_hde_why why;
+
+    for (int i = 0; i < 4; i++)
+        observe(&world, 20e6, 2e6, 0);
+    CHECK(nc_hde_decide(&world.chooser, LIBRARIES.class, (size_t)MIB, &why) == NC_HDE_RAW);
+    world.chooser.queue = NC_HDE_QUEUE_LONG;
+    CHECK(nc_hde_decide(&world.chooser, LIBRARIES.class, (size_t)MIB, &why) != NC_HDE_RAW);
+}
+
+static void an_empty_queue_mends_the_first_guess(void)
+{
+    struct world world = open_world(0.125, 1, 0);
+    struct world drained = world;
+
+    world.chooser.cores = drained.chooser.cores = 0.75;
+    drained.chooser.queue = NC_HDE_QUEUE_EMPTY;
+    CHECK(move(&drained, &LIBRARIES) < move(&world, &LIBRARIES));
+}
+
+/* A slow moment of the host says nothing about the codec in use. */
+static void a_slow_host_does_not_change_the_order_of_the_rungs(void)
+{
+    struct world world = open_world(0.5, 2, 0.5e9);
+    enum nc_hde_why why;
+
+    world.chooser.hold_until_ns = UINT64_MAX;
+    for (int i = 0; i < 4; i++)
+        CHECK(nc_hde_decide(&world.chooser, LIBRARIES.class, (size_t)MIB, &why) == NC_HDE_LZ4);
+    observe(&world, 100e6, 1.5e6, 0);
+    CHECK(nc_hde_decide(&world.chooser, LIBRARIES.class, (size_t)MIB, &why) == NC_HDE_LZ4);
+    CHECK(world.chooser.calibration < 0.9);
+    for (int i = 0; i < 10; i++)
+        observe(&world, 100e6, 50e6, 0.5);
+    CHECK(world.chooser.calibration > 0.95);
 }
 
 /* What sticks high on a link that became fast is the known fault of choosing by the queue alone. */
@@ -376,6 +415,9 @@ int main(void)
     small_windows_without_a_queue_add_up_to_a_faster_link();
     a_delta_carries_the_cost_of_its_whole_chunk();
     zeros_and_deltas_are_not_credited_to_the_codec();
+    a_probe_of_the_link_ends_while_data_waits();
+    an_empty_queue_mends_the_first_guess();
+    a_slow_host_does_not_change_the_order_of_the_rungs();
     it_comes_down_within_a_few_windows_when_the_link_gets_faster();
     content_that_changes_is_met_with_what_is_known_of_it();
     a_promise_that_does_not_hold_is_not_believed_for_long();

@@ -1,7 +1,9 @@
 /* Measures a link's rate and thread load for the codec chooser. */
+#include <linux/sockios.h>
 #include <linux/tcp.h>
 #include <netinet/in.h>
 #include <string.h>
+#include <sys/ioctl.h>
 #include <sys/socket.h>
 
 #include "nc_amst_internal.h"
@@ -13,6 +15,10 @@
 #define ESTIMATE_WINDOWS 4
 /* Share of stream time spent waiting for the source or receiver that marks a window as held. */
 #define HELD_SHARE 0.2
+/* More than TCP's first flights or a small token bucket, and less than one uncoded chunk. */
+#define QUEUE_BYTES (128 * 1024)
+/* A link whose streams had data in flight for less than this share of a window was not full. */
+#define MIN_BUSY_SHARE 0.5
 
 /* Return a bitmask of the threads that serve the link's streams. */
 static uint32_t link_thread_mask(const struct nc_amst_link *link)
@@ -62,6 +68,23 @@ static void estimate_link_rate(struct nc_amst_link *link)
     }
     if (queued)
         nc_hde_glimpse(&link->chooser, (double)wire, (double)busy_us * 1e3);
+    else if (wire >= QUEUE_BYTES)
+        link->chooser.queue = NC_HDE_QUEUE_EMPTY;
+}
+
+/* Return whether much data waits in the sockets. Unlike TCP_INFO, this takes no socket's lock. */
+static bool has_long_queue(const struct nc_amst_link *link)
+{
+    int64_t total = 0;
+
+    for (const struct nc_stream *stream = link->streams; stream != NULL;
+         stream = stream->next_in_link) {
+        int unsent = 0;
+
+        if (stream->channel == NULL && ioctl(stream->fd, SIOCOUTQNSD, &unsent) == 0)
+            total += unsent;
+    }
+    return total >= QUEUE_BYTES;
 }
 
 void nc_encode_seed_estimates(struct nc_amst_link *link)
@@ -70,6 +93,8 @@ void nc_encode_seed_estimates(struct nc_amst_link *link)
 
     if (chooser->windows == 0)
         chooser->cores = encoder_cores(link, link_thread_mask(link));
+    chooser->queue =
+        chooser->raised && has_long_queue(link) ? NC_HDE_QUEUE_LONG : NC_HDE_QUEUE_UNKNOWN;
     if (!chooser->link_known && chooser->windows < ESTIMATE_WINDOWS)
         estimate_link_rate(link);
 }
@@ -104,30 +129,29 @@ static double peak_delivery_rate(const struct nc_amst_link *link)
     return (double)most * 1e-9;
 }
 
-/* Return the window's wire bytes. TCP's count is preferred: a short window ends only a few chunks,
- * and each stream may have sent most of another. */
-static double window_wire_bytes(struct nc_amst_link *link)
+/* Correct the window's wire bytes by TCP's count: a short window ends only a few chunks, and each
+ * stream may have sent most of another. Returns whether TCP mostly had nothing to send. */
+static bool read_tcp_window(struct nc_amst_link *link, struct nc_hde_window *seen)
 {
-    struct nc_link_window *window = &link->window;
-    uint64_t before = window->tcp_bytes;
-    unsigned streams_before = window->tcp_streams;
+    struct nc_tcp_totals before = link->window.tcp;
+    struct nc_tcp_totals now = {0};
 
-    window->tcp_bytes = 0;
-    window->tcp_streams = 0;
+    link->window.tcp = now;
     for (const struct nc_stream *stream = link->streams; stream != NULL;
          stream = stream->next_in_link) {
         struct tcp_info info;
 
-        if (!read_tcp_info(stream, &info)) {
-            window->tcp_bytes = 0;
-            break;
-        }
-        window->tcp_bytes += info.tcpi_bytes_acked;
-        window->tcp_streams++;
+        if (!read_tcp_info(stream, &info))
+            return false;
+        now.bytes += info.tcpi_bytes_acked;
+        now.busy_us += info.tcpi_busy_time;
+        now.streams++;
     }
-    if (before == 0 || window->tcp_bytes <= before || window->tcp_streams != streams_before)
-        return (double)window->wire;
-    return (double)(window->tcp_bytes - before);
+    link->window.tcp = now;
+    if (now.streams != before.streams || now.bytes <= before.bytes || now.busy_us < before.busy_us)
+        return false;
+    seen->wire = (double)(now.bytes - before.bytes);
+    return (double)(now.busy_us - before.busy_us) * 1e3 < MIN_BUSY_SHARE * seen->ns;
 }
 
 static void report_window(struct nc_amst_link *link, uint64_t now_ns)
@@ -137,10 +161,11 @@ static void report_window(struct nc_amst_link *link, uint64_t now_ns)
     uint64_t held_ns = link->info.starved_ns + link->info.window_ns;
     double ns = (double)(now_ns - window->from_ns);
     struct nc_hde_window seen = {.ns = ns,
-                                 .wire = window_wire_bytes(link),
+                                 .wire = (double)window->wire,
                                  .content = (double)window->content,
                                  .now_ns = now_ns};
     uint32_t serving = link_thread_mask(link);
+    bool underused = read_tcp_window(link, &seen);
     double idle = 0;
 
     for (uint32_t i = 0; i < engine->thread_count; i++) {
@@ -156,6 +181,8 @@ static void report_window(struct nc_amst_link *link, uint64_t now_ns)
         seen.held = (double)(held_ns - window->held_ns) > HELD_SHARE * ns * link->stream_count;
         if (seen.idle < NC_HDE_BUSY_IDLE)
             seen.burst = peak_delivery_rate(link);
+        else if (underused && link->bucket.rate == 0 && engine->bucket.rate == 0)
+            seen.held = true;
         nc_hde_observe(&link->chooser, &seen);
     }
     window->held_ns = held_ns;

@@ -180,16 +180,22 @@ enum nc_idle { NC_IDLE_EMPTY, NC_IDLE_LIMITED, NC_IDLE_WINDOW };
 /* Replay window for stream IDs: several times the maximum streams per link. */
 #define NC_REPLAY_WINDOW_IDS 1024
 
+/* Sums of TCP_INFO over a link's streams. */
+struct nc_tcp_totals {
+    uint64_t bytes; /* acknowledged */
+    uint64_t busy_us;
+    unsigned streams; /* 0: unknown */
+};
+
 /* Data acknowledged since the last report to the codec chooser. */
 struct nc_link_window {
     uint64_t from_ns;
     uint64_t wire;
     uint64_t content;
     unsigned chunks;
-    uint64_t tcp_bytes;   /* acknowledged on all streams at from_ns; 0: unknown */
-    unsigned tcp_streams; /* their number */
-    uint64_t held_ns;     /* the link's total at from_ns */
-    uint64_t idle_ns[16]; /* each thread's total at from_ns */
+    struct nc_tcp_totals tcp; /* at from_ns */
+    uint64_t held_ns;         /* the link's total at from_ns */
+    uint64_t idle_ns[16];     /* each thread's total at from_ns */
 };
 
 struct nc_amst_link {

@@ -43,7 +43,7 @@ static const struct {
 #define MIN_WINDOW_BYTES 1e6
 /* Maximum factor by which one burst raises the link estimate. */
 #define MAX_RAISE_FACTOR 4
-#define LEARNING_RATE 0.25
+#define LEARNING_RATE 0.125
 /* Approximate number of recent bytes that a cost is averaged over. */
 #define COST_BYTES 16e6
 /* CPU time that contention is averaged over, and the uncontended time assumed at the start. One
@@ -66,8 +66,6 @@ static const struct {
 #define REPROBE_WINDOWS 2
 #define MIN_HOLD_NS UINT64_C(1000000000)
 #define MAX_HOLD_NS UINT64_C(16000000000)
-/* A window is attributed to a rung that encoded at least this share of its bytes. */
-#define DOMINANT_SHARE 0.8
 /* A window with this much content per byte of codec input was mostly zeros or deltas. */
 #define MAX_CALIBRATION_SHRINK 2
 
@@ -119,8 +117,7 @@ void nc_hde_open(struct nc_hde_chooser *chooser, uint32_t allowed, double link)
     chooser->wire = (struct nc_hde_cost){COST_BYTES, 0.4 * COST_BYTES};
     chooser->contention = (struct nc_hde_cost){CONTENTION_SEED_NS, CONTENTION_SEED_NS};
     chooser->cpu_factor = 1;
-    for (int rung = 0; rung < NC_HDE_RUNGS; rung++)
-        chooser->calibration[rung] = 1;
+    chooser->calibration = 1;
     for (int class = 0; class < NC_HDE_CLASSES; class++) {
         for (int rung = 0; rung < NC_HDE_RUNGS; rung++) {
             struct nc_hde_known *known = &chooser->known[class][rung];
@@ -192,7 +189,7 @@ static double goodput_at(const struct nc_hde_chooser *chooser, int content_class
                          double speedup, double link)
 {
     const struct nc_hde_known known = estimate_rung(chooser, content_class, rung);
-    double encoders = chooser->calibration[rung] * chooser->cores /
+    double encoders = chooser->calibration * chooser->cores /
                       (known.encode_ns * cpu_contention(chooser) / speedup +
                        chooser->shrink * chooser->content.ns / chooser->content.bytes +
                        chooser->wire.ns / chooser->wire.bytes / known.ratio);
@@ -212,8 +209,13 @@ static double score_rung(const struct nc_hde_chooser *chooser, int content_class
 {
     double spread = chooser->provisional ? EARLY_SPREAD : LINK_SPREAD;
 
+    /* A probe only fills the link's idle time; a queue of lightly coded chunks would stall it. */
+    if (chooser->raised && chooser->queue == NC_HDE_QUEUE_LONG)
+        return goodput_at(chooser, content_class, rung, 1, chooser->proven);
     if (chooser->link_known)
         return nc_hde_goodput(chooser, content_class, rung);
+    if (chooser->queue == NC_HDE_QUEUE_EMPTY)
+        return goodput_at(chooser, content_class, rung, 1, chooser->link * LINK_SPREAD);
     /* Without any measurement, do not spend several times the CPU to save a few per cent. */
     if (!chooser->provisional && rung > NC_HDE_ZSTD_3 &&
         (chooser->allowed >> NC_HDE_ZSTD_3 & 1) != 0)
@@ -283,7 +285,7 @@ int nc_hde_decide(struct nc_hde_chooser *chooser, int content_class, size_t size
         if (measured)
             chooser->best[content_class] = (uint8_t)before; /* until it is known to be better */
     }
-    chooser->window_bytes[rung] += (double)size;
+    chooser->window_bytes += (double)size;
     chooser->window_predicted_ns += (double)size / nc_hde_goodput(chooser, content_class, rung);
     return rung;
 }
@@ -356,24 +358,19 @@ void nc_hde_glimpse(struct nc_hde_chooser *chooser, double wire, double busy_ns)
 }
 
 /* Calibrate predicted goodput against an encoder-bound window. The CPUs may be shared, for example
- * with a receiver on the same host. */
+ * with a receiver on the same host. That slows every rung: charging it to the one in use would
+ * make all others look better in turn. */
 static void calibrate_goodput(struct nc_hde_chooser *chooser, const struct nc_hde_window *window)
 {
-    double all = 0;
+    double seen;
 
-    for (int rung = 0; rung < NC_HDE_RUNGS; rung++)
-        all += chooser->window_bytes[rung];
-    if (window->content > MAX_CALIBRATION_SHRINK * all)
+    if (chooser->window_bytes <= 0 ||
+        window->content > MAX_CALIBRATION_SHRINK * chooser->window_bytes)
         return;
-    for (int rung = 0; rung < NC_HDE_RUNGS; rung++) {
-        if (all <= 0 || chooser->window_bytes[rung] < DOMINANT_SHARE * all)
-            continue;
-        /* The chunks decided and those acknowledged in a window are not the same. */
-        double seen = window->content / all * chooser->window_predicted_ns / window->ns;
-
-        chooser->calibration[rung] =
-            clamp(chooser->calibration[rung] * lerp(1, clamp(seen, 0.5, 1.5), 0.3), 0.2, 1.2);
-    }
+    /* The chunks decided and those acknowledged in a window are not the same. */
+    seen = window->content / chooser->window_bytes * chooser->window_predicted_ns / window->ns;
+    chooser->calibration =
+        clamp(chooser->calibration * lerp(1, clamp(seen, 0.5, 1.5), 0.3), 0.2, 1.2);
 }
 
 uint64_t nc_hde_window_ns(const struct nc_hde_chooser *chooser)
@@ -394,7 +391,9 @@ void nc_hde_observe(struct nc_hde_chooser *chooser, const struct nc_hde_window *
     if (!window->held && !(too_brief && window->idle >= NC_HDE_BUSY_IDLE)) {
         chooser->encoder_bound = window->idle < NC_HDE_BUSY_IDLE;
         if (!chooser->encoder_bound) {
-            /* The threads waited for the link, so this is its capacity. */
+            /* The threads waited for the link, so this is its capacity. With CPU time to spare, a
+             * slow moment of the host must not keep the stronger rungs out for good. */
+            chooser->calibration = lerp(chooser->calibration, 1, LEARNING_RATE);
             chooser->unqueued_bytes = 0;
             if (chooser->raised) {
                 bool wrong = rate < 0.7 * chooser->raised_to;
@@ -416,6 +415,10 @@ void nc_hde_observe(struct nc_hde_chooser *chooser, const struct nc_hde_window *
 
             if (rate > chooser->link && window->wire >= MIN_WINDOW_BYTES)
                 chooser->link = rate; /* observed, so a lower bound */
+            if (!chooser->raised)
+                chooser->proven = chooser->link;
+            else if (rate > chooser->proven)
+                chooser->proven = rate;
             chooser->unqueued_bytes += window->wire;
             if (seen > 1.1 * chooser->link && chooser->unqueued_bytes >= MIN_WINDOW_BYTES &&
                 window->now_ns >= chooser->hold_until_ns) {
@@ -430,6 +433,6 @@ void nc_hde_observe(struct nc_hde_chooser *chooser, const struct nc_hde_window *
             calibrate_goodput(chooser, window);
         }
     }
-    memset(chooser->window_bytes, 0, sizeof chooser->window_bytes);
+    chooser->window_bytes = 0;
     chooser->window_predicted_ns = 0;
 }
