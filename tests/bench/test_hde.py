@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+from collections import Counter
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -149,6 +151,16 @@ def test_a_way_that_fails_is_reported_and_the_others_are_measured(
     assert row["errors"] == {"zstd_adapt": "it broke"}
     assert row["ratio_to_best"] > 0
     assert (row["data"], row["link"], row["rounds"]) == ("dirty-8", "loopback", 1)
+
+
+def test_a_brief_cell_repeats_only_the_contenders(data: Dataset, tmp_path: Path) -> None:
+    seconds = {"adaptive": 9.0, "raw": 5.0, "lz4": 1.0, "zstd1": 1.5, "zstd3": 2.0}
+    ends = Mock(place=OpenLink(LOOPBACK))
+    ends.transfer.side_effect = lambda _, way, *rest: TransferResult(seconds[way.name], 1, 1.0)
+    row = adaptive.measure_cell(ends, data, tmp_path / "target", 3, brief=True)
+    runs = Counter(call.args[1].name for call in ends.transfer.call_args_list)
+    assert runs == {"adaptive": 3, "raw": 1, "lz4": 3, "zstd1": 3, "zstd3": 1}
+    assert (row["best_fixed"], row["ratio_to_zstd_adapt"]) == ("lz4", None)
 
 
 @needs_lab

@@ -1,0 +1,100 @@
+"""What a boot and an everyday command may not import: imports are most of their time."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+import pytest
+
+from bench.boot.floor import filter_third_party
+from tests.integration.node_process import NodeProcess, boot_once, wait_until
+
+pytestmark = pytest.mark.slow
+
+BOOT_LIBRARIES = {
+    *("trio", "attr", "attrs", "idna", "outcome", "sniffio", "sortedcontainers", "exceptiongroup"),
+    *("pydantic", "pydantic_core", "annotated_types", "typing_extensions", "typing_inspection"),
+    *("h11", "msgpack", "cachetools", "_cffi_backend", "psutil"),
+}
+NOT_AT_BOOT = (
+    *("asyncio", "http.client", "multiprocessing", "tarfile"),
+    *("novacron.cli", "novacron.vm", "novacron.tasks", "novacron.placement"),
+    *("novacron.api.grpc", "novacron.api.websocket", "novacron.cluster.state.etcd"),
+    *("novacron._native.pages", "novacron.dwcp.guest_memory", "novacron.dwcp.amst.links.v1"),
+)
+ORCHESTRATION_AT_BOOT = {"component", "containment"}
+NOT_IN_A_COMMAND = (
+    *("asyncio", "dataclasses", "importlib.metadata", "inspect", "logging", "sqlite3"),
+    *("novacron.config.schema", "novacron._native", "novacron.api", "novacron.boot"),
+    *("novacron.dwcp", "novacron.orchestration", "novacron.security", "novacron.vm.qemu"),
+)
+COMMAND = """
+import json, sys
+from novacron.cli import main
+status = main()
+print(json.dumps(sorted(sys.modules)), file=sys.stderr)
+sys.exit(status)
+"""
+
+
+def below(modules: Iterable[str], packages: Iterable[str]) -> list[str]:
+    prefixes = tuple(f"{package}." for package in packages)
+    return [name for name in modules if f"{name}.".startswith(prefixes)]
+
+
+def libraries(modules: list[str]) -> set[str]:
+    """The third-party packages among *modules*, but for those that every interpreter loads."""
+    program = "import sys; print(*sys.modules)"
+    bare = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=300).split()
+    return {name.partition(".")[0] for name in filter_third_party(modules) if name not in bare}
+
+
+@pytest.fixture(scope="module")
+def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """The directory of a node that runs for the second time, with its data and its file."""
+    root = tmp_path_factory.mktemp("imports")
+    (root / "node.json").write_text(json.dumps({"system": {"data_dir": str(root / "data")}}))
+    boot_once(root / "data")
+    options = ("--config", str(root / "node.json"), "--modules", str(root / "modules.json"))
+    with NodeProcess(root / "data", *options) as node:
+        node.wait_ready()
+        wait_until((root / "modules.json").exists)
+        yield root
+
+
+def test_a_boot_leaves_vms_and_heavy_libraries_for_later(place: Path) -> None:
+    modules = json.loads((place / "modules.json").read_bytes())
+    assert {"trio", "pydantic"} <= libraries(modules) <= BOOT_LIBRARIES
+    assert below(modules, NOT_AT_BOOT) == []
+    prefix = "novacron.orchestration."
+    assert {
+        m.removeprefix(prefix) for m in modules if m.startswith(prefix)
+    } <= ORCHESTRATION_AT_BOOT
+
+
+@pytest.mark.parametrize(
+    ("command", "option", "name"),
+    [
+        ("vm list", "--data-dir", "data"),
+        ("vm list", "--config", "node.json"),
+        ("image list", "--data-dir", "data"),
+        ("network list", "--data-dir", "data"),
+        ("task list", "--data-dir", "data"),
+        ("nodes", "--data-dir", "data"),
+        ("status", "--data-dir", "data"),
+    ],
+)
+def test_a_command_needs_no_library_and_no_schema(
+    place: Path, command: str, option: str, name: str
+) -> None:
+    arguments = [sys.executable, "-c", COMMAND, *command.split(), option, str(place / name)]
+    done = subprocess.run(arguments, capture_output=True, text=True, timeout=300, check=False)
+    modules = json.loads(done.stderr.splitlines()[-1])
+    # On an overloaded host the call may time out; by then, all is imported.
+    assert "http.client" in modules, done.stderr
+    assert libraries(modules) == set()
+    assert below(modules, NOT_IN_A_COMMAND) == []
