@@ -44,6 +44,7 @@ static const struct {
 /* Maximum factor by which one burst raises the link estimate. */
 #define MAX_RAISE_FACTOR 4
 #define LEARNING_RATE 0.125
+#define RECOVERY_RATE 0.25
 /* Approximate number of recent bytes that a cost is averaged over. */
 #define COST_BYTES 16e6
 /* CPU time that contention is averaged over, and the uncontended time assumed at the start. One
@@ -393,7 +394,9 @@ void nc_hde_observe(struct nc_hde_chooser *chooser, const struct nc_hde_window *
         if (!chooser->encoder_bound) {
             /* The threads waited for the link, so this is its capacity. With CPU time to spare, a
              * slow moment of the host must not keep the stronger rungs out for good. */
-            chooser->calibration = lerp(chooser->calibration, 1, LEARNING_RATE);
+            chooser->calibration = lerp(chooser->calibration, 1, RECOVERY_RATE);
+            chooser->contention.ns =
+                lerp(chooser->contention.ns, chooser->contention.bytes, RECOVERY_RATE);
             chooser->unqueued_bytes = 0;
             if (chooser->raised) {
                 bool wrong = rate < 0.7 * chooser->raised_to;
