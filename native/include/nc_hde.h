@@ -85,6 +85,7 @@ struct nc_hde_chooser {
     double cpu_factor;             /* this host's encoding time relative to the defaults */
     double calibration;            /* observed goodput / predicted goodput */
     double window_bytes;
+    double window_queued_bytes; /* of these, decided behind a long queue */
     double window_predicted_ns;
     uint32_t windows;
     struct nc_hde_known known[NC_HDE_CLASSES][NC_HDE_RUNGS];

@@ -275,6 +275,10 @@ static void a_probe_of_the_link_ends_while_data_waits(void)
     CHECK(nc_hde_decide(&world.chooser, LIBRARIES.class, (size_t)MIB, &why) == NC_HDE_RAW);
     world.chooser.queue = NC_HDE_QUEUE_LONG;
     CHECK(nc_hde_decide(&world.chooser, LIBRARIES.class, (size_t)MIB, &why) != NC_HDE_RAW);
+    for (int i = 0; i < 4; i++)
+        (void)nc_hde_decide(&world.chooser, LIBRARIES.class, (size_t)MIB, &why);
+    observe(&world, 20e6, 2.5e6, 0);
+    CHECK(!world.chooser.raised && fabs(world.chooser.link - 0.125) < 0.001);
 }
 
 static void an_empty_queue_mends_the_first_guess(void)

@@ -65,6 +65,8 @@ static const struct {
 #define FIRST_WINDOW_NS UINT64_C(5000000)
 #define WINDOW_NS UINT64_C(100000000)
 #define REPROBE_WINDOWS 2
+/* A probe has filled the link when this share of the chunks finds a long queue. */
+#define FULL_SHARE 0.7
 #define MIN_HOLD_NS UINT64_C(1000000000)
 #define MAX_HOLD_NS UINT64_C(16000000000)
 /* A window with this much content per byte of codec input was mostly zeros or deltas. */
@@ -287,6 +289,8 @@ int nc_hde_decide(struct nc_hde_chooser *chooser, int content_class, size_t size
             chooser->best[content_class] = (uint8_t)before; /* until it is known to be better */
     }
     chooser->window_bytes += (double)size;
+    if (chooser->queue == NC_HDE_QUEUE_LONG)
+        chooser->window_queued_bytes += (double)size;
     chooser->window_predicted_ns += (double)size / nc_hde_goodput(chooser, content_class, rung);
     return rung;
 }
@@ -390,7 +394,10 @@ void nc_hde_observe(struct nc_hde_chooser *chooser, const struct nc_hde_window *
     chooser->windows++;
     chooser->cores = window->cores > 0 ? window->cores : 1;
     if (!window->held && !(too_brief && window->idle >= NC_HDE_BUSY_IDLE)) {
-        chooser->encoder_bound = window->idle < NC_HDE_BUSY_IDLE;
+        bool probe_filled_link = chooser->raised && window->wire >= MIN_WINDOW_BYTES &&
+                                 chooser->window_queued_bytes > FULL_SHARE * chooser->window_bytes;
+
+        chooser->encoder_bound = window->idle < NC_HDE_BUSY_IDLE && !probe_filled_link;
         if (!chooser->encoder_bound) {
             /* The threads waited for the link, so this is its capacity. With CPU time to spare, a
              * slow moment of the host must not keep the stronger rungs out for good. */
@@ -436,6 +443,6 @@ void nc_hde_observe(struct nc_hde_chooser *chooser, const struct nc_hde_window *
             calibrate_goodput(chooser, window);
         }
     }
-    chooser->window_bytes = 0;
+    chooser->window_bytes = chooser->window_queued_bytes = 0;
     chooser->window_predicted_ns = 0;
 }
