@@ -6,7 +6,7 @@
 # first begins with the test vectors.
 
 RUNS ?= 500000
-SLOWER := codec delta replica segment
+SLOWER := codec delta pages replica segment
 PYTHON ?= python3
 CLANG ?= $(firstword $(foreach name,clang clang-19 clang-18 clang-17 clang-16 clang-15 clang-14,$(if $(shell command -v $(name)),$(name))))
 JOBS ?= $(shell nproc)

@@ -36,7 +36,7 @@ struct nc_err {
 };
 
 /* Bump whenever a prototype or struct changes; Python rejects a mismatching build. */
-#define NC_ABI 7
+#define NC_ABI 8
 
 int nc_abi(void);
 int nc_err_count(void);

@@ -1,4 +1,4 @@
-/* QEMU's stream for tests, and both ends of nc_pages.h with sockets between them. */
+/* QEMU's stream for tests, and both ends of nc_pages.h with a socket or lanes between them. */
 #ifndef PAGES_PAIR_H
 #define PAGES_PAIR_H
 
@@ -13,10 +13,12 @@
 #include "nc_pages.h"
 
 #define PAGE NC_PAGES_PAGE
+#ifndef PAGES
 #define PAGES 64u
+#define LONGEST ((size_t)4 << 20)
+#endif
 #define MEMORY (PAGES * PAGE)
 #define OTHER 2u /* pages of a block that is not shared */
-#define LONGEST ((size_t)4 << 20)
 
 /* A stream as QEMU writes it, and what the waiting QEMU is to make of it. */
 struct stream {
@@ -106,23 +108,54 @@ static inline void end(struct stream *stream)
 }
 
 struct side {
-    int from;
-    int to;
+    int qemu;
+    struct nc_pages_wires wires;
     uint8_t *memory;
     struct nc_pages_terms terms;
     struct nc_pages_images images;
     struct nc_pages_counts counts;
     struct nc_err err;
     int code;
+    struct side *peer;
 };
+
+/* Return the place of lane `i`, or after the last that of the state lane. */
+static inline struct nc_handover **lane_of(struct side *side, int i)
+{
+    return i < side->wires.lanes ? &side->wires.pages[i] : &side->wires.state;
+}
+
+/* What a node does when its call has returned. */
+static inline void hang_up(struct side *side)
+{
+    (void)shutdown(side->qemu, SHUT_RDWR);
+    if (side->wires.socket >= 0)
+        (void)shutdown(side->wires.socket, SHUT_RDWR);
+    for (int i = 0; side->wires.socket < 0 && i <= side->wires.lanes; i++)
+        nc_handover_abandon(*lane_of(side, i));
+}
+
+static inline void open_lanes(struct side *side, int lanes, size_t buffer_bytes)
+{
+    side->wires = (struct nc_pages_wires){.socket = -1, .lanes = lanes};
+    for (int i = 0; i <= lanes; i++)
+        if (nc_handover_open(buffer_bytes, buffer_bytes, lane_of(side, i), NULL) != NC_ERR_OK)
+            abort();
+}
+
+static inline void close_lanes(struct side *side)
+{
+    for (int i = 0; side->wires.socket < 0 && i <= side->wires.lanes; i++)
+        nc_handover_close(*lane_of(side, i));
+}
 
 static inline void *send_side(void *argument)
 {
     struct side *side = argument;
 
-    side->code =
-        nc_pages_send(side->from, side->to, &side->terms, &side->images, &side->counts, &side->err);
-    (void)shutdown(side->to, SHUT_WR);
+    side->code = nc_pages_send(side->qemu, &side->wires, &side->terms, &side->images, &side->counts,
+                               &side->err);
+    hang_up(side);
     return NULL;
 }
 
@@ -132,8 +165,10 @@ static inline void *receive_side(void *argument)
     const struct nc_guest_ram ram = {.memory = side->memory, .size = MEMORY};
 
     side->code =
-        nc_pages_receive(side->from, side->to, &ram, &side->images, &side->counts, &side->err);
-    (void)shutdown(side->to, SHUT_WR);
+        nc_pages_receive(&side->wires, side->qemu, &ram, &side->images, &side->counts, &side->err);
+    hang_up(side);
+    if (side->code != NC_ERR_OK && side->peer != NULL)
+        __atomic_store_n(&side->peer->terms.cancelled, 1, __ATOMIC_RELAXED);
     return NULL;
 }
 
@@ -161,7 +196,10 @@ static inline void *feed(void *argument)
     return NULL;
 }
 
-/* Both ends with sockets between them; returns what the waiting QEMU got. */
+/* How move() connects the ends; 0: by a socket. */
+static int lanes_in_use;
+
+/* Run both ends; returns what the waiting QEMU got. */
 static inline struct stream move(const struct stream *stream, size_t step, struct side *sender,
                                  struct side *receiver)
 {
@@ -176,10 +214,15 @@ static inline struct stream move(const struct stream *stream, size_t step, struc
         socketpair(AF_UNIX, SOCK_STREAM, 0, target) != 0)
         abort();
     feeding = (struct feed){.socket = source[0], .stream = stream, .step = step};
-    sender->from = source[1];
-    sender->to = wire[0];
-    receiver->from = wire[1];
-    receiver->to = target[0];
+    sender->qemu = source[1];
+    sender->wires = (struct nc_pages_wires){.socket = wire[0], .lanes = 2};
+    receiver->qemu = target[0];
+    receiver->wires = (struct nc_pages_wires){.socket = wire[1]};
+    receiver->peer = sender;
+    if (lanes_in_use > 0) {
+        open_lanes(sender, lanes_in_use, NC_HANDOVER_MAX_BYTES);
+        receiver->wires = sender->wires;
+    }
     if (pthread_create(&threads[0], NULL, feed, &feeding) != 0 ||
         pthread_create(&threads[1], NULL, send_side, sender) != 0 ||
         pthread_create(&threads[2], NULL, receive_side, receiver) != 0)
@@ -188,6 +231,7 @@ static inline struct stream move(const struct stream *stream, size_t step, struc
         got.size += (size_t)size;
     for (int i = 0; i < 3; i++)
         (void)pthread_join(threads[i], NULL);
+    close_lanes(sender);
     for (int i = 0; i < 2; i++) {
         (void)close(source[i]);
         (void)close(wire[i]);

@@ -1,6 +1,9 @@
 #include "pages_pair.h"
 
-#include "../src/pages/nc_pages_coder.h"
+#include <math.h>
+
+#include "../src/pages/nc_pages_cache.h"
+#include "../src/pages/nc_pages_pace.h"
 
 /* A guest that writes on while it moves: every page ends up as it was sent last. */
 static void memory_arrives_as_it_was_last(size_t step, uint64_t budget)
@@ -169,8 +172,8 @@ static void a_peer_that_lies_is_refused(void)
             abort();
         CHECK(write(wire[0], lies[i], sizeof *lies) == sizeof *lies);
         (void)shutdown(wire[0], SHUT_WR);
-        receiver.from = wire[1];
-        receiver.to = target[0];
+        receiver.wires.socket = wire[1];
+        receiver.qemu = target[0];
         (void)receive_side(&receiver);
         CHECK(receiver.code != NC_ERR_OK && receiver.code != NC_ERR_CLOSED);
         CHECK(receiver.err.reason[0] != '\0');
@@ -182,52 +185,106 @@ static void a_peer_that_lies_is_refused(void)
     (void)munmap(memory, MEMORY);
 }
 
-static int first_step(unsigned int queued, double coding, unsigned int coders)
+/* A sender, a link and 1 GB of pages, in steps of one batch; returns the mean rung's cost. */
+static double simulate(double link_bytes_per_ns, double cores, double *ret_bytes_per_ns)
 {
-    return nc_pages_codec_step(&(struct wire_rates){0},
-                               &(struct codec_sample){queued, coders, coding, 1e8, 1.2});
-}
+    const double batch = 700e3, other_ns = 1.5;
+    double now = 0, queued = 0, arrived = 0, content = 0, cost = 0;
+    struct pace pace;
 
-static void a_quicker_codec_needs_room_on_the_wire(void)
-{
-    struct codec_sample full = {CODEC_SAMPLE_BATCHES, 2, 1.2, 120e6, 1.2},
-                        behind = {2, 2, 1.5, 100e6, 1.2};
-    struct wire_rates wire = {0};
-    int looks = 0;
+    nc_pages_pace_open(&pace, (unsigned int)cores, (unsigned int)cores, &(struct nc_pages_terms){0},
+                       0);
+    for (; content < 1e9; content += batch) {
+        struct windows windows = nc_pages_pace_windows(&pace, 0);
+        double window = (double)windows.wire_bytes;
+        double fill = queued / (double)windows.full_bytes, ns, left;
+        const struct rung *rung = nc_pages_pace_choose(&pace, fill, false);
 
-    CHECK(nc_pages_codec_step(&wire, &full) == 0);
-    while (looks < 100 && nc_pages_codec_step(&wire, &behind) == 0)
-        looks++;
-    CHECK(looks > 5 && looks < 100); /* at last it tries whether there is more by now */
-    full.coding = 0.1;
-    full.rate = 500e6;
-    CHECK(nc_pages_codec_step(&wire, &full) == 0); /* there is: no way back to the slower codec */
-    full.rate = 10e6;
-    looks = 0;
-    while (looks < 100 && nc_pages_codec_step(&wire, &full) == 0)
-        looks++;
-    CHECK(looks < 3); /* until the wire slows down */
+        ns = batch * (rung->cost_ns + other_ns) / cores;
+        ns = fmax(ns, (queued - window) / link_bytes_per_ns);
+        pace.wire.held |= fill > 0.5;
+        left = fmin(queued, ns * link_bytes_per_ns);
+        queued += batch / (1 + log1p(rung->cost_ns)) - left;
+        arrived += left;
+        now += ns;
+        cost += rung->cost_ns * batch;
+        nc_pages_pace_learn(&pace, fill, (size_t)batch);
+        nc_pages_pace_observe(&pace, (uint64_t)content, (uint64_t)arrived, (uint64_t)now);
+    }
+    *ret_bytes_per_ns = content / (now + queued / link_bytes_per_ns);
+    return cost / content;
 }
 
 static void the_codec_follows_what_holds_the_move_up(void)
 {
-    CHECK(first_step(CODEC_SAMPLE_BATCHES, 0.1, 2) == 1);      /* the wire */
-    CHECK(first_step(CODEC_SAMPLE_BATCHES, 1.2, 2) == 0);      /* soon the coders as well */
-    CHECK(first_step(CODEC_SAMPLE_BATCHES, 1.2, 6) == 1);      /* but not where they are many */
-    CHECK(first_step(CODEC_SAMPLE_BATCHES / 2, 1.5, 2) == -1); /* the coders */
-    CHECK(first_step(0, 0.2, 2) == 0);                         /* QEMU */
+    static const double costs[] = {0, 2, 2.7, 4, 7}, links[] = {0.0125, 0.125, 0.3, 0.6, 12};
+    double rate;
+
+    for (size_t i = 0; i < sizeof links / sizeof *links; i++) {
+        for (double cores = 2; cores <= 8; cores *= 4) {
+            (void)simulate(links[i], cores, &rate);
+            for (size_t j = 0; j < sizeof costs / sizeof *costs; j++)
+                CHECK(rate >
+                      0.85 * fmin(links[i] * (1 + log1p(costs[j])), cores / (costs[j] + 1.5)));
+        }
+    }
+    CHECK(simulate(12, 2, &rate) < 0.2);    /* the CPUs are the limit: hardly any compression */
+    CHECK(simulate(0.0125, 2, &rate) > 15); /* the link is */
+}
+
+static void the_backlog_is_a_time(void)
+{
+    for (uint64_t rate = 100000000; rate <= 10000000000; rate *= 10) {
+        struct pace pace;
+        struct windows windows;
+
+        nc_pages_pace_open(&pace, 4, 4, &(struct nc_pages_terms){0}, 0);
+        pace.content.held = pace.wire.held = true;
+        nc_pages_pace_observe(&pace, rate, rate / 2, 1000000000);
+        /* A second in which QEMU had nothing to send says nothing about the link. */
+        nc_pages_pace_observe(&pace, rate, rate / 2, 2000000000);
+        windows = nc_pages_pace_windows(&pace, 20000000);
+        CHECK(windows.content_bytes > rate / 51 && windows.content_bytes <= rate / 50);
+        CHECK(windows.wire_bytes <= rate / 200);
+        CHECK(nc_pages_pace_windows(&pace, 0).content_bytes > windows.content_bytes);
+    }
+}
+
+static void the_cache_keeps_what_is_sent_again(void)
+{
+    uint32_t slot_of[PAGES] = {0};
+    uint8_t content[PAGE];
+    struct page_cache cache;
+
+    fill(content, 1);
+    nc_pages_cache_open(&cache, slot_of, 4 * PAGE, 2 * PAGE);
+    for (uint32_t i = 0; i < PAGES; i++)
+        nc_pages_cache_store(&cache, i, content, 0, true);
+    CHECK(cache.used == 2);
+    /* Six pages are written again and again: four stay, instead of each evicting the next. */
+    for (uint32_t round = 1; round < 5; round++) {
+        for (uint32_t i = 10; i < 16; i++) {
+            CHECK((nc_pages_cache_find(&cache, i) != NULL) == (round > 1 && i < 14));
+            nc_pages_cache_store(&cache, i, content, round, true);
+        }
+    }
+    CHECK(nc_pages_cache_find(&cache, 0) == NULL);
+    nc_pages_cache_close(&cache);
 }
 
 int main(void)
 {
     the_codec_follows_what_holds_the_move_up();
-    a_quicker_codec_needs_room_on_the_wire();
-    memory_arrives_as_it_was_last(1 << 20, MEMORY);
-    memory_arrives_as_it_was_last(777, MEMORY);
-    memory_arrives_as_it_was_last(1 << 20, 10 * PAGE);
-    memory_arrives_as_it_was_last(1 << 20, 0);
-    what_is_not_known_passes_through();
-    a_stream_that_breaks_off_ends_both();
+    the_backlog_is_a_time();
+    the_cache_keeps_what_is_sent_again();
+    for (lanes_in_use = 0; lanes_in_use <= 2; lanes_in_use += 2) {
+        memory_arrives_as_it_was_last(1 << 20, MEMORY);
+        memory_arrives_as_it_was_last(777, MEMORY);
+        memory_arrives_as_it_was_last(1 << 20, 20 * PAGE);
+        memory_arrives_as_it_was_last(1 << 20, 0);
+        what_is_not_known_passes_through();
+        a_stream_that_breaks_off_ends_both();
+    }
     a_peer_that_lies_is_refused();
     return CHECK_RESULT;
 }

@@ -301,8 +301,8 @@ static void a_peer_that_lies_about_images_is_refused(void)
         receiver.images.files[0] = served.client;
         CHECK(write(wire[0], lies[i], sizeof *lies) == sizeof *lies);
         (void)shutdown(wire[0], SHUT_WR);
-        receiver.from = wire[1];
-        receiver.to = target[0];
+        receiver.wires.socket = wire[1];
+        receiver.qemu = target[0];
         (void)receive_side(&receiver);
         CHECK(receiver.code == NC_ERR_PROTOCOL);
         CHECK(receiver.err.reason[0] != '\0');
@@ -318,6 +318,8 @@ static void a_peer_that_lies_about_images_is_refused(void)
 
 int main(void)
 {
+    pages_that_an_image_has_are_not_sent();
+    lanes_in_use = 2;
     pages_that_an_image_has_are_not_sent();
     an_image_that_cannot_be_read_gets_no_index();
     an_index_that_is_none_costs_bytes_alone();

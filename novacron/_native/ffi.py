@@ -22,7 +22,7 @@ from novacron.record import Record
 if TYPE_CHECKING:
     from types import ModuleType
 
-ABI_VERSION = 7
+ABI_VERSION = 8
 """What ``nc_abi()`` must return; see ``native/include/nc_err.h``."""
 
 MODULE = "novacron._native._nc"

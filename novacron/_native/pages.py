@@ -1,7 +1,7 @@
 """Transfers a guest's RAM between two QEMUs; see ``native/include/nc_pages.h``.
 
-Calls block without the GIL, and end when their sockets are shut down. The link behind the *wire*
-socket encrypts the pages: ``native/src/amst/nc_amst_encryption.c``.
+Calls block without the GIL, and end when they are cancelled and their sockets are shut down. The
+link encrypts the pages: ``native/src/amst/nc_amst_encryption.c``.
 """
 
 from __future__ import annotations
@@ -9,11 +9,24 @@ from __future__ import annotations
 import contextlib
 import mmap
 from collections.abc import Iterator, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from novacron._native.ffi import native, struct_to_record
 from novacron.guest_ram import GuestRam
 from novacron.record import Record
+
+if TYPE_CHECKING:
+    from novacron._native.handover import Handover
+
+
+class SendTerms(Record):
+    cache_bytes: int
+    """The most memory for copies of sent pages, the bases of deltas."""
+    limit_bps: int
+    """Bytes per second on the wire; 0 for no limit."""
+    round_trip_seconds: float
+    coders: int
+    """Threads that encode for a single stream; lanes have one each."""
 
 
 class PageCounts(Record):
@@ -67,12 +80,20 @@ MAX_IMAGES = 8
 class PageStream:
     """One end of a migration's RAM stream. Its counters can be read while it runs.
 
+    *wire* is the socket of a single stream, or the queues of the state lane and the page lanes.
     *images* are descriptors of the shared images, in the same order on both sides: page index files
     at the sender, NBD sockets at the receiver. Raises NativeUnavailableError.
     """
 
-    def __init__(self, images: Sequence[int] = ()) -> None:
+    def __init__(self, wire: int | Sequence[Handover], images: Sequence[int] = ()) -> None:
         self._native = native()
+        self._queues = () if isinstance(wire, int) else tuple(wire)
+        wires: dict[str, object] = {"socket": wire}
+        if self._queues:
+            state, *pages = (queue.pointer for queue in self._queues)
+            wires = {"socket": -1, "lanes": len(pages), "state": state, "pages": pages}
+        self._wires = self._native.ffi.new("struct nc_pages_wires *", wires)
+        self._terms = self._native.ffi.new("struct nc_pages_terms *")
         self._counts = self._native.ffi.new("struct nc_pages_counts *")
         self._images = self._native.ffi.new(
             "struct nc_pages_images *", {"count": len(images), "files": list(images)}
@@ -91,25 +112,36 @@ class PageStream:
         """Return the migration's current page and byte counters."""
         return struct_to_record(PageCounts, self._counts)
 
-    def send(self, source: int, wire: int, budget: int, limit: int) -> None:
-        """Encode QEMU's migration stream from socket *source* and send it to socket *wire*.
+    def set_backlog(self, seconds: float) -> None:
+        """Set how long the sender's data in flight may take to land after the first pass."""
+        self._terms.backlog_ns = round(seconds * 1e9)
 
-        *budget* is the size of the page cache for deltas, in bytes. *limit* is bytes per second, or
-        0. Raises NativeClosedError on a disconnect, and NativeProtocolError for an invalid stream.
+    def cancel(self) -> None:
+        """End the waits that shutting down the sockets does not, and drop what has not left."""
+        self._terms.cancelled = 1
+        for queue in self._queues:
+            queue.abandon()
+
+    def send(self, source: int, terms: SendTerms) -> None:
+        """Encode QEMU's migration stream from socket *source* and send it.
+
+        Raises NativeClosedError on a disconnect, and NativeProtocolError for an invalid stream.
         """
-        terms = self._native.ffi.new("struct nc_pages_terms *", {"budget": budget, "limit": limit})
+        self._terms.budget, self._terms.limit = terms.cache_bytes, terms.limit_bps
+        self._terms.round_trip_ns = round(terms.round_trip_seconds * 1e9)
+        self._wires.lanes = self._wires.lanes or terms.coders
         self._native.call(
             "cannot send the VM's memory",
             self._native.lib.nc_pages_send,
             source,
-            wire,
-            terms,
+            self._wires,
+            self._terms,
             self._images,
             self._counts,
         )
 
-    def receive(self, wire: int, target: int, ram: GuestRam) -> None:
-        """Decode socket *wire* into the guest's *ram* and QEMU's socket *target*.
+    def receive(self, target: int, ram: GuestRam) -> None:
+        """Decode the stream into the guest's *ram* and QEMU's socket *target*.
 
         Raises:
           NativeClosedError: the source disconnected.
@@ -119,7 +151,7 @@ class PageStream:
             self._native.call(
                 "cannot receive the VM's memory",
                 self._native.lib.nc_pages_receive,
-                wire,
+                self._wires,
                 target,
                 place,
                 self._images,

@@ -66,6 +66,13 @@ class AmstSettings(Section):
     threads: int = Field(
         0, ge=0, le=16, description="Data transfer threads. 0: one per CPU, at most 8."
     )
+    migration_lanes: int = Field(
+        0,
+        ge=0,
+        le=16,
+        description="Threads and connections that carry one migrating VM's memory; the lower number of the two nodes applies. 0: one per two CPUs, at least 2 and at most 8.",
+        json_schema_extra=RELOADABLE,
+    )
     limit_bps: Rate = Field(
         0,
         description="Total send rate limit of all transfers on this node, in bytes per second. 0: no limit.",

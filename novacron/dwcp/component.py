@@ -43,6 +43,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("novacron.dwcp")
 
+MAX_DEFAULT_LANES: Final = 8
 MAX_THREADS: Final = 8
 """Memory bandwidth limits the engine beyond this, and VMs need the CPUs."""
 READY_POLL_SECONDS: Final = 0.1
@@ -169,6 +170,12 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         fallback, self._fallback = self._fallback, None
         if fallback is not None:
             await fallback.aclose()
+
+    @property
+    def migration_lanes(self) -> int:
+        """The most lanes for one guest's memory; by default half the CPUs stay with the guests."""
+        by_cpus = min(MAX_DEFAULT_LANES, max(2, len(os.sched_getaffinity(0)) // 2))
+        return self._settings.amst.migration_lanes or by_cpus
 
     async def reload(self, settings: DwcpSettings) -> None:
         """Apply a changed sending rate limit to the running transport services."""

@@ -68,6 +68,10 @@ class Peers(Protocol):
     def pba(self) -> BandwidthService | None:
         """The service that predicts and allocates link bandwidth, if it is running."""
 
+    @property
+    def migration_lanes(self) -> int:
+        """The most lanes that this node uses for one guest's memory."""
+
     async def find_node(self, reference: str) -> Node:
         """Resolve a node by name, id or address. Raises NetworkError or VmNotFoundError."""
 
@@ -229,6 +233,10 @@ class NodePeers:
     def pba(self) -> BandwidthService | None:
         """The service that predicts and allocates link bandwidth, if it is running."""
         return self._dwcp.pba if self._dwcp is not None else None
+
+    @property
+    def migration_lanes(self) -> int:
+        return self._dwcp.migration_lanes if self._dwcp is not None else 0
 
     def serve_streams(
         self,

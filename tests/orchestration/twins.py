@@ -82,6 +82,7 @@ class Line:
         self.methods[method] = handler
 
     pba = None
+    migration_lanes = 3
 
     async def supports_lanes(self, node):
         return self.lanes and self._other(node).lanes

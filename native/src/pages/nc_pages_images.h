@@ -27,9 +27,13 @@ struct image_index;
 int nc_pages_index_open(int file, struct image_index **ret_index, struct nc_err *err);
 void nc_pages_index_close(struct image_index *index);
 const uint8_t *nc_pages_index_key(const struct image_index *index);
+/* Open the cipher that computes tags under an index's `key`, for one thread. */
+int nc_pages_tagger_open(const uint8_t key[NC_CRYPTO_KEY_BYTES], struct nc_aead **ret_tagger,
+                         struct nc_err *err);
 /* Look up the image block whose content equals the given page. */
-bool nc_pages_index_find(const struct image_index *index, const uint8_t *content,
-                         uint32_t *ret_block, uint8_t ret_tag[FOUND_TAG_BYTES]);
+bool nc_pages_index_find(const struct image_index *index, struct nc_aead *tagger,
+                         const uint8_t *content, uint32_t *ret_block,
+                         uint8_t ret_tag[FOUND_TAG_BYTES]);
 
 /* --- The receiver's image --------------------------------------------------------------------- */
 
@@ -38,6 +42,7 @@ struct image_source;
 int nc_pages_source_open(int socket, int number, struct image_source **ret_source,
                          struct nc_err *err);
 void nc_pages_source_close(struct image_source *source);
+/* Every lane sets the key; it must not change. */
 int nc_pages_source_set_key(struct image_source *source, const uint8_t key[NC_CRYPTO_KEY_BYTES],
                             struct nc_err *err);
 /* Copy a FOUND instruction's pages into guest RAM. INTEGRITY: the image content differs. */

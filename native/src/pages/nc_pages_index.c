@@ -26,7 +26,6 @@ struct image_index {
     struct entry *entries;
     size_t count;
     uint8_t key[NC_CRYPTO_KEY_BYTES];
-    struct nc_aead *aead;
 };
 
 static int compare_tags(const void *a, const void *b)
@@ -34,17 +33,19 @@ static int compare_tags(const void *a, const void *b)
     return memcmp(a, b, TAG_BYTES);
 }
 
-static int open_aead(struct image_index *index, struct nc_err *err)
+int nc_pages_tagger_open(const uint8_t key[NC_CRYPTO_KEY_BYTES], struct nc_aead **ret_tagger,
+                         struct nc_err *err)
 {
     static const uint8_t zeros[NC_CRYPTO_NONCE_BYTES];
 
-    return nc_aead_open(index->key, zeros, 1, &index->aead, err);
+    return nc_aead_open(key, zeros, 1, ret_tagger, err);
 }
 
 /* --- Building -------------------------------------------------------------------------------- */
 
 struct index_builder {
     struct image_index index;
+    struct nc_aead *tagger;
     size_t capacity;
     uint8_t *piece;
 };
@@ -68,8 +69,7 @@ static int add_blocks(struct index_builder *m, uint64_t offset, size_t size, str
             m->index.entries = entry;
             m->capacity = capacity;
         }
-        code =
-            nc_aead_seal(m->index.aead, 0, m->piece + at, NC_PAGES_PAGE, NULL, 0, NULL, tag, err);
+        code = nc_aead_seal(m->tagger, 0, m->piece + at, NC_PAGES_PAGE, NULL, 0, NULL, tag, err);
         if (code != NC_ERR_OK)
             return code;
         entry = &m->index.entries[m->index.count++];
@@ -163,12 +163,12 @@ int nc_pages_index(int socket, const uint64_t *ranges, size_t count, int file, s
     else if (getrandom(m.index.key, sizeof m.index.key, 0) != sizeof m.index.key)
         code = nc_err_set(err, NC_ERR_SYSTEM, errno, "cannot generate the image index key");
     if (code == NC_ERR_OK)
-        code = open_aead(&m.index, err);
+        code = nc_pages_tagger_open(m.index.key, &m.tagger, err);
     if (code == NC_ERR_OK)
         code = read_ranges(&m, socket, ranges, count, err);
     if (code == NC_ERR_OK)
         code = write_index(&m.index, file, err);
-    nc_aead_close(m.index.aead);
+    nc_aead_close(m.tagger);
     free(m.index.entries);
     free(m.piece);
     return code;
@@ -215,8 +215,6 @@ int nc_pages_index_open(int file, struct image_index **ret_index, struct nc_err 
         return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "out of memory for an image index");
     code = read_index(index, file, err);
     if (code == NC_ERR_OK)
-        code = open_aead(index, err);
-    if (code == NC_ERR_OK)
         *ret_index = index;
     else
         nc_pages_index_close(index);
@@ -227,7 +225,6 @@ void nc_pages_index_close(struct image_index *index)
 {
     if (index == NULL)
         return;
-    nc_aead_close(index->aead);
     free(index->entries);
     free(index);
 }
@@ -237,14 +234,15 @@ const uint8_t *nc_pages_index_key(const struct image_index *index)
     return index->key;
 }
 
-bool nc_pages_index_find(const struct image_index *index, const uint8_t *content,
-                         uint32_t *ret_block, uint8_t ret_tag[FOUND_TAG_BYTES])
+bool nc_pages_index_find(const struct image_index *index, struct nc_aead *tagger,
+                         const uint8_t *content, uint32_t *ret_block,
+                         uint8_t ret_tag[FOUND_TAG_BYTES])
 {
     uint8_t tag[NC_CRYPTO_TAG_BYTES];
     const struct entry *found;
 
     if (index->count == 0 ||
-        nc_aead_seal(index->aead, 0, content, NC_PAGES_PAGE, NULL, 0, NULL, tag, NULL) != NC_ERR_OK)
+        nc_aead_seal(tagger, 0, content, NC_PAGES_PAGE, NULL, 0, NULL, tag, NULL) != NC_ERR_OK)
         return false;
     found = bsearch(tag, index->entries, index->count, sizeof *found, compare_tags);
     if (found == NULL)

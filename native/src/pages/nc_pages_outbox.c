@@ -1,299 +1,366 @@
-/* Compresses batches with the codec that suits the link, and writes them in order. */
-#include "nc_pages_coder.h"
+/* A lane's thread at the sender: codes each job into a batch, straight into the link's buffer. */
+#define _GNU_SOURCE
+
+#include "nc_pages_lanes.h"
 
 #include <linux/sockios.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <sys/ioctl.h>
-#include <unistd.h>
 
-/* Out of CODEC_SAMPLE_BATCHES. Coders that finish together queue up even on an idle link. */
-#define MAX_IDLE_QUEUED 5
-/* Output size of a codec relative to the next stronger one. */
-#define SIZE_FACTOR 1.2
-/* The smallest speed-up that justifies sending more bytes. */
-#define MIN_SPEEDUP 1.25
-#define DRIFT_FACTOR 1.02
-/* On slower links, codecs faster than the initial one add a fifth more bytes and save no time. */
-#define FAST_BYTES_PER_SECOND 190e6
-/* Per coder thread. */
-#define SLOW_BYTES_PER_SECOND 25e6
-/* Write size under a rate limit. */
-#define PACED_WRITE_BYTES ((size_t)1 << 16)
+/* Image pages that an older receiver may have outstanding: enough to keep it busy. */
+#define MAX_AHEAD_PAGES (3 * MAX_FOUND_PAGES)
+#define MIN_BACKLOG_NS 10000000u
+/* Nothing wakes a thread for a cancellation. */
+#define MAX_NAP_NS 50000000u
 
-/* From fastest to strongest. */
-static const struct rung {
-    int codec;
-    int level;
-} ladder[] = {
-    {NC_CODEC_RAW, 1},  {NC_CODEC_LZ4, 1},  {NC_CODEC_ZSTD, -3}, {NC_CODEC_ZSTD, 1},
-    {NC_CODEC_ZSTD, 3}, {NC_CODEC_ZSTD, 6}, {NC_CODEC_ZSTD, 9},
+/* A job's choices, and the batch that it became. */
+struct batch {
+    const struct rung *rung;
+    double fill;
+    uint64_t barrier[NC_PAGES_LANES];
+    struct nc_buffer buffer;
+    size_t plain_bytes;
+    size_t wire_bytes; /* 0: nothing to send */
 };
-#define FIRST_RUNG 3
-#define RUNGS (sizeof ladder / sizeof *ladder)
 
-int nc_pages_codec_step(struct wire_rates *wire, const struct codec_sample *sample)
+/* --- Progress --------------------------------------------------------------------------------- */
+
+int nc_pages_fail(struct lanes *all, const struct nc_err *err)
 {
-    bool full = sample->queued >= CODEC_SAMPLE_BATCHES - 1;
-
-    wire->recent = wire->recent > 0 ? (wire->recent + sample->rate) / 2 : sample->rate;
-    if (sample->rate > wire->peak)
-        wire->peak = sample->rate;
-    if (full) {
-        wire->most = wire->most > 0 ? (wire->most + sample->rate) / 2 : sample->rate;
-        wire->before *= DRIFT_FACTOR;
-        /* The next codec takes 1.5 times as long, and may already have proved slower. */
-        if (sample->coding >= sample->coders * 0.6 ||
-            (wire->before > 0 && wire->most > wire->before))
-            return 0;
-        wire->before = 0;
-        return 1;
+    if (all->failure.code != NC_ERR_OK)
+        return NC_ERR_CLOSED;
+    all->failure = *err;
+    for (unsigned int i = 0; i <= all->count; i++) {
+        if (all->lane[i].wire->handover != NULL)
+            nc_handover_abort(all->lane[i].wire->handover);
+        (void)pthread_cond_signal(&all->lane[i].has_work);
     }
-    /* A link that is not saturated may have become faster. */
-    wire->most *= DRIFT_FACTOR;
-    if (wire->most > 0 && wire->recent > wire->most)
-        wire->most = wire->recent;
-    /* If the coders are mostly idle, QEMU is the bottleneck. */
-    if (sample->queued > MAX_IDLE_QUEUED || sample->coding <= 0.5)
-        return 0;
-    /* A faster codec helps only if the link has capacity for its larger output. */
-    if (wire->most > 0 && wire->recent * sample->growth * MIN_SPEEDUP >= wire->most)
-        return 0;
-    wire->before = wire->recent *= sample->growth;
-    return -1;
+    (void)pthread_cond_signal(&all->progressed);
+    return NC_ERR_CLOSED;
 }
 
-static void choose_codec(struct outbox *box)
+void nc_pages_nap(struct lanes *all, pthread_cond_t *condition, uint64_t ns)
 {
-    struct codec_sample sample = {.queued = box->queued, .coders = box->size - SPARE_BATCHES};
-    uint64_t now;
-    double elapsed_ns;
-    int step;
+    uint64_t until = now_ns() + (ns < MAX_NAP_NS ? ns : MAX_NAP_NS);
+    struct timespec time = {(time_t)(until / 1000000000u), (long)(until % 1000000000u)};
 
-    if (box->sent - box->sampled < CODEC_SAMPLE_BATCHES)
-        return;
-    now = now_ns();
-    elapsed_ns = (double)(now - box->sampled_ns + 1);
-    sample.coding = (double)box->coding_ns / elapsed_ns;
-    sample.rate = (double)box->coded_bytes * 1e9 / elapsed_ns;
-    sample.growth =
-        box->rung == 1 ? (double)box->plain_bytes / (double)box->coded_bytes : SIZE_FACTOR;
-    /* Small batches mean that QEMU ran out of data: they do not measure the link. */
-    step = box->plain_bytes < CODEC_SAMPLE_BATCHES * BATCH_BYTES / 2
-               ? 0
-               : nc_pages_codec_step(&box->wire, &sample);
-    /* Stronger codecs double the time to save a few per cent: for slow links only. */
-    if (step > 0 && box->rung >= FIRST_RUNG &&
-        box->wire.peak > SLOW_BYTES_PER_SECOND * sample.coders)
-        step = 0;
-    if (step > 0 && box->rung + 1 < RUNGS)
-        box->rung++;
-    else if (step < 0 && box->rung > 0)
-        box->rung--;
-    if (box->rung < FIRST_RUNG && box->wire.most > 0 && box->wire.peak < FAST_BYTES_PER_SECOND)
-        box->rung = FIRST_RUNG;
-    box->cpu_bound = box->rung == 0 && step == 0;
-    box->sampled = box->sent;
-    box->sampled_ns = now;
-    box->queued = 0;
-    box->coding_ns = box->plain_bytes = box->coded_bytes = 0;
+    (void)pthread_cond_timedwait(condition, &all->lock, &time);
 }
 
-/* Return whether the previous batch is still being sent. Write duration would mislead: on a fast
- * link it measures copying and CPU waits. */
-static bool is_link_busy(const struct outbox *box)
+/* Move wire->landed on, and return the bytes that have arrived. */
+static uint64_t poll_wire(struct lanes *all, struct wire *wire)
 {
-    int waiting = 0;
+    uint64_t arrived = 0, released = 0;
+    int queued = 0;
 
-    return box->free_ns > now_ns() || (ioctl(box->to, SIOCOUTQ, &waiting) == 0 && waiting > 0);
+    if (wire->handover != NULL) {
+        nc_handover_progress(wire->handover, &arrived, &released);
+    } else {
+        /* Only our own socket can be seen. It counts its overhead too. */
+        (void)ioctl(all->socket, SIOCOUTQ, &queued);
+        if ((uint64_t)queued < wire->sent.wire_bytes)
+            arrived = released = wire->sent.wire_bytes - (uint64_t)queued;
+    }
+    while (wire->flight_count > 0 && wire->flights[wire->first_flight].wire_bytes <= released) {
+        wire->landed = wire->flights[wire->first_flight];
+        wire->first_flight = (wire->first_flight + 1) % MAX_FLIGHTS;
+        wire->flight_count--;
+    }
+    return arrived < wire->landed.wire_bytes ? wire->landed.wire_bytes
+           : arrived < wire->sent.wire_bytes ? arrived
+                                             : wire->sent.wire_bytes;
 }
 
-static int write_rate_limited(struct outbox *box, const uint8_t *data, size_t size,
-                              struct nc_err *err)
+bool nc_pages_poll(struct lanes *all)
 {
-    /* Keep sleeps short: only a write detects that the migration was cancelled. */
-    size_t most = box->limit / 10 < PACED_WRITE_BYTES ? box->limit / 10 + 1 : PACED_WRITE_BYTES;
+    uint64_t backlog_ns = __atomic_load_n(&all->terms->backlog_ns, __ATOMIC_RELAXED);
+    uint64_t arrived = 0;
+    struct nc_err err;
+
+    if (__atomic_load_n(&all->terms->cancelled, __ATOMIC_RELAXED)) {
+        (void)nc_err_set(&err, NC_ERR_CLOSED, 0, "the migration was cancelled");
+        (void)nc_pages_fail(all, &err);
+    }
+    all->landed_bytes = all->travelling_bytes = all->link_bytes = 0;
+    for (struct wire *wire = all->wires; wire < all->wires + all->wire_count; wire++) {
+        uint64_t there = poll_wire(all, wire), travelling = wire->sent.wire_bytes - there;
+        /* A receiver that is behind also blocks its wire, but compressing harder would not help. */
+        uint64_t blocked = (there - wire->landed.wire_bytes) / 2;
+
+        arrived += there;
+        all->landed_bytes += wire->landed.content_bytes;
+        all->travelling_bytes += travelling;
+        all->link_bytes += travelling > blocked ? travelling - blocked : 0;
+    }
+    if (arrived > all->arrived_bytes)
+        all->arrived_bytes = arrived;
+    nc_pages_pace_observe(&all->pace, all->landed_bytes, all->arrived_bytes, now_ns());
+    if (backlog_ns < MIN_BACKLOG_NS)
+        backlog_ns = MIN_BACKLOG_NS;
+    all->windows = nc_pages_pace_windows(&all->pace, all->closing_in ? backlog_ns : 0);
+    return all->failure.code == NC_ERR_OK;
+}
+
+/* --- Wires ------------------------------------------------------------------------------------ */
+
+static void write_header(uint8_t *place, int codec, size_t plain_bytes, size_t coded_bytes)
+{
+    store32(place, (uint32_t)codec);
+    store32(place + 4, (uint32_t)plain_bytes);
+    store32(place + 8, (uint32_t)coded_bytes);
+}
+
+/* Send the first `size` bytes of `buffer`, which stand for `content` bytes; without the lock. */
+static int submit(struct lanes *all, struct wire *wire, struct nc_buffer *buffer, size_t size,
+                  uint64_t content, struct nc_err *err)
+{
     int code = NC_ERR_OK;
 
-    if (box->limit == 0)
-        return nc_pages_write(box->to, data, size, err);
-    while (size > 0 && code == NC_ERR_OK) {
-        size_t piece = size < most ? size : most;
-        uint64_t now = now_ns();
-
-        if (box->free_ns > now) {
-            struct timespec left = {.tv_sec = (time_t)((box->free_ns - now) / 1000000000u),
-                                    .tv_nsec = (long)((box->free_ns - now) % 1000000000u)};
-
-            (void)nanosleep(&left, NULL);
-        } else {
-            box->free_ns = now;
-        }
-        box->free_ns += piece * 1000000000u / box->limit;
-        code = nc_pages_write(box->to, data, piece, err);
-        data += piece;
-        size -= piece;
-    }
+    (void)pthread_mutex_lock(&wire->writing);
+    if (size > 0)
+        code = wire->handover != NULL ? nc_handover_submit(wire->handover, buffer, size, err)
+                                      : nc_pages_write(all->socket, buffer->data, size, err);
+    (void)pthread_mutex_lock(&all->lock);
+    wire->batches += size > 0;
+    wire->sent.wire_bytes += size;
+    wire->sent.content_bytes += content;
+    wire->flight_count += wire->flight_count < MAX_FLIGHTS;
+    wire->flights[(wire->first_flight + wire->flight_count - 1) % MAX_FLIGHTS] = wire->sent;
+    (void)pthread_mutex_unlock(&all->lock);
+    (void)pthread_mutex_unlock(&wire->writing);
+    COUNT(all->counts->wire_bytes, size);
     return code;
 }
 
-static int write_batch(struct outbox *box, int codec, const struct batch *batch,
-                       const uint8_t *coded, size_t size, struct nc_err *err)
+int nc_pages_broadcast(struct lanes *all, const uint8_t *plain, size_t size)
 {
-    uint8_t header[BATCH_HEADER_BYTES];
-    int code;
-
-    store32(header, (uint32_t)codec);
-    store32(header + 4, (uint32_t)batch->filled);
-    store32(header + 8, (uint32_t)size);
-    COUNT(box->counts->wire_bytes, BATCH_HEADER_BYTES + size);
-    COUNT(box->counts->resent_wire_bytes,
-          (BATCH_HEADER_BYTES + size) * batch->resent / batch->filled);
-    code = write_rate_limited(box, header, sizeof header, err);
-    return code == NC_ERR_OK ? write_rate_limited(box, coded, size, err) : code;
-}
-
-/* Compress a batch and write it in order. Called with the lock, which it releases meanwhile. */
-static void send_batch(struct outbox *box, struct nc_codec *codecs, uint8_t *buffer,
-                       uint64_t number)
-{
-    const struct batch *batch = &box->batches[number % box->size];
-    const struct rung *rung = &ladder[box->rung];
-    const uint8_t *coded = buffer;
     struct nc_err err = {0};
-    uint64_t before = now_ns();
-    size_t size = 0;
-    int codec = rung->codec;
+    int code = NC_ERR_OK;
+
+    for (unsigned int i = 0; code == NC_ERR_OK && i < all->wire_count; i++) {
+        struct wire *wire = &all->wires[i];
+        /* No page has been queued yet, so the first lane's buffer is free. */
+        struct nc_buffer buffer = {.data = all->lane[0].coded};
+
+        if (wire->handover != NULL)
+            code = nc_handover_acquire(wire->handover, BATCH_HEADER_BYTES + size, &buffer, &err);
+        if (code != NC_ERR_OK)
+            break;
+        write_header(buffer.data, NC_CODEC_RAW, size, size);
+        memcpy(buffer.data + BATCH_HEADER_BYTES, plain, size);
+        code = submit(all, wire, &buffer, BATCH_HEADER_BYTES + size, 0, &err);
+    }
+    if (code == NC_ERR_OK)
+        return code;
+    (void)pthread_mutex_lock(&all->lock);
+    code = nc_pages_fail(all, &err);
+    (void)pthread_mutex_unlock(&all->lock);
+    return code;
+}
+
+/* --- Waiting for a job's turn; all with the lock -----------------------------------------------
+ */
+
+/* Wait until all earlier pages are on their wires, and note what the receiver must land first. */
+static void wait_for_earlier_pages(struct lane *lane, struct batch *batch)
+{
+    struct lanes *all = lane->all;
+
+    for (unsigned int i = 0; i < all->count; i++) {
+        const struct lane *other = &all->lane[i];
+
+        while (all->failure.code == NC_ERR_OK && other->first != NULL &&
+               other->first->number < lane->first->number)
+            (void)pthread_cond_wait(&lane->has_work, &all->lock);
+        batch->barrier[i] = other->wire->batches;
+    }
+}
+
+static bool is_reader_behind(const struct lanes *all)
+{
+    return all->socket >= 0 &&
+           __atomic_load_n(&all->counts->found_pages, __ATOMIC_RELAXED) >=
+               __atomic_load_n(&all->images->read_pages, __ATOMIC_RELAXED) + MAX_AHEAD_PAGES;
+}
+
+/* Wait for room on the link. Coding afterwards lets the codec suit the link as it is then. */
+static void wait_for_link(struct lane *lane, struct batch *batch)
+{
+    struct lanes *all = lane->all;
+
+    while (nc_pages_poll(all)) {
+        /* When closing in, the parser waits instead: what it has read must leave at once. */
+        if (!all->closing_in && all->travelling_bytes > all->windows.wire_bytes)
+            all->pace.wire.held = true;
+        else if (!is_reader_behind(all))
+            break;
+        nc_pages_nap(all, &lane->has_work, all->windows.poll_ns);
+    }
+    batch->fill = (double)all->link_bytes / (double)all->windows.full_bytes;
+    /* A socket fills only after the link's whole window has. */
+    if (all->free_ns > now_ns() || (all->socket >= 0 && all->travelling_bytes > INPUT_BYTES / 2))
+        batch->fill = 1;
+    all->pace.wire.held |= batch->fill > 0.5;
+}
+
+static void wait_for_limit(struct lane *lane, size_t size)
+{
+    struct lanes *all = lane->all;
+    uint64_t now = now_ns(), turn = all->free_ns > now ? all->free_ns : now;
+
+    all->free_ns = turn + size * 1000000000u / all->terms->limit;
+    for (; nc_pages_poll(all) && now < turn; now = now_ns())
+        nc_pages_nap(all, &lane->has_work, turn - now);
+}
+
+/* --- Coding; without the lock ------------------------------------------------------------------
+ */
+
+static size_t write_state(const struct lane *lane, const struct job *job, const struct batch *batch,
+                          uint8_t *ret_plain)
+{
+    const struct lanes *all = lane->all;
+    uint8_t *end = ret_plain;
+
+    if (all->socket < 0) {
+        *end++ = BARRIER;
+        *end++ = (uint8_t)all->count;
+        for (unsigned int i = 0; i < all->count; i++, end += 8)
+            store64(end, batch->barrier[i]);
+    }
+    memcpy(end, job->records, job->count);
+    return (size_t)(end - ret_plain) + job->count;
+}
+
+static int code_batch(struct lane *lane, const struct job *job, struct batch *batch,
+                      struct nc_err *err)
+{
+    const bool state = lane == state_lane(lane->all);
+    int codec = batch->rung->codec;
+    size_t size = state ? MAX_BARRIER_BYTES + job->count : job->count * MAX_PAGE_BYTES;
+    uint8_t *coded, *plain;
+
+    batch->buffer.data = lane->coded;
+    if (lane->wire->handover != NULL) {
+        int code = nc_handover_acquire(lane->wire->handover, BATCH_HEADER_BYTES + size,
+                                       &batch->buffer, err);
+
+        if (code != NC_ERR_OK)
+            return code;
+    }
+    coded = batch->buffer.data + BATCH_HEADER_BYTES;
+    plain = codec == NC_CODEC_RAW ? coded : lane->plain;
+    size = batch->plain_bytes =
+        state ? write_state(lane, job, batch, plain)
+              : nc_pages_encode(&lane->coder, job->records, job->count, job->round,
+                                codec != NC_CODEC_RAW || batch->fill > 0.5, plain);
+    if (size == 0)
+        return NC_ERR_OK;
+    if (codec != NC_CODEC_RAW && (nc_codec_encode(lane->codec, codec, batch->rung->level, plain,
+                                                  size, coded, size, &size, NULL) != NC_ERR_OK ||
+                                  size == 0)) {
+        /* Incompressible, or the library is missing. */
+        codec = NC_CODEC_RAW;
+        size = batch->plain_bytes;
+        memcpy(coded, plain, size);
+    }
+    write_header(batch->buffer.data, codec, batch->plain_bytes, size);
+    batch->wire_bytes = BATCH_HEADER_BYTES + size;
+    return NC_ERR_OK;
+}
+
+static void count_batch(struct nc_pages_counts *all, const struct nc_pages_counts *more,
+                        const struct batch *batch)
+{
+    /* With the five or seven bytes that begin each instruction. */
+    uint64_t resent =
+        more->resent_bytes + 5 * (more->resent_pages - more->equal_pages) + 2 * more->changed_pages;
+
+    COUNT(all->zero_pages, more->zero_pages);
+    COUNT(all->whole_pages, more->whole_pages);
+    COUNT(all->changed_pages, more->changed_pages);
+    COUNT(all->equal_pages, more->equal_pages);
+    COUNT(all->found_pages, more->found_pages);
+    COUNT(all->resent_pages, more->resent_pages);
+    COUNT(all->resent_bytes, more->resent_bytes);
+    if (batch->plain_bytes > 0)
+        COUNT(all->resent_wire_bytes, batch->wire_bytes * resent / batch->plain_bytes);
+}
+
+/* --- The thread --------------------------------------------------------------------------------
+ */
+
+/* Send the lane's first job. Called with the lock, which it releases meanwhile. */
+static int send_job(struct lane *lane, struct nc_err *err)
+{
+    struct lanes *all = lane->all;
+    const struct job *job = lane->first;
+    struct batch batch = {.fill = 0.5};
     int code;
 
-    (void)pthread_mutex_unlock(&box->lock);
-    if (codec != NC_CODEC_RAW &&
-        nc_codec_encode(codecs, codec, rung->level, batch->plain, batch->filled, buffer,
-                        batch->filled, &size, NULL) != NC_ERR_OK)
-        size = 0; /* library missing: send uncompressed */
-    if (size == 0) {
-        codec = NC_CODEC_RAW;
-        coded = batch->plain;
-        size = batch->filled;
+    if (lane == state_lane(all))
+        wait_for_earlier_pages(lane, &batch);
+    else
+        wait_for_link(lane, &batch);
+    if (all->failure.code != NC_ERR_OK)
+        return NC_ERR_CLOSED;
+    batch.rung = nc_pages_pace_choose(&all->pace, batch.fill, all->closing_in);
+    (void)pthread_mutex_unlock(&all->lock);
+    code = code_batch(lane, job, &batch, err);
+    if (code == NC_ERR_OK && all->terms->limit > 0) {
+        (void)pthread_mutex_lock(&all->lock);
+        wait_for_limit(lane, batch.wire_bytes);
+        (void)pthread_mutex_unlock(&all->lock);
     }
-    before = now_ns() - before;
-    (void)pthread_mutex_lock(&box->lock);
-    box->coding_ns += before;
-    while (box->sent != number)
-        (void)pthread_cond_wait(&box->changed, &box->lock);
-    if (box->code == NC_ERR_OK) {
-        box->queued += is_link_busy(box);
-        (void)pthread_mutex_unlock(&box->lock);
-        code = write_batch(box, codec, batch, coded, size, &err);
-        (void)pthread_mutex_lock(&box->lock);
-        if (code != NC_ERR_OK) {
-            box->code = code;
-            box->err = err;
-        }
+    if (code == NC_ERR_OK) {
+        count_batch(all->counts, &lane->coder.counts, &batch);
+        code =
+            submit(all, lane->wire, &batch.buffer, batch.wire_bytes, content_bytes(lane, job), err);
     }
-    box->sent++;
-    box->plain_bytes += batch->filled;
-    box->coded_bytes += size;
-    COUNT(box->counts->written_batches, 1);
-    choose_codec(box);
-    (void)pthread_cond_broadcast(&box->changed);
+    if (lane->wire->handover != NULL)
+        nc_handover_release(&batch.buffer);
+    (void)pthread_mutex_lock(&all->lock);
+    nc_pages_pace_learn(&all->pace, batch.fill, batch.plain_bytes);
+    return code;
 }
 
-static void *run_coder_thread(void *argument)
+static void finish_job(struct lane *lane)
 {
-    struct outbox *box = argument;
-    struct nc_codec *codecs = NULL;
-    uint8_t *buffer = malloc(BATCH_BYTES);
-    bool ready = nc_codec_open(&codecs, NULL) == NC_ERR_OK && buffer != NULL;
+    struct lanes *all = lane->all;
+    struct job *job = lane->first;
 
-    (void)pthread_mutex_lock(&box->lock);
-    while (ready) {
-        while (box->taken == box->made && !box->closing)
-            (void)pthread_cond_wait(&box->changed, &box->lock);
-        if (box->taken == box->made)
-            break;
-        send_batch(box, codecs, buffer, box->taken++);
+    lane->first = job->next;
+    lane->queued--;
+    for (uint64_t inputs = job->inputs; inputs != 0; inputs &= inputs - 1)
+        all->input_users[__builtin_ctzll(inputs)]--;
+    free(job);
+    COUNT(all->counts->written_batches, 1);
+    (void)pthread_cond_signal(&all->progressed);
+    if (state_lane(all)->first != NULL)
+        (void)pthread_cond_signal(&state_lane(all)->has_work);
+}
+
+void *nc_pages_run_lane(void *argument)
+{
+    struct lane *lane = argument;
+    struct lanes *all = lane->all;
+    char name[16] = "nc-code-state";
+
+    if (lane != state_lane(all))
+        (void)snprintf(name, sizeof name, "nc-code-%u", (uint8_t)(lane - all->lane));
+    (void)pthread_setname_np(pthread_self(), name);
+    (void)pthread_mutex_lock(&all->lock);
+    while (all->failure.code == NC_ERR_OK && (lane->first != NULL || !all->closing)) {
+        struct nc_err err = {0};
+
+        if (lane->first == NULL)
+            (void)pthread_cond_wait(&lane->has_work, &all->lock);
+        else if (send_job(lane, &err) == NC_ERR_OK)
+            finish_job(lane);
+        else
+            (void)nc_pages_fail(all, &err);
     }
-    if (!ready && box->code == NC_ERR_OK)
-        box->code = nc_err_set(&box->err, NC_ERR_MEMORY, 0, "out of memory for a codec");
-    (void)pthread_cond_broadcast(&box->changed);
-    (void)pthread_mutex_unlock(&box->lock);
-    nc_codec_close(codecs);
-    free(buffer);
+    (void)pthread_mutex_unlock(&all->lock);
     return NULL;
-}
-
-int nc_pages_outbox_open(struct outbox *box, int to, uint64_t limit, struct nc_pages_counts *counts,
-                         struct nc_err *err)
-{
-    /* At least two, so that one compresses while another writes; leave CPUs for the guest. */
-    long cpus = sysconf(_SC_NPROCESSORS_ONLN);
-    unsigned int coders = cpus < 4 ? 2 : (unsigned int)cpus / 2;
-
-    if (coders > MAX_CODERS)
-        coders = MAX_CODERS;
-    *box = (struct outbox){
-        .counts = counts, .to = to, .limit = limit, .rung = FIRST_RUNG, .sampled_ns = now_ns()};
-    (void)pthread_mutex_init(&box->lock, NULL);
-    (void)pthread_cond_init(&box->changed, NULL);
-    box->batches = calloc(coders + SPARE_BATCHES, sizeof *box->batches);
-    if (box->batches == NULL)
-        return nc_err_set(err, NC_ERR_MEMORY, 0, "out of memory for page batches");
-    box->size = coders + SPARE_BATCHES;
-    for (unsigned int i = 0; i < box->size; i++) {
-        box->batches[i].plain = malloc(BATCH_BYTES);
-        if (box->batches[i].plain == NULL)
-            return nc_err_set(err, NC_ERR_MEMORY, 0, "out of memory for page batches");
-    }
-    while (box->started < coders &&
-           pthread_create(&box->coders[box->started], NULL, run_coder_thread, box) == 0)
-        box->started++;
-    return box->started > 0
-               ? NC_ERR_OK
-               : nc_err_set(err, NC_ERR_MEMORY, 0, "cannot start a page compression thread");
-}
-
-int nc_pages_outbox_close(struct outbox *box, struct nc_err *err)
-{
-    if (box->batches == NULL)
-        return NC_ERR_OK;
-    (void)pthread_mutex_lock(&box->lock);
-    box->closing = true;
-    (void)pthread_cond_broadcast(&box->changed);
-    (void)pthread_mutex_unlock(&box->lock);
-    for (unsigned int i = 0; i < box->started; i++)
-        (void)pthread_join(box->coders[i], NULL);
-    for (unsigned int i = 0; i < box->size; i++)
-        free(box->batches[i].plain);
-    free(box->batches);
-    (void)pthread_cond_destroy(&box->changed);
-    (void)pthread_mutex_destroy(&box->lock);
-    if (box->code != NC_ERR_OK)
-        *err = box->err;
-    return box->code;
-}
-
-struct batch *nc_pages_outbox_next(struct outbox *box)
-{
-    struct batch *batch = NULL;
-
-    (void)pthread_mutex_lock(&box->lock);
-    while (box->made - box->sent == box->size && box->code == NC_ERR_OK)
-        (void)pthread_cond_wait(&box->changed, &box->lock);
-    if (box->code == NC_ERR_OK) {
-        batch = &box->batches[box->made % box->size];
-        batch->filled = 0;
-        batch->resent = 0;
-        batch->cpu_bound = box->cpu_bound;
-    }
-    (void)pthread_mutex_unlock(&box->lock);
-    return batch;
-}
-
-void nc_pages_outbox_post(struct outbox *box)
-{
-    (void)pthread_mutex_lock(&box->lock);
-    box->made++;
-    COUNT(box->counts->made_batches, 1);
-    (void)pthread_cond_broadcast(&box->changed);
-    (void)pthread_mutex_unlock(&box->lock);
 }

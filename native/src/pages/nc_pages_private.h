@@ -15,7 +15,10 @@
 /* Instruction bytes per batch: large enough to compress well. */
 #define BATCH_BYTES ((size_t)1 << 20)
 
-enum instruction { FOR_QEMU, SIZE, ZERO, WHOLE, CHANGED, AGAIN, KEY, FOUND };
+enum instruction { FOR_QEMU, SIZE, ZERO, WHOLE, CHANGED, AGAIN, KEY, FOUND, BARRIER };
+
+/* A lane carries whole regions of this many pages, so that one thread faults in a huge page. */
+#define REGION_PAGES 512
 
 /* Pages per FOUND instruction: enough for the receiver to read each image cluster only once. */
 #define MAX_FOUND_PAGES 1024
@@ -48,6 +51,17 @@ static inline uint64_t load64(const uint8_t *data)
 
     memcpy(&number, data, sizeof number);
     return be64toh(number);
+}
+
+static inline size_t load16(const uint8_t *data)
+{
+    return (size_t)data[0] << 8 | data[1];
+}
+
+static inline void store16(uint8_t *data, size_t number)
+{
+    data[0] = (uint8_t)(number >> 8);
+    data[1] = (uint8_t)number;
 }
 
 static inline void store32(uint8_t *data, uint32_t number)

@@ -1,219 +1,217 @@
-/* Decodes batches of instructions into the destination guest's RAM. */
-#include "nc_pages_images.h"
+/* Takes batches from the lanes, each in a thread of its own, or from the single stream. */
+#define _GNU_SOURCE
 
+#include "nc_pages_receiver.h"
+
+#include <stdio.h>
 #include <stdlib.h>
 
-#include "nc_codec.h"
-#include "nc_delta.h"
+/* How soon an idle lane notices that another has failed. The hand-overs are left to the caller,
+ * which first tells the sender why. */
+#define FAILURE_POLL_MS 100
 
-struct receiver {
-    int from;
-    int to;
-    uint64_t size;
-    struct nc_landing *landing;
-    uint8_t page[NC_PAGES_PAGE];
-    uint64_t pages; /* 0 until the SIZE instruction arrives */
-    struct nc_pages_counts *counts;
-    struct nc_err *err;
-    uint8_t *coded;
-    uint8_t *batch;
-    struct nc_codec *codec;
-    struct nc_pages_images *images;
-    struct image_source *sources[NC_PAGES_IMAGES];
-};
-
-static int protocol_error(struct receiver *r, const char *why)
+void nc_pages_receiver_fail(struct lander *l)
 {
-    return nc_err_set(r->err, NC_ERR_PROTOCOL, 0, "%s", why);
+    struct receiver *all = l->all;
+
+    (void)pthread_mutex_lock(&all->lock);
+    if (all->failure.code == NC_ERR_OK)
+        all->failure = l->err;
+    (void)pthread_mutex_unlock(&all->lock);
 }
 
-/* Send QEMU the migration record of a page that is already in its RAM. */
-static int replay_page_record(struct receiver *r, uint32_t page)
+static bool has_failed(struct receiver *all)
 {
-    uint8_t head[9 + sizeof BLOCK_NAME - 1];
+    bool failed;
+
+    (void)pthread_mutex_lock(&all->lock);
+    failed = all->failure.code != NC_ERR_OK;
+    (void)pthread_mutex_unlock(&all->lock);
+    return failed;
+}
+
+static int check_header(struct lander *l, const uint8_t *header)
+{
+    size_t plain = load32(header + 4), size = load32(header + 8);
+
+    if (plain == 0 || plain > BATCH_BYTES || size == 0 || size > plain ||
+        (load32(header) == NC_CODEC_RAW && size != plain))
+        return nc_err_set(&l->err, NC_ERR_PROTOCOL, 0, "invalid page batch size");
+    return NC_ERR_OK;
+}
+
+/* Land a batch whose header has been checked. */
+static int land_batch(struct lander *l, const uint8_t *batch)
+{
+    const uint8_t *coded = batch + BATCH_HEADER_BYTES;
+    size_t plain = load32(batch + 4), size = load32(batch + 8);
     int code;
 
-    store64(head, (uint64_t)page * NC_PAGES_PAGE | QEMU_PAGE);
-    head[8] = sizeof BLOCK_NAME - 1;
-    memcpy(head + 9, BLOCK_NAME, sizeof BLOCK_NAME - 1);
-    code = nc_landing_get(r->landing, &page, 1, r->page, r->err);
-    if (code == NC_ERR_OK)
-        code = nc_pages_write(r->to, head, sizeof head, r->err);
-    if (code != NC_ERR_OK)
-        return code;
-    return nc_pages_write(r->to, r->page, NC_PAGES_PAGE, r->err);
+    COUNT(l->all->counts->wire_bytes, BATCH_HEADER_BYTES + size);
+    if (load32(batch) == NC_CODEC_RAW)
+        return nc_pages_apply(l, coded, plain);
+    code = nc_codec_decode(l->codec, (int)load32(batch), coded, size, l->plain, plain, &l->err);
+    return code == NC_ERR_OK ? nc_pages_apply(l, l->plain, plain) : code;
 }
 
-static int apply_delta(struct receiver *r, uint32_t page, const uint8_t *delta, size_t size)
+static int read_socket(struct lander *l)
 {
-    int code = nc_landing_get(r->landing, &page, 1, r->page, r->err);
+    uint8_t *batch = malloc(BATCH_HEADER_BYTES + BATCH_BYTES);
+    bool end = false;
+    int code = NC_ERR_OK;
 
-    if (code == NC_ERR_OK)
-        code = nc_delta_decode(delta, size, r->page, r->page, NC_PAGES_PAGE, r->err);
-    return code == NC_ERR_OK ? nc_landing_put(r->landing, page, r->page, r->err) : code;
-}
-
-/* Apply a page instruction, consuming *ret_used of the `left` remaining bytes. */
-static int apply_page_op(struct receiver *r, uint8_t kind, const uint8_t *data, size_t left,
-                         size_t *ret_used)
-{
-    uint32_t page;
-    size_t size;
-
-    if (left < 4 || load32(data) >= r->pages)
-        return protocol_error(r, "page is beyond the end of guest RAM");
-    page = load32(data);
-    data += 4;
-    left -= 4;
-    *ret_used = 4;
-    switch (kind) {
-    case ZERO:
-        COUNT(r->counts->zero_pages, 1);
-        return nc_landing_zero(r->landing, page, r->err);
-    case WHOLE:
-        if (left < NC_PAGES_PAGE)
+    if (batch == NULL)
+        return nc_err_set(&l->err, NC_ERR_MEMORY, 0, "out of memory for a page batch");
+    while (code == NC_ERR_OK) {
+        code = nc_pages_read_all(l->all->from, batch, BATCH_HEADER_BYTES, &end, &l->err);
+        if (code != NC_ERR_OK || end)
             break;
-        *ret_used += NC_PAGES_PAGE;
-        COUNT(r->counts->whole_pages, 1);
-        return nc_landing_put(r->landing, page, data, r->err);
-    case CHANGED:
-        if (left < 2)
-            break;
-        size = (size_t)data[0] << 8 | data[1];
-        if (left - 2 < size)
-            break;
-        *ret_used += 2 + size;
-        COUNT(r->counts->changed_pages, 1);
-        return apply_delta(r, page, data + 2, size);
-    case AGAIN:
-        return replay_page_record(r, page);
-    default:
-        return protocol_error(r, "unknown page instruction");
+        code = check_header(l, batch);
+        if (code == NC_ERR_OK)
+            code = nc_pages_read_all(l->all->from, batch + BATCH_HEADER_BYTES, load32(batch + 8),
+                                     &end, &l->err);
+        if (code == NC_ERR_OK)
+            code = end ? nc_err_set(&l->err, NC_ERR_CLOSED, 0, "connection closed mid-batch")
+                       : land_batch(l, batch);
     }
-    return protocol_error(r, "truncated page instruction");
-}
-
-/* Apply a KEY or FOUND instruction, consuming *ret_used of the `left` remaining bytes. */
-static int apply_image_op(struct receiver *r, uint8_t kind, const uint8_t *data, size_t left,
-                          size_t *ret_used)
-{
-    struct image_source *source;
-    size_t count;
-    int code;
-
-    if (left < 3 || *data >= r->images->count)
-        return protocol_error(r, "page instruction names an unknown image");
-    source = r->sources[*data];
-    if (kind == KEY) {
-        *ret_used = 1 + NC_CRYPTO_KEY_BYTES;
-        if (left < *ret_used)
-            return protocol_error(r, "truncated page instruction");
-        return nc_pages_source_set_key(source, data + 1, r->err);
-    }
-    count = (size_t)data[1] << 8 | data[2];
-    *ret_used = 3 + count * FOUND_BYTES;
-    if (count > MAX_FOUND_PAGES || left < *ret_used)
-        return protocol_error(r, "truncated page instruction");
-    code = nc_pages_source_copy(source, data + 3, count, r->landing, r->pages, r->err);
-    if (code == NC_ERR_INTEGRITY || code == NC_ERR_SYSTEM)
-        r->images->damaged = *data + 1;
-    COUNT(r->counts->found_pages, count);
+    free(batch);
     return code;
 }
 
-static int apply_batch(struct receiver *r, const uint8_t *data, size_t left)
+static int land_buffer(struct lander *l, const struct nc_buffer *buffer)
 {
-    while (left > 0) {
-        uint8_t kind = *data++;
-        size_t used = 0;
-        int code;
+    int code;
 
-        left--;
-        if (kind == FOR_QEMU) {
-            if (left < 4 || left - 4 < load32(data))
-                return protocol_error(r, "truncated page instruction");
-            used = 4 + load32(data);
-            COUNT(r->counts->passed_bytes, used - 4);
-            code = nc_landing_flush(r->landing, r->err);
-            if (code == NC_ERR_OK)
-                code = nc_pages_write(r->to, data + 4, used - 4, r->err);
-        } else if (kind == SIZE) {
-            if (left < 8 || load64(data) != r->size)
-                return protocol_error(r, "the destination VM has a different RAM size");
-            used = 8;
-            r->pages = r->size / NC_PAGES_PAGE;
+    if (buffer->size < BATCH_HEADER_BYTES ||
+        buffer->size - BATCH_HEADER_BYTES != load32(buffer->data + 8))
+        return nc_err_set(&l->err, NC_ERR_PROTOCOL, 0, "invalid page batch size");
+    code = check_header(l, buffer->data);
+    if (code == NC_ERR_OK)
+        code = land_batch(l, buffer->data);
+    if (code == NC_ERR_OK) {
+        (void)pthread_mutex_lock(&l->all->lock);
+        l->landed++;
+        (void)pthread_cond_signal(&l->all->progressed);
+        (void)pthread_mutex_unlock(&l->all->lock);
+    }
+    return code;
+}
+
+static int read_handover(struct lander *l)
+{
+    int code = NC_ERR_OK;
+
+    while (code == NC_ERR_OK && !has_failed(l->all)) {
+        struct nc_buffer buffer = {0};
+
+        code = nc_handover_take(l->handover, FAILURE_POLL_MS, &buffer, &l->err);
+        if (code == NC_ERR_TIMEOUT) {
             code = NC_ERR_OK;
-        } else if (kind == KEY || kind == FOUND) {
-            code = apply_image_op(r, kind, data, left, &used);
-        } else {
-            code = apply_page_op(r, kind, data, left, &used);
+            continue;
         }
-        if (code != NC_ERR_OK)
-            return code;
-        data += used;
-        left -= used;
+        if (buffer.data == NULL)
+            break;
+        code = land_buffer(l, &buffer);
+        nc_handover_release(&buffer);
     }
-    return nc_landing_flush(r->landing, r->err);
+    return code;
 }
 
-static int read_batch(struct receiver *r, bool *ret_end)
+static void *run_lander(void *argument)
 {
-    uint8_t header[BATCH_HEADER_BYTES];
-    const uint8_t *batch = r->coded;
-    size_t plain, size;
-    int codec;
-    int code = nc_pages_read_all(r->from, header, sizeof header, ret_end, r->err);
+    struct lander *l = argument;
+    char name[16] = "nc-land-state";
 
-    if (code != NC_ERR_OK || *ret_end)
-        return code;
-    codec = (int)load32(header);
-    plain = load32(header + 4);
-    size = load32(header + 8);
-    if (plain == 0 || plain > BATCH_BYTES || size == 0 || size > plain ||
-        (codec == NC_CODEC_RAW && size != plain))
-        return protocol_error(r, "invalid page batch size");
-    code = nc_pages_read_all(r->from, r->coded, size, ret_end, r->err);
-    if (code != NC_ERR_OK || *ret_end)
-        return *ret_end ? nc_err_set(r->err, NC_ERR_CLOSED, 0, "connection closed mid-batch")
-                        : code;
-    COUNT(r->counts->wire_bytes, BATCH_HEADER_BYTES + size);
-    if (codec != NC_CODEC_RAW) {
-        code = nc_codec_decode(r->codec, codec, r->coded, size, r->batch, plain, r->err);
-        if (code != NC_ERR_OK)
-            return code;
-        batch = r->batch;
-    }
-    return apply_batch(r, batch, plain);
+    if (!l->for_qemu)
+        (void)snprintf(name, sizeof name, "nc-land-%u", (uint8_t)(l - l->all->landers));
+    (void)pthread_setname_np(pthread_self(), name);
+    if ((l->handover != NULL ? read_handover(l) : read_socket(l)) != NC_ERR_OK)
+        nc_pages_receiver_fail(l);
+    (void)pthread_mutex_lock(&l->all->lock);
+    l->ended = true;
+    (void)pthread_cond_signal(&l->all->progressed);
+    (void)pthread_mutex_unlock(&l->all->lock);
+    return NULL;
 }
 
-int nc_pages_receive(int from, int to, const struct nc_guest_ram *ram,
+static int open_lander(struct lander *l, const struct nc_guest_ram *ram, struct nc_err *err)
+{
+    int code = nc_codec_open(&l->codec, err);
+
+    l->plain = malloc(BATCH_BYTES);
+    l->bases = malloc((size_t)MAX_DELTAS * NC_PAGES_PAGE);
+    if (l->plain == NULL || l->bases == NULL)
+        return nc_err_set(err, NC_ERR_MEMORY, 0, "out of memory for a page batch");
+    return code == NC_ERR_OK ? nc_landing_open(ram, &l->landing, err) : code;
+}
+
+static void close_lander(struct lander *l)
+{
+    nc_landing_close(l->landing);
+    nc_codec_close(l->codec);
+    free(l->plain);
+    free(l->bases);
+}
+
+static int open_receiver(struct receiver *all, const struct nc_pages_wires *wires,
+                         const struct nc_guest_ram *ram, struct nc_err *err)
+{
+    int code = nc_guest_ram_clear(ram, err);
+
+    for (int i = 0; code == NC_ERR_OK && i < all->images->count; i++)
+        code = nc_pages_source_open(all->images->files[i], i, &all->sources[i], err);
+    for (unsigned int i = 0; code == NC_ERR_OK && i <= all->count; i++) {
+        struct lander *l = &all->landers[i];
+
+        l->all = all;
+        l->for_qemu = i == all->count;
+        if (all->from < 0)
+            l->handover = l->for_qemu ? wires->state : wires->pages[i];
+        code = open_lander(l, ram, err);
+    }
+    return code;
+}
+
+static void run_landers(struct receiver *all)
+{
+    struct lander *l = all->landers;
+
+    for (; l <= all->landers + all->count; l++) {
+        if (pthread_create(&l->thread, NULL, run_lander, l) != 0) {
+            (void)nc_err_set(&l->err, NC_ERR_MEMORY, 0, "cannot start a thread for landing pages");
+            nc_pages_receiver_fail(l);
+            break;
+        }
+    }
+    while (l > all->landers)
+        (void)pthread_join((--l)->thread, NULL);
+}
+
+int nc_pages_receive(const struct nc_pages_wires *wires, int to, const struct nc_guest_ram *ram,
                      struct nc_pages_images *images, struct nc_pages_counts *counts,
                      struct nc_err *err)
 {
-    struct receiver r = {.from = from, .to = to, .counts = counts, .err = err, .images = images};
-    bool end = false;
-    int code;
+    struct receiver all = {
+        .from = wires->socket,
+        .to = to,
+        .size = ram->size,
+        .counts = counts,
+        .reading = PTHREAD_MUTEX_INITIALIZER,
+        .images = images,
+        .count = wires->socket >= 0 ? 0 : (unsigned int)wires->lanes,
+        .lock = PTHREAD_MUTEX_INITIALIZER,
+        .progressed = PTHREAD_COND_INITIALIZER,
+    };
 
-    r.coded = malloc(BATCH_BYTES);
-    r.batch = malloc(BATCH_BYTES);
-    if (r.coded == NULL || r.batch == NULL)
-        code = nc_err_set(err, NC_ERR_MEMORY, 0, "out of memory for a page batch");
-    else
-        code = nc_codec_open(&r.codec, err);
-    for (int i = 0; code == NC_ERR_OK && i < images->count; i++)
-        code = nc_pages_source_open(images->files[i], i, &r.sources[i], err);
-    r.size = ram->size;
-    if (code == NC_ERR_OK)
-        code = nc_guest_ram_clear(ram, err);
-    if (code == NC_ERR_OK)
-        code = nc_landing_open(ram, &r.landing, err);
-    while (code == NC_ERR_OK && !end)
-        code = read_batch(&r, &end);
+    if (wires->socket < 0 && (wires->lanes < 1 || wires->lanes > NC_PAGES_LANES))
+        return nc_err_set(err, NC_ERR_INVALID, 0, "invalid number of lanes: %d", wires->lanes);
+    if (open_receiver(&all, wires, ram, &all.failure) == NC_ERR_OK)
+        run_landers(&all);
+    for (unsigned int i = 0; i <= all.count; i++)
+        close_lander(&all.landers[i]);
     for (int i = 0; i < images->count; i++)
-        nc_pages_source_close(r.sources[i]);
-    nc_landing_close(r.landing);
-    nc_codec_close(r.codec);
-    free(r.batch);
-    free(r.coded);
-    return code;
+        nc_pages_source_close(all.sources[i]);
+    if (err != NULL && all.failure.code != NC_ERR_OK)
+        *err = all.failure;
+    return all.failure.code;
 }

@@ -1,13 +1,12 @@
-/* Parses QEMU's migration stream and passes its pages to nc_pages_coder.c. The link encrypts the
- * result later, in nc_amst_encryption.c. */
-#include "nc_pages_coder.h"
+/* Parses QEMU's migration stream in place, and passes its pages to the lanes (nc_pages_lanes.h). */
+#define _GNU_SOURCE
 
-#include <stdlib.h>
+#include "nc_pages_lanes.h"
 
 #define MAGIC 0x5145564du /* "QEVM" */
 #define VERSION 3u
-/* Large enough for any record. */
-#define INPUT_BYTES ((size_t)1 << 18)
+/* At most this much is read ahead of the windows. */
+#define READ_BYTES ((size_t)1 << 18)
 /* Flush a partial batch after QEMU is idle this long. QEMU writes small pieces, which would
  * compress badly one by one. */
 #define FLUSH_IDLE_MS 2
@@ -19,16 +18,19 @@ struct sender {
     int from;
     struct nc_pages_counts *counts;
     struct nc_err *err;
-    uint8_t *input;
+    uint8_t *input; /* the lanes' current buffer */
     size_t at;
     size_t end;
     bool ended;
-    struct coder coder;
+    int idle_ms;
+    struct lanes *lanes;
+    uint64_t pages;    /* of the guest's RAM; 0: not known yet */
     int64_t memory_id; /* id of the RAM section; -1: not seen yet */
     char block[256];   /* name of the current RAM block */
-    bool shared;       /* whether that block is the shared guest RAM */
+    bool in_ram;       /* whether that block is the guest's RAM */
     bool withheld;     /* its last page was not forwarded, so QEMU has not seen the block name */
     uint32_t last;
+    int code;
 };
 
 /* --- Input ----------------------------------------------------------------------------------- */
@@ -38,24 +40,30 @@ struct sender {
 static const uint8_t *consume_input(struct sender *s, size_t size)
 {
     while (s->end - s->at < size) {
-        size_t got = 0;
+        size_t got = 0, room;
         int code;
 
         if (s->ended)
             return NULL;
-        if (s->at > 0) {
-            memmove(s->input, s->input + s->at, s->end - s->at);
+        if (s->at + size > INPUT_BYTES) {
+            uint8_t *input = nc_pages_next_input(s->lanes);
+
+            if (input == NULL)
+                return NULL;
+            memmove(input, s->input + s->at, s->end - s->at);
+            s->input = input;
             s->end -= s->at;
             s->at = 0;
         }
-        code = nc_pages_read(s->from, s->input + s->end, INPUT_BYTES - s->end, FLUSH_IDLE_MS, &got,
-                             s->err);
+        if (nc_pages_wait_for_room(s->lanes) != NC_ERR_OK)
+            return NULL;
+        room = INPUT_BYTES - s->end < READ_BYTES ? INPUT_BYTES - s->end : READ_BYTES;
+        code = nc_pages_read(s->from, s->input + s->end, room, s->idle_ms, &got, s->err);
         if (code < 0) {
             /* QEMU is idle and may be waiting for a response. */
-            if (nc_pages_flush(&s->coder) != NC_ERR_OK)
+            if (nc_pages_flush(s->lanes) != NC_ERR_OK)
                 return NULL;
-            code =
-                nc_pages_read(s->from, s->input + s->end, INPUT_BYTES - s->end, -1, &got, s->err);
+            code = nc_pages_read(s->from, s->input + s->end, room, -1, &got, s->err);
         }
         if (code != NC_ERR_OK)
             return NULL;
@@ -72,24 +80,26 @@ static const uint8_t *forward_input(struct sender *s, size_t size)
 {
     const uint8_t *data = consume_input(s, size);
 
-    return data != NULL && nc_pages_forward(&s->coder, data, size) == NC_ERR_OK ? data : NULL;
+    return data != NULL && nc_pages_forward(s->lanes, data, size) == NC_ERR_OK ? data : NULL;
 }
 
 /* Forward the rest of the stream without parsing it. */
 static int forward_rest(struct sender *s)
 {
+    /* Normally the state of the devices: the guest is stopped. */
+    s->idle_ms = 0;
     for (;;) {
         const uint8_t *data = s->input + s->at;
         size_t size = s->end - s->at;
 
-        if (size > 0 && nc_pages_forward(&s->coder, data, size) != NC_ERR_OK)
+        if (size > 0 && nc_pages_forward(s->lanes, data, size) != NC_ERR_OK)
             return NC_ERR_CLOSED;
         s->at = s->end;
         if (s->ended)
-            return nc_pages_flush(&s->coder);
+            return nc_pages_flush(s->lanes);
         if (consume_input(s, 1) == NULL) {
             if (s->ended && s->at == s->end)
-                return nc_pages_flush(&s->coder);
+                return nc_pages_flush(s->lanes);
             return NC_ERR_CLOSED;
         }
         s->at--;
@@ -120,8 +130,9 @@ static int read_ram_block_sizes(struct sender *s, uint64_t total)
                               "RAM block sizes exceed the total RAM size");
         total -= size;
         if (strcmp(name, BLOCK_NAME) == 0) {
-            int code = nc_pages_set_ram_size(&s->coder, size);
+            int code = nc_pages_set_ram_size(s->lanes, size, s->err);
 
+            s->pages = size / NC_PAGES_PAGE;
             if (code != NC_ERR_OK)
                 return code;
         }
@@ -129,7 +140,7 @@ static int read_ram_block_sizes(struct sender *s, uint64_t total)
     return NC_ERR_OK;
 }
 
-/* Forward a page of a non-shared RAM block. Always name the block: the destination QEMU has not
+/* Forward a page of another RAM block. Always name the block: the destination QEMU has not
  * seen all earlier records. */
 static int forward_page(struct sender *s, uint64_t word, const uint8_t *content, size_t size)
 {
@@ -138,10 +149,10 @@ static int forward_page(struct sender *s, uint64_t word, const uint8_t *content,
 
     store64(head, word & ~(uint64_t)QEMU_SAME_BLOCK);
     head[8] = (uint8_t)strlen(s->block);
-    code = nc_pages_forward(&s->coder, head, sizeof head);
+    code = nc_pages_forward(s->lanes, head, sizeof head);
     if (code == NC_ERR_OK)
-        code = nc_pages_forward(&s->coder, (const uint8_t *)s->block, head[8]);
-    return code == NC_ERR_OK ? nc_pages_forward(&s->coder, content, size) : code;
+        code = nc_pages_forward(s->lanes, (const uint8_t *)s->block, head[8]);
+    return code == NC_ERR_OK ? nc_pages_forward(s->lanes, content, size) : code;
 }
 
 static int read_page(struct sender *s, uint64_t word)
@@ -162,33 +173,25 @@ static int read_page(struct sender *s, uint64_t word)
             return NC_ERR_CLOSED;
         memcpy(s->block, data, length);
         s->block[length] = '\0';
-        s->shared = s->coder.cache != NULL && strcmp(s->block, BLOCK_NAME) == 0;
+        s->in_ram = s->pages > 0 && strcmp(s->block, BLOCK_NAME) == 0;
     }
     data = consume_input(s, zero ? 1 : NC_PAGES_PAGE);
     if (data == NULL)
         return NC_ERR_CLOSED;
-    s->withheld = s->shared;
-    if (!s->shared)
+    s->withheld = s->in_ram;
+    if (!s->in_ram)
         return forward_page(s, word, data, zero ? 1 : NC_PAGES_PAGE);
-    if (page >= s->coder.pages)
+    if (page >= s->pages)
         return nc_err_set(s->err, NC_ERR_PROTOCOL, 0, "page is beyond the end of guest RAM");
     s->last = (uint32_t)page;
-    if (zero && *data == 0)
-        return nc_pages_put_zero(&s->coder, s->last);
-    if (zero) {
-        uint8_t filled[NC_PAGES_PAGE];
-
-        memset(filled, *data, sizeof filled);
-        return nc_pages_put_page(&s->coder, s->last, filled);
-    }
-    return nc_pages_put_page(&s->coder, s->last, data);
+    return nc_pages_put_page(s->lanes, (struct page_record){zero ? NULL : data, s->last, *data});
 }
 
 /* Forward the stream from an unknown record on. It may refer to the previous page's RAM block, so
  * replay that page first. */
 static int forward_unknown(struct sender *s)
 {
-    if (s->withheld && nc_pages_replay(&s->coder, s->last) != NC_ERR_OK)
+    if (s->withheld && nc_pages_replay(s->lanes, s->last) != NC_ERR_OK)
         return NC_ERR_CLOSED;
     return forward_rest(s);
 }
@@ -209,11 +212,11 @@ static int read_ram_section(struct sender *s, bool *ret_rest)
         if (flags == QEMU_ZERO || flags == QEMU_PAGE) {
             code = read_page(s, word);
         } else if (word % NC_PAGES_PAGE == QEMU_SIZES) {
-            code = nc_pages_forward(&s->coder, data, 8);
+            code = nc_pages_forward(s->lanes, data, 8);
             if (code == NC_ERR_OK)
                 code = read_ram_block_sizes(s, word - QEMU_SIZES);
         } else if (word == QEMU_END) {
-            return nc_pages_forward(&s->coder, data, 8);
+            return nc_pages_forward(s->lanes, data, 8);
         } else {
             s->at -= 8;
             *ret_rest = true;
@@ -300,7 +303,7 @@ static int read_stream(struct sender *s)
 
         data = forward_input(s, 1);
         if (data == NULL)
-            return s->ended ? nc_pages_flush(&s->coder) : NC_ERR_CLOSED;
+            return s->ended ? nc_pages_flush(s->lanes) : NC_ERR_CLOSED;
         code = read_section(s, *data, &rest);
         if (code != NC_ERR_OK)
             return code;
@@ -308,7 +311,17 @@ static int read_stream(struct sender *s)
     return NC_ERR_OK;
 }
 
-int nc_pages_send(int from, int to, const struct nc_pages_terms *terms,
+static void *run_parser(void *argument)
+{
+    struct sender *s = argument;
+
+    (void)pthread_setname_np(pthread_self(), "nc-parser");
+    s->input = nc_pages_next_input(s->lanes);
+    s->code = s->input != NULL ? read_stream(s) : NC_ERR_CLOSED;
+    return NULL;
+}
+
+int nc_pages_send(int from, const struct nc_pages_wires *wires, const struct nc_pages_terms *terms,
                   const struct nc_pages_images *images, struct nc_pages_counts *counts,
                   struct nc_err *err)
 {
@@ -317,20 +330,22 @@ int nc_pages_send(int from, int to, const struct nc_pages_terms *terms,
         .from = from,
         .counts = counts,
         .err = err != NULL ? err : &own,
+        .idle_ms = FLUSH_IDLE_MS,
         .memory_id = -1,
     };
-    int code = nc_pages_coder_open(&s.coder, to, terms, images, counts, s.err);
+    int code = nc_pages_lanes_open(wires, terms, images, counts, &s.lanes, s.err);
+    pthread_t parser;
     int written;
 
-    s.input = malloc(INPUT_BYTES);
-    if (code == NC_ERR_OK && s.input == NULL)
-        code = nc_err_set(s.err, NC_ERR_MEMORY, 0, "out of memory for the migration stream");
-    if (code == NC_ERR_OK)
-        code = read_stream(&s);
-    written = nc_pages_coder_close(&s.coder);
+    if (code == NC_ERR_OK && pthread_create(&parser, NULL, run_parser, &s) != 0) {
+        code = nc_err_set(s.err, NC_ERR_MEMORY, 0, "cannot start a thread for parsing pages");
+    } else if (code == NC_ERR_OK) {
+        (void)pthread_join(parser, NULL);
+        code = s.code;
+    }
+    written = nc_pages_lanes_close(s.lanes, s.err);
     code = written != NC_ERR_OK ? written : code;
     if (code == NC_ERR_CLOSED && s.err->code != NC_ERR_CLOSED)
         (void)nc_err_set(s.err, NC_ERR_CLOSED, 0, "the migration stream ended unexpectedly");
-    free(s.input);
     return code;
 }

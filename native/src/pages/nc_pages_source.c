@@ -20,6 +20,7 @@ struct cluster {
 struct image_source {
     int socket;
     uint64_t size;
+    uint8_t key[NC_CRYPTO_KEY_BYTES];
     struct nc_aead *aead;
     uint8_t *content; /* data of the cached clusters */
     struct cluster clusters[CACHED_CLUSTERS];
@@ -55,11 +56,13 @@ void nc_pages_source_close(struct image_source *source)
 int nc_pages_source_set_key(struct image_source *source, const uint8_t key[NC_CRYPTO_KEY_BYTES],
                             struct nc_err *err)
 {
-    static const uint8_t zeros[NC_CRYPTO_NONCE_BYTES];
-
-    if (source->aead != NULL)
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "duplicate image key");
-    return nc_aead_open(key, zeros, 1, &source->aead, err);
+    if (source->aead == NULL) {
+        memcpy(source->key, key, sizeof source->key);
+        return nc_pages_tagger_open(key, &source->aead, err);
+    }
+    if (memcmp(source->key, key, sizeof source->key) != 0)
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "an image has two keys");
+    return NC_ERR_OK;
 }
 
 static const uint8_t *get_image_ref(const struct image_source *source, size_t i)

@@ -11,11 +11,11 @@ import trio
 
 from novacron.database.host_records import HostRecords
 from novacron.dwcp import guest_memory
-from novacron.dwcp.amst.transfers.byte_streams import ByteStream
-from novacron.errors import NativeError, NovaCronError
+from novacron.errors import NovaCronError
 from novacron.orchestration.migration import forecast
 from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.files import FileReceiver
+from novacron.orchestration.migration.memory_destination import IncomingMemory
 from novacron.orchestration.migration.messages import (
     FOUND,
     LEAVING,
@@ -83,13 +83,14 @@ class _IncomingMigration:
         self.was_running = False
         """Whether the guest ran when it was handed over, rather than being paused or stopped."""
         self.task = ""
-        self.memory_stream: guest_memory.MemoryTransfer | None = None
+        self.lanes = 0
+        self.memory: IncomingMemory | None = None
         self.images: list[str] = []
         """Source ids of the images that the source has indexed; later, those readable here."""
 
     def pages_from_images(self) -> int:
         """Return how many guest RAM pages were found in local images instead of being sent."""
-        return self.memory_stream.page_counts().found_pages if self.memory_stream is not None else 0
+        return self.memory.pages_from_images() if self.memory is not None else 0
 
 
 class MigrationDestination:
@@ -205,6 +206,7 @@ class MigrationDestination:
     async def _handle_prepare_request(self, node: str, request: PrepareRequest) -> PrepareResponse:
         arrival = self._get_incoming_migration(node, request.move)
         arrival.images = list(request.images[: guest_memory.MAX_IMAGES])
+        arrival.lanes = max(0, min(request.lanes, self._peers.migration_lanes))
         arrival.prepare_requested.set()
         await self._wait_for(arrival, arrival.prepared)
         assert arrival.prepare_response is not None
@@ -263,7 +265,7 @@ class MigrationDestination:
                 "the incoming migration was interrupted", why="the destination was restarted"
             )
         offer = arrival.offer
-        services = [f"vm.{kind}.{offer.move}" for kind in ("disk", "memory")]
+        disk_service = f"vm.disk.{offer.move}"
         try:
             task.progress(f"waiting for {arrival.node_name}")
             await self._wait_on_source(arrival, arrival.prepare_requested.wait)
@@ -305,8 +307,16 @@ class MigrationDestination:
             images = await self._open_images(arrival.images, adaptation, guest)
             arrival.images = list(images)
             await mirroring.export(guest, nodes, list(images.values()))
-            serve_disks(self._peers, services[0], guest)
-            self._peers.serve_streams(services[1], partial(self._receive_memory, arrival, guest))
+            serve_disks(self._peers, disk_service, guest)
+            arrival.memory = IncomingMemory(
+                self._peers,
+                self._hypervisor,
+                guest,
+                arrival.node,
+                move.id,
+                arrival.images,
+                arrival.lanes,
+            )
             same = [
                 disk.name
                 for disk in vm.disks
@@ -316,6 +326,7 @@ class MigrationDestination:
                 changes_only=tuple(same),
                 shared=tuple(sorted(adaptation.shared_pools)),
                 images=tuple(arrival.images),
+                lanes=arrival.lanes,
             )
             arrival.prepared.set()
             task.progress(f"migrating from {arrival.node_name}")
@@ -332,8 +343,9 @@ class MigrationDestination:
             result = {"id": arrived.id, "name": arrived.name, "from": arrival.node_name}
             await task.commit(result=result)
         finally:
-            for service in services:
-                self._peers.stop_serving_streams(service)
+            self._peers.stop_serving_streams(disk_service)
+            if arrival.memory is not None:
+                arrival.memory.close()
             await self._clean_up_incoming(arrival)
 
     def _target_pools(self, vm: Vm, move: Move) -> list[Pool]:
@@ -357,31 +369,6 @@ class MigrationDestination:
                 node = await driver_for(self._pools, image.pool).node_name(guest, image_file(image))
                 found |= {id: node} if node else {}
         return found
-
-    async def _receive_memory(
-        self, arrival: _IncomingMigration, guest: Guest, stream: ByteStream
-    ) -> None:
-        async def report_corrupt_image(number: int, why: NativeError) -> None:
-            image = arrival.images[number]
-            request = LeavingRequest(move=arrival.offer.move, damaged=image, why=str(why))
-            with contextlib.suppress(NovaCronError):
-                await LEAVING.call(
-                    self._peers, arrival.node, request, timeout_seconds=PEER_TIMEOUT_SECONDS
-                )
-
-        async with (
-            self._hypervisor.open_memory(guest) as memory,
-            mirroring.connections(guest, len(arrival.images)) as images,
-            guest_memory.receive_memory(
-                stream, memory, images, report_corrupt_image
-            ) as memory_stream,
-        ):
-            arrival.memory_stream = memory_stream
-            with contextlib.suppress(VmError):
-                # QEMU reports a failure here to the migration task.
-                await migration.receive(guest, memory_stream.fileno())
-                memory_stream.close_qemu_socket()
-                await migration.wait_completed(guest)
 
     async def _wait_for_handover(self, arrival: _IncomingMigration, guest: Guest) -> None:
         await _race(arrival.take_requested.wait, guest.ended.wait)

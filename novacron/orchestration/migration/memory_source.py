@@ -10,12 +10,17 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.dwcp import guest_memory
+from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.dwcp.pba.flows import MigrationFlow
 from novacron.environment.host_files import HostFiles as Host
 from novacron.environment.probes.hardware import probe_memory as ask_memory
+from novacron.errors import NovaCronError
 from novacron.orchestration.migration import metrics
 from novacron.orchestration.migration.messages import (
     FOUND,
+    PAGE_LANES,
+    SINGLE_STREAM,
+    STATE_LANE,
     FoundRequest,
 )
 from novacron.orchestration.peers import Node, Peers, memory_window_bytes
@@ -38,6 +43,10 @@ class MemorySource:
         self._admission = admission
         self._peers = peers
 
+    async def lanes_to(self, node: Node) -> int:
+        """Return the most lanes that memory can take to *node*; 0 if its link has none."""
+        return self._peers.migration_lanes if await self._peers.supports_lanes(node.id) else 0
+
     @contextlib.asynccontextmanager
     async def sending(
         self,
@@ -47,6 +56,7 @@ class MemorySource:
         move: Move,
         terms: MigrationLimits,
         indexes: Sequence[Path],
+        lanes: int,
         flow: MigrationFlow,
     ) -> AsyncIterator[JsonObject]:
         """Send the guest's memory, then yield with the guest paused and memory and disks in sync.
@@ -75,19 +85,20 @@ class MemorySource:
         free = (await trio.to_thread.run_sync(ask_memory, Host()))["available_bytes"]
         size = self._inventory.find_vm(guest.id).memory_bytes
         budget = min(size, int((free or 0) * CACHE_SHARE))
-        window = memory_window_bytes(self._peers.round_trips().get(node.id))
-        stream = await self._peers.open_stream(node.id, f"vm.memory.{move.id}", window)
+        sending = guest_memory.SendTerms(
+            cache_bytes=budget,
+            limit_bps=terms.limit_bps,
+            round_trip_seconds=self._peers.round_trips().get(node.id) or 0.0,
+            coders=lanes or self._peers.migration_lanes,
+        )
+        # Lanes see for themselves when the destination has read a page.
+        wait_for_reads = poll_pages_read_from_images if indexes and not lanes else None
         with self._admission.reserving_migration_memory(budget):
-            async with (
-                stream,
-                guest_memory.send_memory(
-                    stream,
-                    budget,
-                    terms.limit_bps,
-                    indexes,
-                    poll_pages_read_from_images if indexes else None,
-                ) as memory_stream,
-            ):
+            async with contextlib.AsyncExitStack() as stack:
+                stream, *page_lanes = await self._open_streams(stack, node, move, lanes)
+                memory_stream = await stack.enter_async_context(
+                    guest_memory.send_memory(stream, page_lanes, sending, indexes, wait_for_reads)
+                )
                 try:
                     await migration.send(guest, memory_stream, terms, report_progress)
                     await mirroring.complete_mirrors(guest)
@@ -96,3 +107,31 @@ class MemorySource:
                     metrics.BYTES.inc("memory", by=memory_stream.page_counts().wire_bytes)
                 counts = memory_stream.page_counts()
                 yield {"sent_bytes": counts.wire_bytes, "pages": counts._asdict()}
+
+    async def _open_streams(
+        self, stack: contextlib.AsyncExitStack, node: Node, move: Move, lanes: int
+    ) -> list[ByteStream]:
+        """Open the stream that QEMU's state takes, and then *lanes* for pages, all at once."""
+        window = memory_window_bytes(self._peers.round_trips().get(node.id))
+        wanted = [(STATE_LANE if lanes else SINGLE_STREAM, 0)]
+        wanted += [(PAGE_LANES, lane) for lane in range(lanes)]
+        opened: dict[tuple[str, int], ByteStream] = {}
+        errors: list[NovaCronError] = []
+
+        async def open_stream(service: str, lane: int) -> None:
+            try:
+                stream = await self._peers.open_stream(
+                    node.id, f"{service}.{move.id}", window, lane=lane, buffers=lanes > 0
+                )
+            except NovaCronError as exc:
+                errors.append(exc)
+            else:
+                opened[service, lane] = stream
+                stack.push_async_exit(stream)
+
+        async with trio.open_nursery() as nursery:
+            for one in wanted:
+                nursery.start_soon(open_stream, *one)
+        if errors:
+            raise errors[0]
+        return [opened[one] for one in wanted]

@@ -5,6 +5,11 @@ from __future__ import annotations
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 
+# The services of a migration's memory streams; each is followed by a dot and the migration's id.
+PAGE_LANES = "vm.pages"
+STATE_LANE = "vm.state"
+SINGLE_STREAM = "vm.memory"
+
 
 class Refusal(PeerMessage):
     code: str = ""
@@ -38,6 +43,8 @@ class MigrationRef(PeerMessage):
 class PrepareRequest(MigrationRef):
     images: tuple[str, ...] = ()
     """Ids of the images for which the source has a page index."""
+    lanes: int = 0
+    """The most lanes on which the source can send memory."""
 
 
 class PrepareResponse(PeerMessage):
@@ -47,6 +54,8 @@ class PrepareResponse(PeerMessage):
     """The source's pools in which the files stay."""
     images: tuple[str, ...] = ()
     """The requested images from which the destination can read pages."""
+    lanes: int = 0
+    """The lanes to open; 0 for a single stream."""
 
 
 class TakeRequest(MigrationRef):

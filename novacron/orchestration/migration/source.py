@@ -323,7 +323,8 @@ class MigrationSource:
         await send_files(self._peers, node, self._pools, offer, accepted, task)
         task.progress(f"preparing {node.name}")
         indexed = await self._page_indexes(offer)
-        prepare = PrepareRequest(move=move.id, id=vm.id, images=tuple(indexed))
+        lanes = 0 if stopped else await self._memory.lanes_to(node)
+        prepare = PrepareRequest(move=move.id, id=vm.id, images=tuple(indexed), lanes=lanes)
         prepared = await PREPARE.call(
             self._peers, node.id, prepare, timeout_seconds=PREPARE_SECONDS
         )
@@ -372,7 +373,9 @@ class MigrationSource:
                 await self._power.stop(vm, force=True, timeout_seconds=0)
             else:
                 held = await overlays.mark_paused(guest)
-                memory = self._memory.sending(task, guest, node, move, terms, indexes, flow)
+                memory = self._memory.sending(
+                    task, guest, node, move, terms, indexes, min(lanes, prepared.lanes), flow
+                )
                 result |= await sending.enter_async_context(memory)
             # From here on the destination may own the VM, so only its response counts.
             watch.stop_watching()

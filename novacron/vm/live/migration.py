@@ -26,6 +26,8 @@ FIRST_POLL_SECONDS = 0.2  # for the first round, whose end QEMU signals with an 
 FAST_POLL_SECONDS = 0.005  # for when the VM may already be paused
 INITIAL_DOWNTIME_RATIO = 0.25  # most guests need less downtime than the operator allows
 DOWNTIME_GROWTH_FACTOR = 1.5
+BACKLOG_RATIO = 0.25
+"""The share of the downtime limit for data in flight, which QEMU counts as sent."""
 STALL_RATIO = 0.9
 """A round that leaves more than this fraction of the best round's remainder made no progress."""
 MAX_THROTTLE_PERCENT = 99
@@ -85,7 +87,7 @@ class ConvergencePolicy:
     def __init__(self, downtime: float) -> None:
         self._max_downtime = downtime
         self.downtime = downtime * INITIAL_DOWNTIME_RATIO
-        """The downtime limit to set in QEMU, in seconds."""
+        """The current downtime limit, in seconds."""
         self.throttled = False
         self._round = 0
         self._peak_rate = 0.0
@@ -197,8 +199,9 @@ async def send(
     """
     await guest.execute("getfd", {"fdname": FD_NAME}, descriptor=transfer.fileno())
     transfer.close_qemu_socket()
-    await guest.execute("migrate", {"uri": f"fd:{FD_NAME}"})
     policy = ConvergencePolicy(limits.downtime)
+    transfer.set_backlog(policy.downtime * BACKLOG_RATIO)
+    await guest.execute("migrate", {"uri": f"fd:{FD_NAME}"})
     backlog = SendBacklog()
     counter = RoundCounter()
     while True:
@@ -221,6 +224,7 @@ async def send(
                 if backlog.update(rounds.number, transfer.page_counts()):
                     await _set_downtime_limit(guest, policy.downtime)
             elif change := policy.decide(rounds):
+                transfer.set_backlog(policy.downtime * BACKLOG_RATIO)
                 await _apply_convergence_action(guest, change, policy.downtime, memory, rounds)
         # The VM may already be paused, so any delay adds to the downtime.
         pause = (
@@ -236,7 +240,7 @@ async def send(
 
 async def _set_downtime_limit(guest: Guest, downtime: float) -> None:
     """Set the maximum downtime of the VM's live migration in QEMU, from seconds."""
-    limit = max(1, round(downtime * 1000))
+    limit = max(1, round(downtime * (1 - BACKLOG_RATIO) * 1000))
     await guest.execute("migrate-set-parameters", {"downtime-limit": limit}, within=STALL_SECONDS)
 
 

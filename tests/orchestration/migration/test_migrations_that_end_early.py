@@ -7,6 +7,7 @@ import trio
 
 from novacron.errors import NetworkError
 from novacron.orchestration.migration import source
+from novacron.orchestration.migration.memory_destination import IncomingMemory
 from novacron.orchestration.requests import DrainNode, MigrateVm, StopVm
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 from novacron.vm.live import migration, mirroring
@@ -21,7 +22,7 @@ from tests.orchestration.qemu_host import create, ended, state, until
         ("vm.offer", "answer"),
         ("vm.prepare", "answer"),
         ("vm.disk", "stream"),
-        ("vm.memory", "stream"),
+        ("vm.pages", "stream"),
         ("vm.take", "request"),
         ("vm.take", "answer"),
     ],
@@ -81,7 +82,7 @@ async def test_one_whose_memory_stream_closes_after_the_last_byte_fails(hosts, m
         finishing.set()
         await until_done(guest)
 
-    async def never_confirm(arrival, guest, stream):
+    async def never_confirm(incoming, stream, lanes):
         while True:
             with trio.move_on_after(0.3) as idle:
                 await stream.receive_some()
@@ -91,7 +92,8 @@ async def test_one_whose_memory_stream_closes_after_the_last_byte_fails(hosts, m
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web")
         monkeypatch.setattr(migration, "wait_completed", wait_for_confirmation)
-        monkeypatch.setattr(b.arrivals, "_receive_memory", never_confirm)
+        monkeypatch.setattr(IncomingMemory, "_receive", never_confirm)
+        hosts[1].peers.lanes = False
         await fails_and_leaves_nothing(a, b)
 
 
