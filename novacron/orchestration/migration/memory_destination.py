@@ -24,6 +24,8 @@ from novacron.vm.live import migration, mirroring
 from novacron.vm.qemu.guest import Guest
 
 SOURCE_TIMEOUT_SECONDS = 20.0
+POLL_SECONDS = 0.5
+"""Only the clean-up waits for this poll; the takeover asks QEMU itself."""
 
 
 class IncomingMemory:
@@ -103,7 +105,7 @@ class IncomingMemory:
             with contextlib.suppress(VmError):
                 await migration.receive(guest, self._transfer.fileno())
                 self._transfer.close_qemu_socket()
-                await migration.wait_completed(guest)
+                await migration.wait_completed(guest, POLL_SECONDS)
                 # Closing the lanes first could drop QEMU's confirmation on its way to the source.
                 with trio.move_on_after(SOURCE_TIMEOUT_SECONDS):
                     await self._transfer.ended.wait()

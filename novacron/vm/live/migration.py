@@ -274,7 +274,7 @@ async def finish(guest: Guest) -> None:
     await wait_completed(guest)
 
 
-async def wait_completed(guest: Guest) -> None:
+async def wait_completed(guest: Guest, poll_seconds: float = POLL_SECONDS) -> None:
     """Wait until QEMU, source or destination, reports the migration complete. Raises VmError."""
     while True:
         next_event = guest.next_event
@@ -282,7 +282,7 @@ async def wait_completed(guest: Guest) -> None:
         if found.get("status") == "completed":
             return
         _raise_if_migration_failed(guest, found)
-        with trio.move_on_after(POLL_SECONDS):
+        with trio.move_on_after(poll_seconds):
             await next_event.wait()
 
 
