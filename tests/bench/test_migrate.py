@@ -13,7 +13,7 @@ from bench.vm.migration.thread_cpu import EVENT_LOOP, UNSAMPLED, ThreadTime
 
 def contested(seconds, link_seconds=0.0):
     """The cell of three rounds in which each method would take so long."""
-    contest = Contest([name for name in seconds if name != OURS], 60, link_seconds)
+    contest = Contest([name for name in seconds if name != OURS], 60, link_seconds, patience=3)
     for number in range(3):
         for name, each in seconds.items():
             if (timeout := contest.admit(name)) is not None:
@@ -50,6 +50,11 @@ def test_a_setting_far_behind_the_best_is_cut_off_and_said_to_be():
 def test_an_uncompressed_setting_is_not_run_where_the_link_alone_rules_it_out():
     seconds = {OURS: (2, 2, 2), "multifd+zstd": (2, 2, 2), "multifd": ()}
     assert contested(seconds, link_seconds=10)["cut_off_seconds"] == {"multifd": 9}
+
+
+def test_a_setting_that_was_too_slow_in_the_clear_is_not_run_encrypted():
+    cell = contested({OURS: (2, 2, 2), "xbzrle": (99, 99, 99), "xbzrle+tls": ()})
+    assert cell["cut_off_seconds"] == {"xbzrle": 6.3, "xbzrle+tls": 6.3}
 
 
 def test_without_a_finished_setting_the_ratio_is_an_upper_bound():

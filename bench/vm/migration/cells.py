@@ -36,6 +36,8 @@ WRITE_RATE_PAGES = 20_000
 """Per second; two thirds of 1 Gbit/s."""
 PAGE_BYTES = 4 * KIB
 MULTIFD_CHANNELS = 2
+CUT_OFF_LINK_GBPS = 2.5
+"""For the rest of a migration that no longer counts."""
 
 BESIDE = "64 words, beside another transfer"
 ON_IMAGE = "idle, on an image"
@@ -156,19 +158,23 @@ def _measure_cell(
     hosts: Hosts, ours: NodeVm, theirs: QemuVm, cell: Cell, bulk: Path, args: argparse.Namespace
 ) -> dict[str, Any]:
     began = time.monotonic()
-    hosts.cap_link(cell.link_gbps)
     # The likely winner first: its time cuts the others off.
     compresses_first = 0 < cell.link_gbps <= 1
     peers = sorted(
         SETTINGS if args.peers is None else args.peers,
         key=lambda setting: ("zstd" in setting) != compresses_first,
     )
-    contest = Contest(peers, args.enough + cell.link_seconds, cell.link_seconds)
+    contest = Contest(peers, args.enough + cell.link_seconds, cell.link_seconds, args.patience)
+
+    def speed_up_link() -> None:
+        if 0 < cell.link_gbps < CUT_OFF_LINK_GBPS:
+            hosts.cap_link(CUT_OFF_LINK_GBPS)
 
     def migrate(name: str) -> None:
         if (timeout_seconds := contest.admit(name)) is None:
             return
         vm = ours if name == OURS else theirs
+        hosts.cap_link(cell.link_gbps)
         if name == OURS and cell.guest == ON_IMAGE:
             ours.wait_indexed()
         vm.set_paused(False)
@@ -185,7 +191,9 @@ def _measure_cell(
                     {"max_downtime": args.downtime_limit / 1000}, timeout_seconds
                 )
             else:
-                figures = theirs.migrate(name, args.downtime_limit, timeout_seconds)
+                figures = theirs.migrate(
+                    name, args.downtime_limit, timeout_seconds, on_timeout=speed_up_link
+                )
             usage: Figures = {
                 "bytes": hosts.link_bytes() - link_bytes,
                 "cpu_seconds": _host_cpu_seconds() - cpu_seconds,
@@ -202,9 +210,7 @@ def _measure_cell(
                 wire_bytes = pages["resent_wire_bytes"] * with_headers
                 figures |= resent_page_cost(pages["resent_pages"], wire_bytes)
         contest.record(name, figures, timeout_seconds)
-        print_progress(
-            f"{time.monotonic() - began:4.0f} s: {name} took {figures['seconds']:.2f} s\n"
-        )
+        print_progress(f"{name}: {figures['seconds']:.2f} s of at most {timeout_seconds:.1f}\n")
         if cell.write_rate_pages:
             _stop_writing(cell, vm)
         if name == OURS:

@@ -15,16 +15,20 @@ from bench.vm.migration.qemu_vm import is_encrypted
 
 OURS = "novacron"
 CUTOFF_TO_BEST = 1.3
-CUTOFF_TO_OURS = 3.0
-"""While no setting of the kind has finished; the ratio is then only an upper bound."""
 CUTOFF_SLACK_SECONDS = 0.3
 NONZERO_SHARE = 0.9
 """At least so much of the filled memory is not zeros, and must cross the link."""
 
 
 class Contest:
-    def __init__(self, peers: Sequence[str], limit_seconds: float, link_seconds: float) -> None:
-        """*link_seconds* is the time that the link needs for the filled memory, uncompressed."""
+    def __init__(
+        self, peers: Sequence[str], limit_seconds: float, link_seconds: float, patience: float
+    ) -> None:
+        """*link_seconds* is the time that the link needs for the filled memory, uncompressed.
+
+        Until a setting of its kind has finished, a setting gets *patience* times NovaCron's time.
+        """
+        self._patience = patience
         self._limit_seconds = limit_seconds
         self._link_seconds = link_seconds
         self.runs: dict[str, list[Figures]] = {name: [] for name in (OURS, *peers)}
@@ -50,17 +54,22 @@ class Contest:
         cutoff_seconds = CUTOFF_SLACK_SECONDS + (
             best_seconds * CUTOFF_TO_BEST
             if math.isfinite(best_seconds)
-            else self.median_seconds(OURS) * CUTOFF_TO_OURS
+            else self.median_seconds(OURS) * self._patience
         )
         if self.runs[name]:
             if min(one["seconds"] for one in self.runs[name]) > cutoff_seconds:
                 self.cut_off[name] = cutoff_seconds
                 return None
             return self._limit_seconds
-        if "zstd" not in name and self._link_seconds * NONZERO_SHARE > cutoff_seconds:
-            self.cut_off[name] = self._link_seconds * NONZERO_SHARE
+        timeout_seconds = min(cutoff_seconds, self._limit_seconds)
+        least_seconds = max(
+            0.0 if "zstd" in name else self._link_seconds * NONZERO_SHARE,
+            self.cut_off.get(name.removesuffix("+tls"), 0.0),  # encryption makes nothing faster
+        )
+        if least_seconds >= min(best_seconds, timeout_seconds):
+            self.cut_off[name] = least_seconds
             return None
-        return min(cutoff_seconds, self._limit_seconds)
+        return timeout_seconds
 
     def record(self, name: str, figures: Figures, timeout_seconds: float) -> None:
         self.runs[name].append(figures)

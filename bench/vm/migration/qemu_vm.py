@@ -17,6 +17,7 @@ from novacron.units import MIB
 
 FIRST_PORT = 4444
 POLL_SECONDS = 0.02
+MAX_DOWNTIME_MS = 2_000_000
 METHODS = ("multifd", "multifd+zstd", "xbzrle")
 SETTINGS = (*METHODS, *(f"{method}+tls" for method in METHODS))
 MIN_RESENT_PAGES = 4000
@@ -104,10 +105,12 @@ class QemuVm:
         downtime_limit_ms: int,
         timeout_seconds: float = math.inf,
         sample: Callable[[], None] = lambda: None,
+        on_timeout: Callable[[], None] = lambda: None,
     ) -> Figures:
         """Migrate to the other host, and call *sample* regularly until the guest runs there.
 
-        ``seconds`` is infinite if the migration was cancelled after *timeout_seconds*.
+        After *timeout_seconds* the migration is forced to its end, and ``seconds`` is infinite. It is
+        not cancelled, because that hangs QEMU 7.2 with multifd and TLS.
         """
         target, cable = 1 - self.side, self._hosts.cable
         waiting = self._start(target, incoming=True)
@@ -133,11 +136,15 @@ class QemuVm:
             first, last = (later_rounds[0], later_rounds[-1]) if later_rounds else ((0, 0), (0, 0))
             return resent_page_cost(last[0] - first[0], last[1] - first[1])
 
+        cut_off: Figures = {}
         while poll_status() != "completed":
             sample()
-            if time.time() > began + timeout_seconds:
-                self._cancel(waiting)
-                return resent() | {"seconds": math.inf}
+            if not cut_off and time.time() > began + timeout_seconds:
+                cut_off = resent() | {"seconds": math.inf}
+                on_timeout()
+                self._guest.execute("migrate-set-parameters", {"downtime-limit": MAX_DOWNTIME_MS})
+            if time.time() > began + timeout_seconds + TIMEOUT_SECONDS:
+                raise BenchError(f"plain QEMU's migration ({setting}) hangs")
             time.sleep(POLL_SECONDS)
         while waiting.execute("query-status")["status"] != "running":
             time.sleep(POLL_SECONDS / 4)
@@ -147,15 +154,5 @@ class QemuVm:
         stopped, resumed = self._guest.events["STOP"], waiting.events["RESUME"]
         self._guest.kill()
         self._guest, self.side = waiting, target
-        return resent() | {"seconds": resumed - began, "downtime_ms": (resumed - stopped) * 1000}
-
-    def _cancel(self, waiting: BareQemu) -> None:
-        """Cancel the migration, leaving the guest on the source."""
-        self._guest.execute("migrate_cancel")
-        waiting.kill()
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while self._guest.execute("query-migrate")["status"] == "cancelling":
-            if time.monotonic() > deadline:
-                raise BenchError("plain QEMU does not end a cancelled migration")
-            time.sleep(POLL_SECONDS)
-        self.set_paused(False)
+        figures = {"seconds": resumed - began, "downtime_ms": (resumed - stopped) * 1000}
+        return cut_off or figures | resent()

@@ -54,6 +54,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_number(group, "--write-rate", None, "PAGES", text)
     text = "timeout, added to the time that the link needs for the filled memory"
     add_number(group, "--enough", 30, "SECONDS", text)
+    text = (
+        "cut QEMU off at this multiple of NovaCron's time, until one of its settings has finished"
+    )
+    add_number(group, "--patience", 2, "FACTOR", text)
     group = parser.add_argument_group("scale: CPU time by thread for a large guest and disk")
     group.add_argument("--scale", action="store_true", help="measure this instead of the cells")
     parts = ("memory", "disk")
