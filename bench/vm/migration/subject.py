@@ -89,11 +89,12 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
             whole["environment"] = describe_environment()
             args.save.write_text(json.dumps(whole, indent=2) + "\n")
 
-    return (scale if args.scale else cells).measure(args, save_unfinished) | conditions
+    measure_subject = scale.measure if args.scale else cells.measure
+    return measure_subject(args, save_unfinished) | conditions
 
 
 def as_text(result: dict[str, Any]) -> str:
-    return (report if "cells" in result else scale).as_text(result)
+    return report.as_text(result) if "cells" in result else scale.as_text(result)
 
 
 def plot(result: dict[str, Any], path: Path) -> None:
