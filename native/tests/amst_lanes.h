@@ -10,7 +10,8 @@
 
 #define LANES 4
 #define LANE_BUFFERS 60u
-#define LANE_BUFFER_BYTES (128u * 1024)
+#define LANE_BUFFER_BYTES (40u * 1024)
+#define LANE_WINDOW_BYTES (4 * LANE_BUFFER_BYTES)
 
 struct lane {
     uint32_t number;
@@ -28,7 +29,7 @@ struct lane {
 /* Noise, zeros and one repeated byte, in thirds. Returns the size. */
 static inline size_t lane_content(const struct lane *lane, unsigned index, uint8_t *ret_data)
 {
-    size_t size = index % 3 == 0 ? 1 + index : LANE_BUFFER_BYTES - 997 * index;
+    size_t size = index % 3 == 0 ? 1 + index : LANE_BUFFER_BYTES - 97 * index;
 
     memset(ret_data, 'a', size);
     memset(ret_data + size / 3, 0, size / 3);
@@ -84,12 +85,17 @@ static inline void start_lanes(struct engines *pair, struct lane *lanes,
 {
     for (uint32_t i = 0; i < LANES; i++) {
         struct lane *lane = &lanes[i];
-        struct nc_amst_pipe pipe = {
-            .number = 1 + i, .lane = i, .window = 512 * 1024, .chunk = CHUNK, .coding = coding};
+        struct nc_amst_pipe pipe = {.number = 1 + i,
+                                    .lane = i,
+                                    .window = LANE_WINDOW_BYTES,
+                                    .chunk = CHUNK,
+                                    .coding = coding};
 
         *lane = (struct lane){.number = i, .allowed = LANE_BUFFERS / 3};
-        CHECK(nc_handover_open(LANE_BUFFER_BYTES, 1 << 18, &lane->from, NULL) == NC_ERR_OK);
-        CHECK(nc_handover_open(LANE_BUFFER_BYTES, 1 << 18, &lane->to, NULL) == NC_ERR_OK);
+        CHECK(nc_handover_open(LANE_BUFFER_BYTES, 2 * LANE_BUFFER_BYTES, &lane->from, NULL) ==
+              NC_ERR_OK);
+        CHECK(nc_handover_open(LANE_BUFFER_BYTES, 2 * LANE_BUFFER_BYTES, &lane->to, NULL) ==
+              NC_ERR_OK);
         pipe.handover = lane->to;
         CHECK(nc_amst_pipe_receive(pair->b.link, &pipe, &lane->received, NULL) == NC_ERR_OK);
         pipe.handover = lane->from;

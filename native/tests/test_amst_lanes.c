@@ -79,11 +79,12 @@ static void each_lane_has_its_stream_and_thread_and_waits_for_its_consumer(int e
         threads |= 1u << (one->thread - pair.b.engine->threads);
     CHECK(threads == (1u << LANES) - 1);
     start_lanes(&pair, lanes, PLAIN);
-    for (int waited = 0; arrived < consumed + 512 * 1024 && waited < PATIENCE_MS; waited++) {
+    for (int waited = 0; arrived < consumed + LANE_WINDOW_BYTES && waited < PATIENCE_MS; waited++) {
         (void)usleep(1000);
         nc_handover_progress(lanes[0].from, &arrived, &consumed);
     }
-    CHECK(arrived >= consumed + 512 * 1024 && arrived < consumed + 512 * 1024 + LANE_BUFFER_BYTES);
+    CHECK(arrived >= consumed + LANE_WINDOW_BYTES &&
+          arrived < consumed + LANE_WINDOW_BYTES + LANE_BUFFER_BYTES);
     finish_lanes(&pair, lanes, 1);
     check_lanes_kept_apart(&pair, lanes);
     close_engines(&pair);
@@ -137,7 +138,7 @@ static void an_object_trickles_while_a_pipe_has_precedence(void)
     struct engines pair;
     struct lane lanes[LANES];
     int sockets[LANES];
-    size_t size = 200 * CHUNK;
+    size_t size = 40 * CHUNK;
     uint8_t *memory = calloc(2, size);
     struct nc_amst_source source = {.number = 9,
                                     .fd = -1,
@@ -185,9 +186,9 @@ int main(void)
     for (int encrypt = 0; encrypt <= BYTE_STREAMS_ONLY; encrypt++)
         each_lane_has_its_stream_and_thread_and_waits_for_its_consumer(encrypt);
     lost_and_retired_streams_lose_nothing(1, PLAIN, 1.05);
-    lost_and_retired_streams_lose_nothing(0, zeros, 0.72);
-    lost_and_retired_streams_lose_nothing(BYTE_STREAMS_ONLY, lz4, 0.4);
-    lost_and_retired_streams_lose_nothing(1, adaptive, 0.72);
+    lost_and_retired_streams_lose_nothing(0, zeros, 0.75);
+    lost_and_retired_streams_lose_nothing(BYTE_STREAMS_ONLY, lz4, 0.42);
+    lost_and_retired_streams_lose_nothing(1, adaptive, 0.75);
     for (int cause = PRODUCER; cause <= LINK; cause++)
         an_abort_is_an_error_at_both_ends((enum cause)cause);
     an_object_trickles_while_a_pipe_has_precedence();

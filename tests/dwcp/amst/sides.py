@@ -215,7 +215,7 @@ async def move_in_lanes(sender: Any, receiver: Any, lanes: int, mover: str) -> N
         opened = []
         for lane in range(lanes):
             near, far = Handover(CHUNK, CHUNK), Handover(CHUNK, CHUNK)
-            terms = {"window_bytes": CHUNK, "lane": lane}
+            terms = {"window_bytes": 2 * CHUNK, "lane": lane}
             incoming = receiver.receive_pipe(100 + lane, far, **terms)
             stack.push_async_callback(incoming.aclose)
             outgoing = sender.send_pipe(100 + lane, near, chunk_bytes=CHUNK, **terms)
