@@ -25,8 +25,6 @@ def filter_third_party(names: list[str]) -> list[str]:
         # An editable installation's finder; Cython's shared types; the build's own constants.
         if top.startswith(("__editable__", "_cython_", "_sysconfigdata_")):
             continue
-        if name == "pydantic.plugin._loader":
-            continue  # The node puts an empty module in its place.
         found.append(name)
     return found
 

@@ -15,7 +15,6 @@ import os  # noqa: E402
 import signal  # noqa: E402
 import sys  # noqa: E402
 
-from novacron.pydantic_plugins import disable_plugins  # noqa: E402
 from novacron.standard_streams import (  # noqa: E402
     discard_stdout,
     ignore_stderr_failures,
@@ -25,7 +24,8 @@ from novacron.standard_streams import (  # noqa: E402
 
 open_missing()
 
-disable_plugins()
+# pydantic would spend 18 ms scanning installed packages for plugins, and there are none.
+os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "__all__")
 
 from novacron.boot.process_start import process_start  # noqa: E402
 

@@ -15,7 +15,6 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from novacron import exits, locales
-from novacron.pydantic_plugins import disable_plugins
 from novacron.standard_streams import ignore_stderr_failures, open_missing, run_with_output
 
 if TYPE_CHECKING:
@@ -47,7 +46,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         # Imported objects are never freed, and scanning them takes a tenth of most commands' time.
         gc.set_threshold(100_000)
         atexit.register(gc.freeze)
-        disable_plugins()
+        os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "__all__")  # as a boot does
         open_missing()
         ignore_stderr_failures()
         locales.ensure_utf8_mode()

@@ -21,7 +21,7 @@ BOOT_LIBRARIES = {
     *("h11", "msgpack", "cachetools", "_cffi_backend", "psutil"),
 }
 NOT_AT_BOOT = (
-    *("asyncio", "http.client", "importlib.metadata", "multiprocessing", "tarfile"),
+    *("asyncio", "http.client", "multiprocessing", "tarfile"),
     *("novacron.cli", "novacron.vm", "novacron.tasks", "novacron.placement"),
     *("novacron.api.grpc", "novacron.api.websocket", "novacron.cluster.state.etcd"),
     *("novacron._native.pages", "novacron.dwcp.guest_memory", "novacron.dwcp.amst.links.v1"),
