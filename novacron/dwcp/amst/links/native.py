@@ -24,6 +24,7 @@ from novacron.dwcp.amst.links.native_objects import (
     source_fields,
     storage_fields,
 )
+from novacron.dwcp.amst.links.native_statistics import read_streams
 from novacron.dwcp.amst.links.negotiation import MAX_STREAMS
 from novacron.dwcp.errors import LinkLostError, StreamDeniedError
 from novacron.dwcp.link import (
@@ -49,8 +50,6 @@ MAX_STREAM_EVENTS: Final = 1024
 
 # Keyed by the enum values in nc_amst.h.
 _STREAM_CHANGES: Final = {1: "up", 2: "lost", 3: "closed"}
-_STREAM_STATES: Final = {1: "greeting", 2: "open", 3: "retiring"}
-_TRANSPORTS: Final = {1: "tcp", 2: "rdma"}
 
 _LOSS_REASONS: Final = {
     "PROTOCOL": "protocol violation by the peer",
@@ -282,22 +281,7 @@ class NativeLink:
     def streams(self) -> list[StreamStatistics]:
         if self._stopped.is_set():
             return []
-        c = self._c
-        found, count = c.ffi.new("struct nc_amst_stream_info[]", MAX_STREAMS), c.ffi.new("size_t *")
-        c.lib.nc_amst_link_streams(self._pointer, found, MAX_STREAMS, count)
-        return [
-            struct_to_record(
-                StreamStatistics,
-                info,
-                state=_STREAM_STATES[info.state],
-                mover=_TRANSPORTS[info.mover],
-                congestion=c.text(info.congestion),
-                ecn=bool(info.ecn),
-                app_limited=bool(info.app_limited),
-                epoch=info.epoch_sent,
-            )
-            for info in found[0 : min(count[0], MAX_STREAMS)]
-        ]
+        return read_streams(self._pointer, MAX_STREAMS)
 
     def counters(self) -> LinkCounters:
         """Return the link's cumulative traffic counters; all zero once it has stopped."""
