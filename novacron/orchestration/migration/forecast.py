@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import zlib
 
 import trio
 
@@ -149,9 +148,12 @@ async def _saturate_link(peers: Peers, node: str) -> None:
 
 def compressed_size(ram: GuestRam) -> int:
     """Estimate the compressed size of a guest's *ram* by sampling it. Blocks."""
+    from zstandard import ZstdCompressor
+
+    compress = ZstdCompressor(level=1).compress
     step = max(1, ram.size_bytes // SAMPLE_COUNT // SAMPLE_BYTES) * SAMPLE_BYTES
     pieces = read_samples(ram, SAMPLE_BYTES, step)
-    packed = sum(len(zlib.compress(piece, 1)) for piece in pieces if piece != bytes(SAMPLE_BYTES))
+    packed = sum(len(compress(piece)) for piece in pieces if piece != bytes(SAMPLE_BYTES))
     return packed * step // SAMPLE_BYTES
 
 
