@@ -27,7 +27,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         ("runs", 100, "pairs of iperf3 runs, one on each path; 0 skips them"),
         ("mib", 128, "MiB that an iperf3 run sends"),
         ("migrations", 50, "live migrations; 0 skips them"),
-        ("controls", 10, "migrations of the same guest between bare QEMUs; 0 skips them"),
+        ("controls", 8, "migrations of the same guest between bare QEMUs; 0 skips them"),
         ("failovers", 3, "times that the gateway's host is killed; 0 skips them"),
     ):
         parser.add_argument(

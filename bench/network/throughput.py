@@ -104,7 +104,7 @@ class _Pair:
             guest.configure(f"address add {_address(number)}/16 dev eth0", "link set eth0 up")
 
     def measure(self, size_bytes: int) -> None:
-        # Each end has its CPU, as on two hosts. Where the scheduler puts them decides half of a run.
+        # Pinned for steady figures. The sender's CPU does the forwarding of both hosts.
         cpus = sorted(os.sched_getaffinity(0))
         client, server = (
             guest.command(["taskset", "--cpu-list", str(cpu)])

@@ -5,6 +5,8 @@ Its name keeps it out of ``make test``: the image takes a minute to build, and a
 
 from __future__ import annotations
 
+import contextlib
+import socket
 import subprocess
 import time
 from collections.abc import Iterator
@@ -12,6 +14,16 @@ from pathlib import Path
 
 import pytest
 
+from bench.harness import BenchError, python_command
+from bench.network.cluster import (
+    BRIDGE,
+    LAN,
+    ROUTER,
+    SHARED_POOL,
+    Cluster,
+    open_cluster,
+)
+from bench.network.guests import Guest
 from guest.build import GuestError
 from guest.debian import USER, build_debian
 from guest.isolation import isolate_network
@@ -64,6 +76,54 @@ def _wait_for_agent(node: Node) -> None:
 
 def in_guest(node: Node, *command: str) -> str:
     return node.command("vm", "exec", "--timeout", "10m", "web", "--", *command).strip()
+
+
+def test_cloud_init_sets_up_its_guest_networks_and_ssh_works_from_another_node(key: Path) -> None:
+    image = build_debian(print)
+    with open_cluster() as cluster:
+        first, second, _ = cluster.hosts
+        for line in (
+            f"image import {image} --name debian --pool {SHARED_POOL}",
+            "network create backend --subnet 10.20.0.0/24 --subnet fd20::/64",
+            f"network create lan --bridge {BRIDGE} --subnet {LAN} --gateway {ROUTER}",
+            f"network edit backend --gateway-node {first.name}",
+            "vm create db --disk 1M --network backend --ip 10.20.0.5 --ip fd20::5 --no-start",
+            f"vm create web --image debian --memory 512M --pool {SHARED_POOL} --ssh-key {key}.pub "
+            f"--network backend --ip 10.20.0.6 --ip fd20::6 --network lan --ip 192.0.2.50 "
+            f"--on {second.name}",
+        ):
+            first.novacron(*line.split())
+        _check_guest_networks(cluster, key)
+
+
+def _has_booted(guest: Guest) -> bool:
+    with contextlib.suppress(BenchError):
+        return guest.succeeds("test -e /run/cloud-init/result.json")
+    return False
+
+
+def _check_guest_networks(cluster: Cluster, key: Path) -> None:
+    first, second, third = cluster.hosts
+    web = Guest(second, "web")
+    give_up = time.monotonic() + BOOT_SECONDS
+    while not _has_booted(web):
+        assert time.monotonic() < give_up, "cloud-init did not finish"
+        time.sleep(2)
+    addresses = web.run("ip -brief address")
+    for address in ("10.20.0.6/24", "fd20::6/", "192.0.2.50/24"):
+        assert address in addresses
+    assert web.run("cat /sys/class/net/eth0/mtu") == str(first.request("networks/backend")["mtu"])
+    assert "via 10.20.0.1" in web.run("ip route get 203.0.113.1")
+    assert "via fe80::1" in web.run("ip route get 2001:db8:2::1")
+    for name in ("db", "db.backend.internal"):
+        assert {"10.20.0.5", "fd20::5"} <= set(web.run(f"getent ahosts {name}").split())
+    ssh = ("vm", "ssh", f"{USER}@web", "-i", str(key), "-o", "BatchMode=yes", "id", "-un")
+    command = python_command("-m", "novacron", *third.options, *ssh)
+    assert third.namespace.run(command, timeout=BOOT_SECONDS).strip() == USER
+    with cluster.outside.entered():
+        stream = socket.create_connection(("192.0.2.50", 22), BOOT_SECONDS)
+    with stream:
+        assert stream.recv(4) == b"SSH-"
 
 
 def test_it_has_its_machines_name_and_what_its_user_data_say(node: Node) -> None:
