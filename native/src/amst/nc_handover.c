@@ -192,7 +192,7 @@ static int describe(int code, struct nc_err *err)
 {
     if (code == NC_ERR_OK)
         return code;
-    return nc_err_set(err, code, 0, "%s",
+    return nc_err_set(err, (enum nc_err_code)code, 0, "%s",
                       code == NC_ERR_CLOSED ? "the stream was closed" : nc_err_text(code));
 }
 
