@@ -12,7 +12,7 @@ async def test_the_nodes_agree_on_the_streams_and_every_write_arrives(hosts):
     streams = []
 
     def note_stream(*place):
-        if place[1:] == ("stream",) and place[0] != "vm.disk":
+        if place[1:] == ("stream",) and place[0] not in ("vm.disk", "vm.image"):
             streams.append(place[0])
 
     async def move(source, destination, name):
