@@ -436,6 +436,10 @@ dwcp:
     # Data transfer threads. 0: one per CPU, at most 8.
     # Accepts a whole number, at least 0 and at most 16.
     threads: 0
+    # Threads and connections that carry one migrating VM's memory; the lower number of the two
+    # nodes applies. 0: one per two CPUs, at least 2 and at most 8. Reloadable with SIGHUP.
+    # Accepts a whole number, at least 0 and at most 16.
+    migration_lanes: 0
     # Total send rate limit of all transfers on this node, in bytes per second. 0: no limit.
     # Reloadable with SIGHUP.
     # Accepts a whole number of bytes per second (or 10M, 800Mbit), at least 0.

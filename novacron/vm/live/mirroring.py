@@ -50,8 +50,9 @@ def misses_early_writes(version: tuple[int, int, int]) -> bool:
     """Return whether this QEMU may lose writes while a new mirror job scans the disk for data.
 
     QEMU's commit 0f51f9c3420b, "mirror: Fix missed dirty bitmap writes during startup", ends that.
+    Some stable releases have it too, but a version number does not prove a backport.
     """
-    return (8, 0, 0) <= version < (10, 0, 13) or (10, 1, 0) <= version < (11, 0, 0)
+    return (8, 0, 0) <= version < (11, 0, 0)
 
 
 async def export(guest: Guest, nodes: Mapping[str, str], images: Sequence[str] = ()) -> None:

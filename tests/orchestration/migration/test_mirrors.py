@@ -8,8 +8,8 @@ from tests.orchestration.qemu_host import boot_with_disk, ended, shell
 
 
 def test_which_releases_of_qemu_miss_early_writes():
-    assert all(map(mirroring.misses_early_writes, [(8, 2, 2), (10, 0, 3), (10, 2, 1)]))
-    assert not any(map(mirroring.misses_early_writes, [(7, 2, 22), (10, 0, 13), (11, 0, 0)]))
+    assert all(map(mirroring.misses_early_writes, [(8, 2, 2), (10, 0, 13), (10, 2, 1)]))
+    assert not any(map(mirroring.misses_early_writes, [(7, 2, 22), (11, 0, 0)]))
 
 
 @pytest.mark.slow
