@@ -24,7 +24,7 @@ LINKS_GBPS = (0, 0.5, 0)
 
 @pytest.mark.timeout(3600)
 def test_nothing_is_lost() -> None:
-    with open_hosts({}) as hosts:
+    with open_hosts({"dwcp.amst.migration_lanes": "4"}) as hosts:
         boot_files = hosts.boot_files[0], build_initrd(hosts.folder / "initrd")
         spec = {"name": "web", "memory_bytes": MEMORY_MIB * MIB, "disk_bytes": DISK_MIB * MIB}
         vm = NodeVm(dataclasses.replace(hosts, boot_files=boot_files), spec)
