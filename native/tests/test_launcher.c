@@ -143,7 +143,7 @@ static void test_a_process_is_kept_over_an_upgrade(void)
                             "9")));
     while (strstr(ask(FIELDS("list"), 0), "signal 9") == NULL)
         (void)nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
-    CHECK(says("no guest RAM", FIELDS("memory\0kept")));
+    CHECK(says("no shared guest RAM", FIELDS("memory\0kept")));
     CHECK(says("ok", FIELDS("forget\0kept")));
     CHECK_TEXT(ask(FIELDS("list"), 0), "ok");
 }

@@ -69,7 +69,9 @@ class MemorySource:
         def report_progress(rounds: RamProgress) -> None:
             if rounds.number > 1:
                 flow.begin_final_phase()
-            flow.update_precedence(rounds.remaining_bytes)
+            # A rate limit leaves the rest of the link to transfers until the final phase.
+            if rounds.number > 1 or not terms.limit_bps:
+                flow.update_precedence(rounds.remaining_bytes)
             speed = pace.update(rounds.number, rounds.remaining_bytes, rounds.bytes_per_second)
             done = rounds.total_bytes - rounds.remaining_bytes
             text = f"sending memory, round {rounds.number}"
