@@ -67,7 +67,7 @@ def test_a_vm_migrates_with_its_disk_and_leaves_before_a_reboot(
     [pid] = second.qemu_pids()
     assert "memory-backend-ram" in second.run(f"tr '\\0' ' ' </proc/{pid}/cmdline")
     assert guests.in_guest(second, "web", "memory check").startswith("good")
-    plan = second.json(f"vm migrate web --to {first.name} --dry-run")
+    [plan] = second.json(f"vm migrate web --to {first.name} --dry-run")["plans"]
     assert plan["memory_bytes"] > 16 * 2**20
 
     second.shut_down("reboot")
