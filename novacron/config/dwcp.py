@@ -71,7 +71,6 @@ class AmstSettings(Section):
         ge=0,
         le=16,
         description="Threads and connections that carry one migrating VM's memory; the lower number of the two nodes applies. 0: one per two CPUs, at least 2 and at most 8.",
-        json_schema_extra=RELOADABLE,
     )
     limit_bps: Rate = Field(
         0,

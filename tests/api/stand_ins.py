@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import Path
 from types import SimpleNamespace
@@ -29,6 +30,7 @@ from novacron.orchestration.doctor import findings
 from novacron.orchestration.metrics.usage import UsageSampler
 from novacron.tasks.events import Events
 from novacron.vm.errors import VmConflictError, VmNotFoundError
+from novacron.vm.storage.images.file_streams import FileSource
 from tests.api.in_cluster import TASK_ID, InCluster
 from tests.api.network_stand_ins import FirewallsStandIn, NetworksStandIn
 from tests.api.vm_views import VM_ID, image_view, move_plan, vm_summary, vm_view
@@ -311,10 +313,8 @@ class MachinesStandIn:
         self._told.append(("port", port))
         return await self.console(reference)
 
-    async def receive(
-        self, name: str, size: int, caller: str, chunks: AsyncIterator[bytes], pool: str
-    ) -> Any:
-        received = b"".join([chunk async for chunk in chunks])
+    async def receive(self, name: str, size: int, caller: str, file: FileSource, pool: str) -> Any:
+        received = bytes(await file.read(sys.maxsize))
         self._told.append(("receive", name, size, caller, received))
         return SimpleNamespace(id=TASK_ID)
 
@@ -422,11 +422,11 @@ class ImagesStandIn:
         size: int,
         pool: str,
         caller: str,
-        chunks: AsyncIterator[bytes],
+        file: FileSource,
         file_name: str,
     ) -> Any:
         received = 0
-        async for chunk in chunks:
+        while chunk := await file.read(1 << 20):
             received += len(chunk)
         self._told.append(("receive", name, kind, sha256, size, pool, caller, received))
         return SimpleNamespace(id=TASK_ID)
