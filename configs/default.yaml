@@ -437,7 +437,7 @@ dwcp:
     # Accepts a whole number, at least 0 and at most 16.
     threads: 0
     # Threads and connections that carry one migrating VM's memory; the lower number of the two
-    # nodes applies. 0: one per two CPUs, at least 2 and at most 8. Reloadable with SIGHUP.
+    # nodes applies. 0: one per two CPUs, at least 2 and at most 8.
     # Accepts a whole number, at least 0 and at most 16.
     migration_lanes: 0
     # Total send rate limit of all transfers on this node, in bytes per second. 0: no limit.

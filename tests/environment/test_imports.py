@@ -9,7 +9,7 @@ HEAVY = {"psutil", "subprocess", "uuid", "_cffi_backend", "asyncio", "novacron._
 
 PROGRAM = """
 import sys
-import trio, novacron.config
+import trio, novacron.config.loading
 before = set(sys.modules)
 import novacron.environment
 print(*sorted(set(sys.modules) - before))

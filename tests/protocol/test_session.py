@@ -96,7 +96,7 @@ def test_features_agreed_on_are_those_both_know_and_hold_all_that_either_require
 
 
 def test_features_are_listed_by_name_where_there_is_one() -> None:
-    assert format_features(0b101) == "requests, bit 2"
+    assert format_features(1 << 30 | 1) == "requests, bit 30"
     assert format_features(0) == "none"
 
 
