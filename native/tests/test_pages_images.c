@@ -237,7 +237,10 @@ static void pages_that_an_image_has_are_not_sent(void)
         CHECK(sender.code == NC_ERR_OK);
         CHECK(sender.counts.found_pages == PAGES - PAGES / 5);
         CHECK(receiver.counts.found_pages == sender.counts.found_pages);
-        CHECK(sender.counts.wire_bytes < MEMORY / 2);
+        /* The codec follows the link's speed, so all other pages may travel uncompressed. The
+         * references and all headers fit into one more. */
+        CHECK(sender.counts.resent_pages == (PAGES + 2) / 3);
+        CHECK(sender.counts.wire_bytes < (PAGES / 5 + sender.counts.resent_pages + 1) * PAGE);
     }
     (void)close(index);
     free(image);
