@@ -6,9 +6,9 @@ An emulated guest resumes without its translated code, and answers late however 
 from __future__ import annotations
 
 import json
-import os
 import socket
 import subprocess
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +20,9 @@ from bench.network.probe import gap_figures, probing, wait_for_replies
 from guest.archive import Archive
 from guest.build import APPEND
 from novacron.units import KIB
+from novacron.vm.qemu.accelerator import parse_probe_output
 from novacron.vm.qemu.command_line import CPU_MODEL, TCG_PADDING_BYTES
+from novacron.vm.qemu.launcher import PROGRAM
 
 _GUEST = "198.51.100.2"
 _CONFIGURE_NIC = f"""\
@@ -31,8 +33,11 @@ udp-echo &
 """
 
 
+@cache
 def _accelerator() -> str:
-    return "kvm" if os.access("/dev/kvm", os.R_OK | os.W_OK) else "tcg,thread=multi"
+    """Choose as a node does: /dev/kvm may open and yet not run a guest."""
+    probe = subprocess.run([PROGRAM, "kvm"], capture_output=True, text=True)
+    return "kvm" if parse_probe_output(probe.stdout).name == "kvm" else "tcg,thread=multi"
 
 
 class _Qemu:
