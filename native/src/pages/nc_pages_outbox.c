@@ -251,10 +251,9 @@ static int code_batch(struct lane *lane, const struct job *job, struct batch *ba
     }
     coded = batch->buffer.data + BATCH_HEADER_BYTES;
     plain = codec == NC_CODEC_RAW ? coded : lane->plain;
-    size = batch->plain_bytes =
-        state ? write_state(lane, job, batch, plain)
-              : nc_pages_encode(&lane->coder, job->records, job->count, job->round,
-                                codec != NC_CODEC_RAW || batch->fill > 0.5, plain);
+    size = batch->plain_bytes = state ? write_state(lane, job, batch, plain)
+                                      : nc_pages_encode(&lane->coder, job->records, job->count,
+                                                        job->round, codec != NC_CODEC_RAW, plain);
     if (size == 0)
         return NC_ERR_OK;
     if (codec != NC_CODEC_RAW && (nc_codec_encode(lane->codec, codec, batch->rung->level, plain,
