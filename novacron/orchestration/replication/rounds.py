@@ -75,7 +75,7 @@ async def send_round(
     elif earlier == moment and len(known) == len(data_disks(vm)):
         reading = contextlib.nullcontext(())
     else:
-        reading = point_in_time.open_stopped(pools, vm)
+        reading = point_in_time.open_stopped(pools, vm, earlier, known)
     try:
         async with (
             await peers.open_stream(holder, response.service, compress=True) as stream,

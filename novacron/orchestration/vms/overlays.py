@@ -141,6 +141,9 @@ class Overlays:
             for driver, current, overlay in switches:
                 await driver.prepare(current, guest)
                 await self._hypervisor.grant_volume_access(driver.pool.name, overlay)
+        else:
+            for driver, current, overlay in switches:
+                await driver.copy_bitmaps(current, overlay)
         return switches
 
     async def _discard(self, step: DiscardOverlays) -> None:

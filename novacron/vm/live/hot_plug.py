@@ -14,7 +14,7 @@ from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS, POLL_SECONDS
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.spec import Disk, Vm
-from novacron.vm.storage import block_nodes
+from novacron.vm.storage import bitmaps, block_nodes
 
 UNPLUG_TIMEOUT_SECONDS = 30.0
 """Linux releases a disk in about 1 s, but a booting guest misses the request."""
@@ -29,6 +29,7 @@ async def plug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> None
         )
     if not await is_attached(guest, drive_of(disk).device_id):
         await _delete_blockdev(guest, disk)
+        bitmaps.clear_cache(guest)
         io = await guest.disk_io()
         await guest.execute(
             "blockdev-add", hypervisor.blockdev(vm, disk, io), within=IO_TIMEOUT_SECONDS
@@ -88,8 +89,11 @@ async def is_attached(guest: Guest, device_id: str) -> bool:
 
 
 async def _delete_blockdev(guest: Guest, disk: Disk) -> None:
-    """Delete the disk's block node, so that QEMU closes its file."""
-    node = drive_of(disk).node_name
+    await delete_block_node(guest, drive_of(disk).node_name)
+
+
+async def delete_block_node(guest: Guest, node: str) -> None:
+    """Delete a block node, if it exists, so that QEMU closes its file."""
     deadline = trio.current_time() + UNPLUG_TIMEOUT_SECONDS
     while True:
         if node not in await block_nodes.query_block_node_names(guest):

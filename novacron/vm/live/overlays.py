@@ -56,8 +56,8 @@ async def switch_overlays(guest: Guest, switches: Sequence[OverlaySwitch]) -> No
     """Atomically switch the disks of a running VM to their new overlays."""
     if not switches:
         return
-    actions = [
-        await driver.switch_action(guest, current, overlay) for driver, current, overlay in switches
-    ]
+    actions = []
+    for driver, current, overlay in switches:
+        actions += await driver.switch_actions(guest, current, overlay)
     await guest.execute("transaction", {"actions": actions}, within=IO_TIMEOUT_SECONDS)
     await guest.refresh_disks()

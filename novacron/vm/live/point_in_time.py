@@ -1,18 +1,16 @@
 """Point-in-time views of a VM's disks, readable while the guest keeps running.
 
 Before the guest overwrites a block, QEMU saves the old one in a scratch file beside the disk
-("fleecing"), so the guest never waits for the reader. A dirty bitmap named after the checkpoint
-tracks later writes; it lasts as long as that QEMU and the disk's active overlay.
+("fleecing"), so the guest never waits for the reader. A persistent dirty bitmap named after the
+checkpoint tracks later writes.
 """
 
 from __future__ import annotations
 
 import contextlib
 import hashlib
-import json
 from collections.abc import AsyncIterator, Collection, Sequence
 from typing import Any, Final
-from weakref import WeakKeyDictionary
 
 import trio
 
@@ -26,19 +24,14 @@ from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS, POLL_SECONDS
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.spec import Disk, Vm
-from novacron.vm.storage import block_nodes, nbd, qemu_img, volumes
+from novacron.vm.storage import bitmaps, block_nodes, nbd, qemu_img, volumes
 from novacron.vm.storage.directory import files
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
 NODE_PREFIX: Final = "past-"  # also the prefix of jobs and exports
-BITMAP_PREFIX: Final = "since-"
 CHANGED_BITMAP: Final = "changed"
-MAX_SNAPSHOTS_TO_LIST: Final = 20
 ACTION: Final = "take a point-in-time view of a disk"
-
-_bitmaps: WeakKeyDictionary[Guest, set[tuple[str, str]]] = WeakKeyDictionary()
-"""The node and name of each dirty bitmap that a QEMU may have."""
 
 
 class DiskView(Record):
@@ -56,17 +49,29 @@ def data_disks(vm: Vm) -> list[Disk]:
 
 
 async def fingerprint(pools: Pools, vm: Vm) -> str:
-    """Return a hash of a stopped VM's disk file metadata, which changes on any write."""
-    found = []
+    """Return the checkpoint of a stopped VM, which changes on any write.
+
+    Its disks are not locked, so no bitmap can be added. The checkpoint names an earlier one instead.
+    """
+    found, names = [], set()
     for disk in data_disks(vm):
         status = await trio.Path(pools.get(disk.pool).path_of(disk.file)).stat()
         found.append((disk.id, disk.file, status.st_ino, status.st_size, status.st_ctime_ns))
-    return hashlib.sha256(repr(found).encode()).hexdigest()[:32]
+        names |= await driver_for(pools, disk.pool).bitmaps(disk.file)
+    digest = hashlib.sha256(repr(found).encode()).hexdigest()[:32]
+    name = min((one for one in names if one.startswith(bitmaps.REPLICA_PREFIX)), default="")
+    return f"{name.removeprefix(bitmaps.REPLICA_PREFIX)}+{digest}" if name else digest
+
+
+def _bitmap_name(checkpoint: str) -> str:
+    return bitmaps.REPLICA_PREFIX + checkpoint.partition("+")[0]
 
 
 @contextlib.asynccontextmanager
-async def open_stopped(pools: Pools, vm: Vm) -> AsyncIterator[Sequence[DiskView]]:
-    """Open read-only views of a stopped VM's disks.
+async def open_stopped(
+    pools: Pools, vm: Vm, earlier: str, known: Collection[str]
+) -> AsyncIterator[Sequence[DiskView]]:
+    """Open read-only views of a stopped VM's disks; the arguments are as for :func:`open_running`.
 
     Takes no lock, so the VM can start at any time: the data is valid only if :func:`fingerprint` is
     unchanged afterwards.
@@ -74,14 +79,13 @@ async def open_stopped(pools: Pools, vm: Vm) -> AsyncIterator[Sequence[DiskView]
     async with contextlib.AsyncExitStack() as stack:
         views = []
         for disk in data_disks(vm):
-            driver = driver_for(pools, disk.pool)
+            driver, bitmap = driver_for(pools, disk.pool), _bitmap_name(earlier)
             await driver.prepare(disk.file)
-            file = driver.blockdev(disk.file)["file"]
-            name = "json:" + json.dumps({"force-share": True, "file": file})
-            export = await stack.enter_async_context(
-                nbd.open_qcow2(name, "--read-only", what=ACTION)
+            tracked = disk.id in known and bitmap in await driver.bitmaps(disk.file)
+            export = driver.open_export(disk.file, bitmap if tracked else "")
+            views.append(
+                DiskView(await stack.enter_async_context(export), disk.size_bytes, tracked)
             )
-            views.append(DiskView(export, disk.size_bytes, tracked=False))
         yield views
 
 
@@ -109,10 +113,6 @@ async def open_running(
     disks = data_disks(vm)
     # Before any scratch file is open: looking a node up is slow while QEMU has a new file.
     nodes = [await driver_for(pools, disk.pool).node_name(guest, disk.file) for disk in disks]
-    if guest not in _bitmaps:
-        expected = {(node, BITMAP_PREFIX + earlier) for node in nodes if node}
-        _bitmaps[guest] = expected | await _leftover_bitmaps(vm, guest)
-    tracking = await _prune_bitmaps(guest, but=earlier)
     actions, tracked = [], set()
     for disk, node in zip(disks, nodes, strict=True):
         if node is None:
@@ -121,12 +121,13 @@ async def open_running(
                 why=f"the QEMU of {vm.name} does not have {disk.name} open",
                 remedy=f"novacron vm restart {vm.name}",
             )
-        await _add_scratch_file(pools, hypervisor, guest, disk, node)
-        if node in tracking and disk.id in known:
+        if await _prune_bitmaps(guest, node, but=earlier) and disk.id in known:
             tracked.add(disk.id)
-        _bitmaps[guest].add((node, BITMAP_PREFIX + checkpoint))
-        actions += _backup_actions(disk, node, checkpoint, earlier if disk.id in tracked else "")
+        await _add_scratch_file(pools, hypervisor, guest, disk, node)
+        actions += _backup_actions(disk, node, earlier if disk.id in tracked else "")
     async with guest.frozen() if freeze else contextlib.nullcontext():
+        for node in filter(None, nodes):
+            await bitmaps.add(guest, node, _bitmap_name(checkpoint))
         await guest.execute("transaction", {"actions": actions}, within=IO_TIMEOUT_SECONDS)
     await guest.refresh_disks()
     if disks:
@@ -180,36 +181,13 @@ def _scratch_file_path(disk: Disk) -> str:
     return f"{disk.file}.scratch"
 
 
-async def _leftover_bitmaps(vm: Vm, guest: Guest) -> set[tuple[str, str]]:
-    """Return the dirty bitmaps left from before a node restart.
-
-    They are ignored on a long backing chain: listing them would block QEMU for many seconds, and
-    they only take 2 MiB per TiB of disk.
-    """
-    if len(vm.snapshots) > MAX_SNAPSHOTS_TO_LIST:
-        return set()
-    return {
-        (node["node-name"], bitmap["name"])
-        for node in await guest.execute("query-named-block-nodes", {"flat": True})
-        for bitmap in node.get("dirty-bitmaps", ())
-        if bitmap.get("name", "").startswith(BITMAP_PREFIX)
-    }
-
-
-async def _prune_bitmaps(guest: Guest, but: str) -> set[str]:
-    """Remove the dirty bitmaps of all checkpoints except *but*; return the nodes that have it."""
-    tracking = set()
-    for node, name in sorted(_bitmaps[guest]):
-        bitmap = {"node": node, "name": name}
-        # QEMU refuses both commands if the bitmap is gone, as with a merged overlay.
-        with contextlib.suppress(QmpError):
-            if name == BITMAP_PREFIX + but:
-                await guest.execute("block-dirty-bitmap-enable", bitmap)
-                tracking.add(node)
-                continue
-            await guest.execute("block-dirty-bitmap-remove", bitmap)
-        _bitmaps[guest].discard((node, name))
-    return tracking
+async def _prune_bitmaps(guest: Guest, node: str, but: str) -> bool:
+    """Remove the dirty bitmaps of all checkpoints except *but*; return whether that one is usable."""
+    names = await bitmaps.usable(guest, node)
+    for name in names - {_bitmap_name(but)}:
+        if name.startswith(bitmaps.REPLICA_PREFIX):
+            await bitmaps.remove(guest, node, name)
+    return _bitmap_name(but) in names
 
 
 async def _add_scratch_file(
@@ -234,18 +212,17 @@ async def _add_scratch_file(
     await guest.execute("blockdev-add", scratch, within=IO_TIMEOUT_SECONDS)
 
 
-def _backup_actions(disk: Disk, node: str, checkpoint: str, earlier: str) -> list[dict[str, Any]]:
-    """Return the QMP transaction actions that start copy-before-write and change tracking."""
+def _backup_actions(disk: Disk, node: str, earlier: str) -> list[dict[str, Any]]:
+    """Return the QMP transaction actions that start copy-before-write."""
     name = _scratch_node_name(disk)
     backup = {"job-id": name, "device": node, "target": name, "sync": "none"}
     # The backup comes first: from there on the disk takes no writes until the transaction ends.
     actions: list[tuple[str, dict[str, Any]]] = [
         ("blockdev-backup", backup | {"filter-node-name": f"saving-{disk.slot}"}),
-        ("block-dirty-bitmap-add", {"node": node, "name": BITMAP_PREFIX + checkpoint}),
     ]
     if earlier:
         # Export a copy: the earlier bitmap keeps tracking in case the reader fails.
-        source = {"node": node, "name": BITMAP_PREFIX + earlier}
+        source = {"node": node, "name": _bitmap_name(earlier)}
         actions += [
             ("block-dirty-bitmap-add", {"node": name, "name": CHANGED_BITMAP, "disabled": True}),
             (

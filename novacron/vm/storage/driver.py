@@ -14,8 +14,10 @@ from typing import Any, BinaryIO, ClassVar, Protocol
 
 from novacron.record import Record
 from novacron.vm.spec import Image
+from novacron.vm.storage.bitmaps import Action
 from novacron.vm.storage.block_nodes import RunningVm
 from novacron.vm.storage.images.file_streams import FileSource
+from novacron.vm.storage.nbd import Export
 from novacron.vm.storage.pools import Pool, Pools
 from novacron.vm.storage.qemu_img import Progress
 from novacron.vm.storage.volumes import Volume
@@ -209,8 +211,28 @@ class PoolDriver(ABC):
         """Return QEMU's block node for a volume or image; None if it is not open."""
 
     @abstractmethod
-    async def switch_action(self, guest: RunningVm, current: str, overlay: str) -> dict[str, Any]:
-        """Return the QMP ``transaction`` action that switches the guest's writes to *overlay*."""
+    async def switch_actions(self, guest: RunningVm, current: str, overlay: str) -> list[Action]:
+        """Return the QMP actions that move the guest's writes and dirty bitmaps to *overlay*."""
+
+    @abstractmethod
+    async def bitmaps(self, name: str, guest: RunningVm | None = None) -> set[str]:
+        """Return the usable dirty bitmaps of a volume that is idle, or that *guest* writes to."""
+
+    @abstractmethod
+    async def add_bitmap(self, name: str, bitmap: str, guest: RunningVm | None = None) -> None:
+        """Record a volume's writes from now on, across restarts and merges."""
+
+    @abstractmethod
+    async def remove_bitmap(self, name: str, bitmap: str, guest: RunningVm | None = None) -> None:
+        """Remove one of a volume's :meth:`bitmaps`."""
+
+    @abstractmethod
+    async def copy_bitmaps(self, current: str, overlay: str) -> None:
+        """Give a stopped VM's new *overlay* the dirty bitmaps of its active volume."""
+
+    @abstractmethod
+    def open_export(self, name: str, bitmap: str = "") -> AbstractAsyncContextManager[Export]:
+        """Read an idle volume without locking it. Extents show *bitmap*, or else allocation."""
 
     @abstractmethod
     async def data_bytes(self, name: str) -> int:

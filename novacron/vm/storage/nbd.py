@@ -160,10 +160,14 @@ async def receive_exactly(stream: trio.abc.ReceiveStream, count: int) -> bytes:
 
 
 @contextlib.asynccontextmanager
-async def open_qcow2(file: str, *options: str, what: str) -> AsyncIterator[Export]:
+async def open_qcow2(
+    file: str, *options: str, bitmap: str = "", what: str
+) -> AsyncIterator[Export]:
     """Open a qcow2 *file* through qemu-nbd. Writes that are not flushed may be lost."""
+    options += (f"--bitmap={bitmap}",) if bitmap else ()
     async with serve_file(file, ["--format=qcow2", *options], what) as server:
-        yield await Export.open(trio.SocketStream(trio.socket.from_stdlib_socket(server)), "")
+        stream = trio.SocketStream(trio.socket.from_stdlib_socket(server))
+        yield await Export.open(stream, "", BITMAP + bitmap if bitmap else ALLOCATION)
 
 
 @contextlib.asynccontextmanager

@@ -77,8 +77,8 @@ class Owner:
         frozen = self.disk
         await self.restore(frozen)
         if self.guest is not None:
-            action = await self.driver.switch_action(self.guest, frozen, self.disk)
-            await self.guest.execute("transaction", {"actions": [action]}, within=60)
+            actions = await self.driver.switch_actions(self.guest, frozen, self.disk)
+            await self.guest.execute("transaction", {"actions": actions}, within=60)
         return frozen
 
     async def restore(self, snapshot):

@@ -20,7 +20,8 @@ from novacron.durable import fsync_directory
 from novacron.text import format_size
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.spec import Image
-from novacron.vm.storage import block_nodes, qemu_img
+from novacron.vm.storage import bitmaps, block_nodes, nbd, qemu_img
+from novacron.vm.storage.bitmaps import Action
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm
 from novacron.vm.storage.directory import (
     block_jobs,
@@ -30,6 +31,7 @@ from novacron.vm.storage.directory import (
     merging,
     qcow2,
     records,
+    stored_bitmaps,
 )
 from novacron.vm.storage.driver import (
     Capabilities,
@@ -197,9 +199,11 @@ class DirectoryDriver(PoolDriver):
                     "node-name": await self._require_qemu_block_node(guest, name),
                     "size": size_bytes,
                 }
+                await self.bitmaps(name, guest)  # drops inconsistent ones
                 await guest.execute("block_resize", arguments, within=DISK_TIMEOUT_SECONDS)
             else:
                 await merging.prepare_chain(self.pool, name)
+                await stored_bitmaps.remove_unusable(path)
                 await qemu_img.resize_disk_file(path, size_bytes, format="qcow2", what=what)
             await trio.to_thread.run_sync(sync, path)
         return size_bytes
@@ -387,8 +391,7 @@ class DirectoryDriver(PoolDriver):
             )
         return node
 
-    async def switch_action(self, guest: RunningVm, current: str, overlay: str) -> dict[str, Any]:
-        """Return the QMP action that switches the guest's writes to a new overlay."""
+    async def switch_actions(self, guest: RunningVm, current: str, overlay: str) -> list[Action]:
         # QEMU's own node names begin with a character that it refuses from others.
         node, path = f"layer-{secrets.token_hex(8)}", str(self.pool.path_of(overlay))
         # An overlay inherits the cache mode, but not ``aio``.
@@ -402,7 +405,39 @@ class DirectoryDriver(PoolDriver):
             "mode": "existing",
         }
         block_nodes.register_node(guest, node, path)
-        return {"type": "blockdev-snapshot-sync", "data": data}
+        copies = await bitmaps.overlay_actions(guest, data["node-name"], node)
+        return [{"type": "blockdev-snapshot-sync", "data": data}, *copies]
+
+    async def bitmaps(self, name: str, guest: RunningVm | None = None) -> set[str]:
+        if guest is not None:
+            return await bitmaps.usable(guest, await self._require_qemu_block_node(guest, name))
+        with files.translate_pool_os_errors(self.pool):
+            return await stored_bitmaps.usable(self.pool.path_of(name))
+
+    async def add_bitmap(self, name: str, bitmap: str, guest: RunningVm | None = None) -> None:
+        if guest is not None:
+            await bitmaps.add(guest, await self._require_qemu_block_node(guest, name), bitmap)
+            return
+        async with self._changing():
+            await stored_bitmaps.add(self.pool.path_of(name), bitmap)
+
+    async def remove_bitmap(self, name: str, bitmap: str, guest: RunningVm | None = None) -> None:
+        if guest is not None:
+            await bitmaps.remove(guest, await self._require_qemu_block_node(guest, name), bitmap)
+            return
+        async with self._changing():
+            await stored_bitmaps.remove(self.pool.path_of(name), bitmap)
+
+    async def copy_bitmaps(self, current: str, overlay: str) -> None:
+        async with self._changing():
+            await stored_bitmaps.remove_unusable(self.pool.path_of(current))
+            await stored_bitmaps.copy(self.pool.path_of(current), self.pool.path_of(overlay))
+
+    def open_export(
+        self, name: str, bitmap: str = ""
+    ) -> contextlib.AbstractAsyncContextManager[nbd.Export]:
+        file = "json:" + json.dumps({"force-share": True, "file": self.blockdev(name)["file"]})
+        return nbd.open_qcow2(file, "--read-only", bitmap=bitmap, what="read a disk")
 
     async def data_bytes(self, name: str) -> int:
         with files.translate_pool_os_errors(self.pool):

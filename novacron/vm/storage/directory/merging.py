@@ -19,9 +19,9 @@ from novacron.record import Record
 from novacron.text import format_size
 from novacron.units import MIB
 from novacron.vm.errors import VmCapacityError, VmConflictError
-from novacron.vm.storage import block_nodes, qemu_img
+from novacron.vm.storage import bitmaps, block_nodes, qemu_img
 from novacron.vm.storage.block_nodes import RunningVm
-from novacron.vm.storage.directory import block_jobs, chains, files, qcow2
+from novacron.vm.storage.directory import block_jobs, chains, files, qcow2, stored_bitmaps
 from novacron.vm.storage.driver import VolumeOwner
 from novacron.vm.storage.pools import Pool, Pools, sync
 from novacron.vm.storage.qemu_img import Progress
@@ -231,7 +231,9 @@ class OverlayMerger:
         """Write an overlay into its backing file with qemu-img; no QEMU has them open."""
         lower, upper = (self._pool.path_of(name) for name in merge)
         await prepare_chain(self._pool, merge.upper)
+        await stored_bitmaps.remove_all(lower)
         await qemu_img.commit(upper, what=ACTION, progress=self._progress)
+        await stored_bitmaps.copy(upper, lower)
 
         def rename_merged_over_overlay() -> None:
             """Replace the overlay file with the backing file that it was committed into."""
@@ -271,6 +273,7 @@ class OverlayMerger:
         lower, upper = (self._nodes[name] for name in merge)
         arguments = {"device": upper, "base-node": lower}
         await block_jobs.run_copy_phase(guest, "block-commit", arguments, self._progress)
+        await bitmaps.replace(guest, upper, lower)
         async with self._owner.paused():
             await block_jobs.complete(guest)
             await block_jobs.finalize(guest, upper)

@@ -78,6 +78,13 @@ def _parse_qcow2_header(file: BinaryIO, path: Path) -> Qcow2Header:
     return Qcow2Header(size, backing, format, offset, 1 << bits, l1_offset, l1_entries, features)
 
 
+def has_bitmaps(path: Path) -> bool:
+    """Return whether a qcow2 file stores dirty bitmaps: bit 0 of version 3's autoclear features."""
+    with open(path, "rb") as file:
+        head = file.read(96)
+    return int.from_bytes(head[4:8]) >= 3 and bool(int.from_bytes(head[88:]) & 1)
+
+
 def strip_backing_prefix(path: Path, prefix: str) -> bool:
     """Strip *prefix* from the backing file name in one crash-safe write; False if QEMU has it open."""
     with open(path, "r+b") as file:
