@@ -269,6 +269,31 @@ groups:
           description: No other node can hold the replica, or the initial copy is slow. `novacron vm show` shows which.
           runbook: docs/runbook/alerts.md#a-replica-is-old
 
+      - alert: NovaCronBackupFailed
+        expr: novacron_backup_failed == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "the last backup of {{ $labels.vm }} to {{ $labels.target }} failed"
+          description: Earlier backups are unchanged. `novacron task list --all` shows the cause.
+          runbook: docs/runbook/alerts.md#a-backup-failed-or-is-overdue
+
+      - alert: NovaCronBackupOverdue
+        expr: novacron_backup_overdue_seconds > 6 * 3600
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "the {{ $labels.schedule }} backup of {{ $labels.vm }} is {{ $value | humanizeDuration }} overdue"
+          description: It fails, or is still running. `novacron backup schedule` shows the last error.
+          runbook: docs/runbook/alerts.md#a-backup-failed-or-is-overdue
+
+      - alert: NovaCronBackupRetentionFailed
+        expr: novacron_backup_retention_failed == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot delete the expired backups of schedule {{ $labels.schedule }}"
+          description: The target will fill up. `novacron task list --all` shows the cause.
+          runbook: docs/runbook/alerts.md#a-backup-failed-or-is-overdue
+
   - name: novacron-cluster
     rules:
       - alert: NovaCronReleasesMixed

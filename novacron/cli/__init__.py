@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 DEFAULT_ACTIONS = {
     **dict.fromkeys(("vm", "image", "network", "task", "pool", "replica", "trash"), "list"),
-    **dict.fromkeys(("context", "alerts", "transfers", "ml"), "list"),
+    **dict.fromkeys(("context", "alerts", "transfers", "ml", "backup"), "list"),
     "node": "capacity",
     "cluster": "status",
 }

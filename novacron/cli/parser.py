@@ -15,6 +15,7 @@ COMMANDS = {
     "vm": "vm",
     "image": "storage.image",
     "network": "networks",
+    "backup": "backups",
     "task": "node.task",
     "events": "node.events",
     "pool": "storage.pool",

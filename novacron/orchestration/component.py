@@ -36,6 +36,7 @@ from novacron.orchestration.containment import contained, keep_running
 
 if TYPE_CHECKING:
     from novacron.database.store import DatabaseFullError
+    from novacron.orchestration.backup_services import BackupServices
     from novacron.orchestration.doctor.service import Doctor
     from novacron.orchestration.failover.service import FailoverService
     from novacron.orchestration.hosts.forwarder import Forwarder
@@ -102,6 +103,7 @@ class Orchestration(Announcer, ObservableComponent):
     replicas: Replicas
     failover: FailoverService
     gateways: GatewayOwnership
+    backups: BackupServices
     doctor: Doctor
 
     def __init__(
@@ -184,7 +186,8 @@ class Orchestration(Announcer, ObservableComponent):
                 ("relay connections to guests", partial(self._relay_to_guests, parts)),
                 ("sample usage", parts.usage.run),
                 ("update the metrics of VMs and pools", parts.faults.run),
-                ("clean up after exports", parts.exports.sweep),
+                ("delete leftover temporary snapshots", parts.temporary_snapshots.sweep),
+                ("run backup schedules", self.backups.runner.run),
                 ("purge expired trash entries", parts.trash.run),
                 ("index images", parts.indexer.run),
                 ("retry postponed merges", parts.overlays.retry_merges),
@@ -211,6 +214,7 @@ class Orchestration(Announcer, ObservableComponent):
             self._node.withdraw_warning(warning)
 
     def _construct_services(self) -> NodeServices:
+        from novacron.orchestration.backup_services import BackupServices
         from novacron.orchestration.cluster_services import ClusterServices
         from novacron.orchestration.doctor.networks import GuestNetworkChecks
         from novacron.orchestration.doctor.service import Doctor
@@ -248,6 +252,13 @@ class Orchestration(Announcer, ObservableComponent):
         self.cluster_images = cluster.cluster_images
         self.rebalancer, self.drains = cluster.rebalancer, cluster.drains
         self.failover, self.gateways = cluster.failover, cluster.gateways
+        self.backups = BackupServices(
+            parts,
+            self._data,
+            self._state,
+            cluster.neighbours,
+            lambda one: self.networks.create(one),
+        )
         self.doctor = Doctor(
             own,
             self._node,

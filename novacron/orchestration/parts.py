@@ -59,6 +59,7 @@ from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.orchestration.vms.restores import VmRestores
 from novacron.orchestration.vms.service import VmService
 from novacron.orchestration.vms.snapshots import Snapshots
+from novacron.orchestration.vms.temporary_snapshots import TemporarySnapshots
 from novacron.orchestration.vms.trash.recovery import FolderRecovery
 from novacron.orchestration.vms.trash.service import Trash
 from novacron.orchestration.vms.trash.store import TrashStore
@@ -153,7 +154,7 @@ class NodeServices:
         self.overlays = Overlays(
             self.inventory, self.pools, self.hypervisor, self.power, self.tasks
         )
-        restores = VmRestores(
+        self.restores = restores = VmRestores(
             self.inventory,
             self.pools,
             self.hypervisor,
@@ -215,7 +216,10 @@ class NodeServices:
             self.snapshots,
             self.reservations,
         )
-        self.exports = VmExports(self.inventory, self.pools, self.tasks, self.overlays)
+        self.temporary_snapshots = TemporarySnapshots(
+            self.inventory, self.pools, self.tasks, self.overlays
+        )
+        self.exports = VmExports(self.inventory, self.pools, self.tasks, self.temporary_snapshots)
         self.image_catalog = ImageCatalog(self.inventory, self.pools, peers)
         image_names = ClusterImageNames(self.inventory, self.image_catalog)
         self.imports = VmImports(

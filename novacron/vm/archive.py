@@ -66,13 +66,13 @@ async def export(
       VmCapacityError: there is too little space to compress a disk.
       VmNotFoundError: an ISO, the kernel or the initrd is missing.
     """
-    vm = _portable_spec(vm)
-    media = await _media_paths(pools, vm, images)
+    vm = portable_spec(vm)
+    media = await media_paths(pools, vm, images, "export")
     stream = _TarWriter(send, progress)
     await stream.add_bytes(SPEC_MEMBER, _encode_vm_spec_json(vm))
     for disk in registry.writable_disks(vm):
         async with driver_for(pools, disk.pool).as_qcow2(disk.file) as path:
-            await stream.add_file(_disk_member_name(disk), path)
+            await stream.add_file(disk_member_name(disk), path)
     for member, path in media.items():
         await stream.add_file(member, path)
     for member, content in state.items():
@@ -80,7 +80,7 @@ async def export(
     return await stream.finish_archive()
 
 
-def _portable_spec(vm: Vm) -> Vm:
+def portable_spec(vm: Vm) -> Vm:
     """Return *vm* without its host-specific status and without empty drives."""
     disks = [
         disk for disk in vm.disks if registry.drive_of(disk).spec_for_vm_copy(vm.id, disk.pool)
@@ -89,7 +89,9 @@ def _portable_spec(vm: Vm) -> Vm:
     return Vm.model_validate(fields | {"disks": disks})
 
 
-async def _media_paths(pools: Pools, vm: Vm, images: Mapping[str, Image]) -> dict[str, Path]:
+async def media_paths(
+    pools: Pools, vm: Vm, images: Mapping[str, Image], action: str
+) -> dict[str, Path]:
     """Return the paths of the VM's ISOs, kernel and initrd, by archive member name."""
     found = {
         _iso_member_name(one): pools.get(one.pool).path_of(one.file)
@@ -98,17 +100,17 @@ async def _media_paths(pools: Pools, vm: Vm, images: Mapping[str, Image]) -> dic
     for part in BOOT_PARTS:
         if (image := images.get(getattr(vm, part))) is not None:
             found[part] = pools.get(image.pool).path_of(store.image_file(image))
-    for member in _media_member_names(vm):
+    for member in media_member_names(vm):
         if member not in found or not await trio.Path(found[member]).exists():
             raise VmNotFoundError(
-                f"cannot export {vm.name}",
+                f"cannot {action} {vm.name}",
                 why=f"the image for its {member} is missing",
                 remedy="run `novacron pool check`; an ISO can be ejected with `vm edit --eject`",
             )
     return found
 
 
-def _disk_member_name(disk: Disk) -> str:
+def disk_member_name(disk: Disk) -> str:
     return f"{disk.name}.qcow2"
 
 
@@ -116,7 +118,7 @@ def _iso_member_name(drive: Disk) -> str:
     return f"{drive.name}.iso"
 
 
-def _media_member_names(vm: Vm) -> list[str]:
+def media_member_names(vm: Vm) -> list[str]:
     """Return the archive member names of the VM's ISOs, kernel and initrd."""
     return [
         *map(_iso_member_name, registry.cdrom_drives(vm)),
@@ -250,26 +252,50 @@ async def unpack(
     try:
         needed = await trio.to_thread.run_sync(extents.data_bytes, received.path)
         await pools.require_space(pool, needed, f"the VM in {name}")
-        contents = await trio.to_thread.run_sync(_read_contents, received.path, name)
-        vm, media = _relocate_vm(contents, pool, id, name)
-        vm = await adapt(vm)
-        async with pools.changing(pool), contextlib.AsyncExitStack() as stack:
-            temp_dir = pool.new_temp_path()
-            await trio.to_thread.run_sync(temp_dir.mkdir, 0o700)
-            stack.push_async_callback(_remove_directory_tree, temp_dir)
-            await _extract(received.path, contents, temp_dir, name, progress)
-            vm = await _with_checked_disks(vm, temp_dir, name)
-            await registry.create_files(pools, vm)
-            written = {_disk_member_name(disk): disk.file for disk in registry.writable_disks(vm)}
-            written |= {file.name: file.file for file in registry.state_files(vm)}
-            files = written | {member: store.image_file(one) for member, one in media.items()}
-            for member in files.keys() & contents.members.keys():
-                publish_file = partial(publish, written=member in written, replace=True)
-                await trio.to_thread.run_sync(publish_file, pool, temp_dir / member, files[member])
-            return UnpackedVm(vm, tuple(media.values()))
+        index = await trio.to_thread.run_sync(_read_contents, received.path, name)
+        sizes = {member: size for member, (_, size) in index.members.items()}
+        extract = partial(_extract, received.path, index, name=name, progress=progress)
+        contents = Contents(index.vm, sizes, index.sums)
+        return await install(pools, pool, id, name, contents, adapt, extract)
     finally:
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(store.discard, received)
+
+
+class Contents(Record):
+    """What an archive or a backup holds, by member name."""
+
+    vm: Vm
+    sizes: Mapping[str, int]
+    sums: Mapping[str, str]  # at least of the ISOs, kernel and initrd
+
+
+async def install(
+    pools: Pools,
+    pool: Pool,
+    id: str,
+    name: str,
+    contents: Contents,
+    adapt: Callable[[Vm], Awaitable[Vm]],
+    extract: Callable[[Path], Awaitable[None]],
+) -> UnpackedVm:
+    """Create the VM *id* from the source *name*, whose members *extract* writes to a directory."""
+    vm, media = _relocate_vm(contents, pool, id, name)
+    vm = await adapt(vm)
+    async with pools.changing(pool), contextlib.AsyncExitStack() as stack:
+        temp_dir = pool.new_temp_path()
+        await trio.to_thread.run_sync(temp_dir.mkdir, 0o700)
+        stack.push_async_callback(_remove_directory_tree, temp_dir)
+        await extract(temp_dir)
+        vm = await _with_checked_disks(vm, temp_dir, name)
+        await registry.create_files(pools, vm)
+        written = {disk_member_name(disk): disk.file for disk in registry.writable_disks(vm)}
+        written |= {file.name: file.file for file in registry.state_files(vm)}
+        files = written | {member: store.image_file(one) for member, one in media.items()}
+        for member in files.keys() & contents.sizes.keys():
+            publish_file = partial(publish, written=member in written, replace=True)
+            await trio.to_thread.run_sync(publish_file, pool, temp_dir / member, files[member])
+        return UnpackedVm(vm, tuple(media.values()))
 
 
 class _ArchiveIndex(Record):
@@ -316,8 +342,8 @@ def _read_contents(path: Path, name: str) -> _ArchiveIndex:
         for found in re.finditer(r"^([0-9a-f]{64}) [ *](.+?)\r?$", small[CHECKSUMS_MEMBER].decode(errors="replace"), re.M)
     }  # fmt: skip
     vm = _decode_vm_spec_json(small[SPEC_MEMBER], name)
-    expected = {SPEC_MEMBER, *map(_disk_member_name, registry.writable_disks(vm))}
-    expected.update(_media_member_names(vm))
+    expected = {SPEC_MEMBER, *map(disk_member_name, registry.writable_disks(vm))}
+    expected.update(media_member_names(vm))
     optional = {CHECKSUMS_MEMBER, *(file.name for file in registry.state_files(vm))}
     for missing in expected - set(members):
         raise _vm_import_error(name, f"{missing} is missing", "export the VM again")
@@ -414,15 +440,13 @@ async def _extract(
             await trio.to_thread.run_sync(extract_member, member)
 
 
-def _relocate_vm(
-    contents: _ArchiveIndex, pool: Pool, id: str, name: str
-) -> tuple[Vm, dict[str, Image]]:
+def _relocate_vm(contents: Contents, pool: Pool, id: str, name: str) -> tuple[Vm, dict[str, Image]]:
     """Return the archived VM as *id* in *pool*, and its images by member, all with new file names."""
     original = contents.vm
 
     def make_image_record(member: str, use: str, kind: Literal["iso", "boot"]) -> Image:
         """Return the image record for an ISO, kernel or initrd in the VM archive."""
-        size_bytes = contents.members[member][1]
+        size_bytes = contents.sizes[member]
         return Image(
             id=_image_id(id, use),
             name=f"{original.name[:50].rstrip('-.')}-{member.removesuffix('.iso')[:12].rstrip('-')}",
@@ -453,14 +477,14 @@ def _relocate_vm(
             disks.append(copy.model_copy(update={"image": None}))
     changes |= {"id": id, "pool": pool.name, "disks": tuple(disks)}
     changes["instance_id"] = instance_id(original)
-    return _portable_spec(original).model_copy(update=changes), media
+    return portable_spec(original).model_copy(update=changes), media
 
 
 async def _with_checked_disks(vm: Vm, temp_dir: Path, name: str) -> Vm:
     """Check that the extracted disks are standalone qcow2; return *vm* with their real sizes."""
     checked = {}
     for disk in registry.writable_disks(vm):
-        member = _disk_member_name(disk)
+        member = disk_member_name(disk)
         found = await store.inspect(temp_dir / member, name=f"{member} of {name}", kind="disk")
         if found.format != "qcow2":
             raise _vm_import_error(name, f"{member} is not a qcow2 file", "export the VM again")

@@ -31,6 +31,7 @@ from novacron.orchestration.metrics.usage import UsageSampler
 from novacron.tasks.events import Events
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.storage.images.file_streams import FileSource
+from tests.api.backup_stand_ins import backups_stand_in
 from tests.api.in_cluster import TASK_ID, InCluster
 from tests.api.network_stand_ins import FirewallsStandIn, NetworksStandIn
 from tests.api.vm_views import VM_ID, image_view, move_plan, vm_summary, vm_view
@@ -465,6 +466,7 @@ class OrchestrationStandIn(InCluster):
         self.pool_service = PoolsStandIn()
         self.replicas = ReplicasStandIn()
         self.trash = TrashStandIn()
+        self.backups = backups_stand_in(self.calls, SimpleNamespace(id=TASK_ID))
         self.images = ImagesStandIn(self.calls)
         self.cluster_images = ClusterImagesStandIn(self.images)
         self.tasks = TasksStandIn()

@@ -33,6 +33,7 @@ READS = [
         image="debian-12",
         replica="db",
         network="backend",
+        target="vault",
         entry="3f2a9c1e",
         model="bandwidth",
         task="c0ff",

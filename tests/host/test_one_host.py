@@ -172,6 +172,28 @@ def test_a_reload_puts_the_page_behind_the_shipped_nginx(host: Host, tmp_path: P
     host.run("sudo systemctl disable --now nginx")
 
 
+def test_a_vm_is_backed_up_and_restored(host: Host, db: str) -> None:
+    host.run("sudo install -d -o novacron /mnt/backup/vms; echo sesame-open >vault.password")
+    host.novacron("backup target add vault /mnt/backup/vms --password-file vault.password")
+    assert "first backup" in host.novacron(f"backup create {db} --to vault")
+    in_guest(host, db, "echo saved >/dev/vda; sync")
+    assert "in full" not in host.novacron(f"backup create {db}")
+    assert "incremental" in host.novacron("backup list")
+    assert "7 daily" in host.novacron("backup schedule nightly --all --at 02:00 --keep-daily 7")
+    host.novacron("backup schedule nightly --delete")
+    assert "agent answered" in host.novacron(f"backup verify {db} --boot")
+    in_guest(host, db, "echo spoilt >/dev/vda; sync")
+    host.novacron(f"backup attach {db}")
+    wait_for(
+        lambda: "novacron_backup" in in_guest(host, db, "cat /sys/block/vd*/serial"), "the disk"
+    )
+    host.novacron(f"backup detach {db}")
+    host.novacron(f"backup restore {db} --replace")
+    guests.wait_for_agent(host, db)
+    assert in_guest(host, db, "head -n1 /dev/vda") == "saved"
+    assert not host.succeeds("sudo journalctl -u 'novacron*' | grep sesame-open")
+
+
 def test_vms_outlive_restarts_of_every_service(host: Host, db: str) -> None:
     booted, pids = boot_id(host, db), host.qemu_pids()
     for unit in *UNITS, *["novacron.service"] * 6:

@@ -17,6 +17,7 @@ from novacron.data_directory import DataDirectory
 from tests.integration.joining_nodes import Machine
 from tests.integration.node_process import ANY_HOST, DEADLINE, NodeProcess
 from tests.model.mounts import NODES, POOLS, PoolMounts
+from tests.vm.backups.repositories import PASSWORD, quick_repository
 from tests.vm.launching import end_processes
 
 RESERVED_BYTES = 1024 * 1024
@@ -133,6 +134,7 @@ def _readable(line: str) -> str:
 class Cluster:
     def __init__(self, root: Path, plant: str | None) -> None:
         self.mounts = PoolMounts(root)
+        self._vault = quick_repository(root / "vault")
         self.nodes = {name: Node(root, name, self.mounts, plant) for name in NODES}
 
     def form(self) -> None:
@@ -143,6 +145,8 @@ class Cluster:
             node.settings["network.seeds"] = json.dumps([seed.peer])
         second.boot()
         self.wait_connected()
+        target = {"name": "vault", "location": str(self._vault), "password": PASSWORD}
+        first.call("POST", "backup-targets", target)
 
     def wait_connected(self) -> None:
         def reaches(node: Node, other: Node) -> bool:

@@ -37,7 +37,7 @@ class Steps:
         self._verbose = verbose
         self._checks = Checks(cluster)
         self._numbers = count(1)
-        self._archives: list[tuple[bytes, Vm]] = []
+        self._archives: list[tuple[bytes | str, Vm]] = []
         self._seconds: dict[type[Operation], float] = {}
         """How long each kind took last, to aim interruptions at."""
         self._node_killed_at = 0

@@ -7,6 +7,7 @@ from functools import partial
 from random import Random
 
 from tests.model.operations import WEIGHTS
+from tests.model.operations.copies import BackUp, Import
 from tests.model.operations.disks import Resize
 from tests.model.operations.power import Pause, Resume, Start
 from tests.model.operations.snapshots import DeleteSnapshot, Restore, Snapshot
@@ -30,6 +31,7 @@ def stories(random: Random) -> Iterator[Callable[[Steps], None]]:
             story(queues=[[Start], [Snapshot], [Snapshot], [DeleteSnapshot], [DeleteSnapshot]]),
             story(queues=[[Start], [Pause], *anything, [Resume]]),
             story(queues=[[Snapshot], [Restore], *deletion, [ReviveVm]]),
+            story(queues=[[BackUp], *anything, [Migrate], [BackUp], [Import]]),
             partial(Steps.outage, change=Steps.change_space, phases=phases, random=random),
         ]
         random.shuffle(deck)

@@ -16,6 +16,7 @@ Every boot imports this package, so it imports no Pydantic records.
 from __future__ import annotations
 
 from novacron.api.operations.alerts import Alerts
+from novacron.api.operations.backups import BackupAdministration, Backups
 from novacron.api.operations.cluster import Cluster
 from novacron.api.operations.cluster_activity import ClusterActivity
 from novacron.api.operations.images import Images
@@ -49,6 +50,8 @@ _GROUPS = (
     Images,
     Replicas,
     Trash,
+    Backups,
+    BackupAdministration,
     Tasks,
     Node,
     Cluster,

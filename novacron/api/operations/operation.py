@@ -37,6 +37,7 @@ REQUEST_MODULES = (
     "novacron.api.operations.requests",
     "novacron.orchestration.requests",
     "novacron.orchestration.network_requests",
+    "novacron.orchestration.backup_requests",
 )
 RESPONSE_MODULE = "novacron.api.operations.responses"
 

@@ -12,6 +12,8 @@ PREFIX: Final = "c/"
 """Common to all collections, so that one watch covers them."""
 VOTERS_ONLY_PREFIX: Final = "c/trust/"
 """Records that grant access; only voters may change them, or any node could create a token."""
+SECRET_SUFFIX: Final = ".secret"
+"""Ends the name of a collection with credentials, which `cluster backup` leaves out."""
 
 
 class SharedRecord(BaseModel):

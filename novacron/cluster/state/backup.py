@@ -19,7 +19,12 @@ from typing import Any, Final
 import trio
 
 from novacron import documents
-from novacron.cluster.collections.collection import PREFIX, VOTERS_ONLY_PREFIX, prefix_of
+from novacron.cluster.collections.collection import (
+    PREFIX,
+    SECRET_SUFFIX,
+    VOTERS_ONLY_PREFIX,
+    prefix_of,
+)
 from novacron.cluster.collections.service import Collections
 from novacron.cluster.state import backup_file
 from novacron.cluster.state.backup_file import MAX_FILE_BYTES, Backup, backup_restore_error
@@ -83,7 +88,11 @@ class ClusterBackups:
             # Read first, so that a state reset in between is not taken to predate the backup.
             started_over = await self._read_state_reset_marker()
             listing = await self._store.list(PREFIX)
-            records = {entry.key: entry.value for entry in listing.entries}
+            records = {
+                entry.key: entry.value
+                for entry in listing.entries
+                if not prefix_of(entry.key).endswith(f"{SECRET_SUFFIX}/")
+            }
             backup = Backup(self._clusters[0], time(), started_over, records)
             encoded = await trio.to_thread.run_sync(backup_file.encode, backup)
             id = _register_backup_transfer(self._downloads, (encoded, len(records)))

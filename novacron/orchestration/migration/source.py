@@ -19,6 +19,7 @@ from novacron.dwcp.pba.flows import MigrationFlow
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.pool_records import read_pool_records
 from novacron.orchestration.migration import metrics, promises
+from novacron.orchestration.migration.bitmaps import BitmapTransfer
 from novacron.orchestration.migration.destination_watch import DestinationWatch, watch_destination
 from novacron.orchestration.migration.dry_run import dry_run, estimate_load
 from novacron.orchestration.migration.files import files_to_send, send_files
@@ -47,18 +48,18 @@ from novacron.orchestration.pools.sharing import PoolSharing
 from novacron.orchestration.requests import MigrateVm
 from novacron.orchestration.spec_versions import check_spec_supported
 from novacron.orchestration.vms.admission import VmAdmission
-from novacron.orchestration.vms.exports import check_not_exporting
 from novacron.orchestration.vms.inventory import Inventory, images_of
 from novacron.orchestration.vms.power import VmPower, check_not_handed_over
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.orchestration.vms.restores import VmRestores
+from novacron.orchestration.vms.temporary_snapshots import check_not_being_read
 from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.vm.devices.registry import drive_of, migration_blockers, writable_disks
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS, Hypervisor
-from novacron.vm.live import migration, mirroring, overlays
+from novacron.vm.live import attached_backup, migration, mirroring, overlays
 from novacron.vm.live.migration import MigrationLimits
 from novacron.vm.qemu import command_line
 from novacron.vm.qemu.allowances import scaled_seconds
@@ -102,6 +103,7 @@ class MigrationSource:
         self._provisioner = provisioner
         self._restores = restores
         self._memory = MemorySource(inventory, admission, peers)
+        self._bitmaps = BitmapTransfer(inventory, power, peers)
         self._peers = peers
         self._history = history
         self._node_name = node_name
@@ -204,6 +206,7 @@ class MigrationSource:
         described = vm
         if guest is not None:
             await guest.freezer.check_thawed()
+            await attached_backup.check_detached(guest, f"cannot migrate {vm.name}")
             # Offer the running hardware, not that of the next start.
             described = vm.with_hardware(await self._hypervisor.hardware(vm))
         for spec in (vm, described):
@@ -215,7 +218,7 @@ class MigrationSource:
                 why="; ".join(blockers),
                 remedy=f"remove the device; for an ISO: novacron vm edit {vm.name} --eject",
             )
-        check_not_exporting(vm, f"cannot migrate {vm.name}")
+        check_not_being_read(vm, f"cannot migrate {vm.name}")
         needed = images_of(vm) | images_of(described)
         images = tuple(image for image in known.values() if image.id in needed)
         files, above = await transfer.snapshot_files(self._pools, vm, images)
@@ -365,6 +368,7 @@ class MigrationSource:
                 task.progress("copying disks", done, total, "bytes")
 
             await mirroring.wait_ready(guest, mirrors, report_progress)
+            await self._bitmaps.send(vm, guest, move, mirrors)
             held = False
             memory_began = trio.current_time()
             if stopped:

@@ -24,14 +24,23 @@ class Capture(Record):
 
 
 async def capture(
-    task: TaskContext, pools: Pools, layers: Overlays, vm: Vm, guest: Guest | None
+    task: TaskContext, pools: Pools, layers: Overlays, vm: Vm, guest: Guest | None, bitmap: str = ""
 ) -> Capture:
-    """Capture *vm*, which *task* holds, by adding overlays that the next merge removes."""
+    """Capture *vm*, which *task* holds, by adding overlays that the next merge removes.
+
+    If *bitmap* is given, a dirty bitmap of that name records all later writes.
+    """
     task.progress(f"creating overlays for the disks of {vm.name}")
     overlays = await layers.prepare(task, vm)
+    tracked = overlays if bitmap else ()
     if guest is None:
+        for driver, _, overlay in tracked:
+            await driver.add_bitmap(overlay, bitmap)
         return Capture(vm, await state_files.read_all(pools, vm, {}))
     async with guest.frozen() as frozen:
+        # Before the switch, which carries it over, so that no write is missed.
+        for driver, current, _ in tracked:
+            await driver.add_bitmap(current, bitmap, guest)
         await live_layers.switch_overlays(guest, overlays)
         state = await state_files.read_all(pools, vm, {})
     return Capture(vm, state, frozen)

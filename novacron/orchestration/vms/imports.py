@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable
+from collections.abc import AsyncIterable, Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
 
+from novacron.component import JsonObject
 from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.guest_networks import Reservations
@@ -26,6 +27,9 @@ from novacron.vm.storage.images import store
 from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.incoming import receive
 from novacron.vm.storage.pools import LOCAL, Pool, Pools
+
+Adapt = Callable[[Vm], Awaitable[Vm]]
+Unpack = Callable[[Adapt], Awaitable[archive.UnpackedVm]]
 
 
 class Import(TaskArguments):
@@ -88,16 +92,23 @@ class VmImports:
     async def _create_vm_from_archive(self, task: TaskContext, arguments: Import) -> None:
         received = archive.upload_from_dict(arguments.received)
         pool = self._pools.get(received.pool)
-        await task.record_undo(RemoveImport(id=arguments.id, pool=pool.name))
-        notes: list[str] = []
-        vm, unpacked_images = await archive.unpack(
+        unpack = partial(
+            archive.unpack,
             self._pools,
             received,
             pool,
             arguments.id,
-            partial(self._assign_identity, arguments.name, notes),
-            lambda done, total: task.progress("unpacking", done, total, "bytes"),
+            progress=lambda done, total: task.progress("unpacking", done, total, "bytes"),
         )
+        await self.create_vm(task, arguments.id, arguments.name, pool, unpack, {})
+
+    async def create_vm(
+        self, task: TaskContext, id: str, name: str, pool: Pool, unpack: Unpack, result: JsonObject
+    ) -> None:
+        """Create the stopped VM *id*, which *task* holds, and commit with more than *result*."""
+        await task.record_undo(RemoveImport(id=id, pool=pool.name))
+        notes: list[str] = []
+        vm, unpacked_images = await unpack(partial(self._assign_identity, name, notes))
         # Unpacking is slow: the name may have been taken meanwhile.
         await self._admission.admit(vm, Purpose.IMPORT)
         new_images = []
@@ -108,8 +119,8 @@ class VmImports:
                 duplicates[image.id] = known
             else:
                 new_images.append(image)
-        for id in duplicates:
-            await store.remove(pool, id)
+        for duplicate in duplicates:
+            await store.remove(pool, duplicate)
         async with self._admission.names.reserving(vm.name, vm.id), AsyncExitStack() as claims:
             named = [
                 await claims.enter_async_context(self._names.claimed(image, exact=False))
@@ -126,7 +137,7 @@ class VmImports:
             await task.commit(
                 *map(self._inventory.image_to_record, named),
                 self._inventory.to_record(vm),
-                result={"vm": summary(vm, self._power, "", "")} | as_warning(notes),
+                result=result | {"vm": summary(vm, self._power, "", "")} | as_warning(notes),
             )
             for image in named:
                 self._inventory.cache_image(image)

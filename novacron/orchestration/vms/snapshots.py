@@ -14,6 +14,7 @@ from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.power import VmPower
 from novacron.orchestration.vms.restores import VmRestores, vm_at_snapshot
+from novacron.orchestration.vms.temporary_snapshots import reader_of
 from novacron.orchestration.vms.trash.entries import with_snapshot_added, without_snapshot
 from novacron.orchestration.vms.trash.store import pools_of_vm
 from novacron.stored import new_id
@@ -24,8 +25,8 @@ from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.live import attached_backup, saved_memory
 from novacron.vm.live import overlays as live_layers
-from novacron.vm.live import saved_memory
 from novacron.vm.spec import Snapshot, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.drivers import driver_for
@@ -129,6 +130,8 @@ class Snapshots:
         vm = self._inventory.find_vm(arguments.id)
         await self._check_can_create(vm, arguments)
         with_memory = guest is not None and arguments.memory
+        if guest is not None and with_memory:
+            await attached_backup.check_detached(guest, f"cannot save the memory of {vm.name}")
         snapshot = Snapshot(
             id=arguments.snapshot,
             name=arguments.name,
@@ -265,8 +268,8 @@ def _check_not_export_snapshot(vm: Vm, snapshot: Snapshot, verb: str) -> None:
     if snapshot.temporary:
         raise VmConflictError(
             f"cannot {verb} the snapshot {snapshot.name} of {vm.name}",
-            why="an export is reading the snapshot and will delete it afterwards",
-            remedy="wait for the export, or cancel it: novacron task list",
+            why=f"the running {reader_of(snapshot.name)} reads the snapshot and will delete it afterwards",
+            remedy="wait for its task, or cancel it: novacron task list",
         )
 
 

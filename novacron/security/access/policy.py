@@ -106,6 +106,17 @@ RULES: dict[str, Rule] = {
     "network.create": Rule(Role.ADMIN, changes=True),
     "network.edit": Rule(Role.ADMIN, changes=True),
     "network.delete": Rule(Role.ADMIN, changes=True),
+    "backup.read": Rule(Role.VIEWER),
+    **{
+        f"backup.{verb}": Rule(Role.OPERATOR, changes=True)
+        for verb in ("create", "restore", "replace", "verify", "attach", "detach")
+    },
+    # Whoever may delete a VM must not also be able to delete its backups, or to let them expire.
+    **{
+        f"backup.{verb}": Rule(Role.ADMIN, changes=True)
+        for verb in ("delete", "target.add", "target.remove", "schedule.set", "schedule.delete")
+    },
+    "backup.restore_all": Rule(Role.ADMIN, changes=True),  # creates networks
     "replica.clone": Rule(Role.OPERATOR, changes=True),
     "replica.delete": Rule(Role.OPERATOR, changes=True),
     "trash.restore": Rule(Role.OPERATOR, changes=True),
@@ -191,6 +202,8 @@ RULES: dict[str, Rule] = {
     "vm.spec_version": Rule(None, node=True),
     "vm.prepare": Rule(None, node=True, changes=True),
     "vm.take": Rule(None, node=True, changes=True),
+    "vm.bitmaps": Rule(None, node=True),
+    "vm.bitmaps.fetch": Rule(None, node=True),
     "vm.history": Rule(None, node=True),
     "vm.console_log": Rule(None, node=True),
     "vm.found": Rule(None, node=True),

@@ -19,6 +19,7 @@ DISK_SLOTS = range(10, 28)
 BOOT_DISK_SLOT = DISK_SLOTS[0]
 SEED_SLOT = 28
 USB_SLOT = 29
+BACKUP_SLOT = 30
 
 
 def address(slot: int) -> str:

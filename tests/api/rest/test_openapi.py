@@ -164,7 +164,7 @@ def test_every_value_that_the_node_accepts_is_admitted(document: dict[str, Any])
         least = {
             name: next(
                 value
-                for value in ("lifetimes", *candidates(schemas[name], places[name]))
+                for value in ("lifetimes", *candidates(schemas[name], places[name]), "02:00")
                 if not any(faults(document, schemas[name], value))
             )
             for name in required
@@ -199,7 +199,7 @@ async def test_calls_are_answered_as_the_served_document_says(node: Node) -> Non
             for method in calls.keys() & ({"get", "put"} if path != SESSION_PATH else calls.keys()):
                 if "{boot_id}" in path or path.endswith("openapi.json"):
                     continue
-                url = path.format(**NAMES, model="bandwidth", network="backend")
+                url = path.format(**NAMES, model="bandwidth", network="backend", target="vault")
                 response = await client.request(method, url, content=b"x" * (method == "put"))
                 assert response.is_success, (url, response.text)
                 check_response(document, response)

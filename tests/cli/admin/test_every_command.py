@@ -65,6 +65,11 @@ LINES = {
     "vm disk resize": ["nothing data 2M"],
     "vm nic edit": ["nothing --rate-limit 1Mbit"],
     "network edit": ["nothing --no-nat"],
+    "backup target add": [
+        "vault nowhere --password-file ./admin.token --s3-secret-key-file ./admin.token --s3-ca-file ./ca.pem"
+        " --ssh-key-file ./key.pub --ssh-known-hosts-file ./key.pub"
+    ],
+    "backup restore": ["nothing"],
     "trash purge": ["nothing", "--all"],
     "image import": ["./disk.raw --name {who} --sha256 ./SHA256SUMS"],
     "context add": ["{who} {rest} --token-file ./admin.token --ca-file ./ca.pem"],

@@ -1,4 +1,4 @@
-"""Cloning, exporting and importing VMs."""
+"""Cloning VMs, and copying them through exports and backups."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Clone(Operation):
 @dataclass
 class Export(Operation):
     vm_then: Vm = field(repr=False)
-    archives: list[tuple[bytes, Vm]] = field(repr=False)
+    archives: list[tuple[bytes | str, Vm]] = field(repr=False)
 
     QUEUES = False
 
@@ -81,9 +81,19 @@ class Export(Operation):
 
 
 @dataclass
+class BackUp(Export):
+    def submit(self, node: Node) -> Any:
+        started = node.call("POST", f"vms/{self.name}/backups", {"target": "vault"})
+        if (task := node.ended(started["task"]))["state"] == "done":
+            self.archives.append((task["result"]["backup"]["id"], self.vm_then))
+        return started
+
+
+@dataclass
 class Import(Operation):
     pool: str
-    archive: bytes = field(repr=False)
+    archive: bytes | str = field(repr=False)
+    """An export, or the id of a backup."""
     exported: Vm = field(repr=False)
 
     NEEDS_VM = False
@@ -94,9 +104,13 @@ class Import(Operation):
         if not choice.archives or len(choice.model.vms) >= MOST_VMS:
             return None
         pick = choice.random.choice
-        return cls(pick(NODES), f"vm{choice.number}", pick(POOLS), *pick(choice.archives))
+        copies = pick([choice.archives, choice.archives[-1:], choice.archives[-1:]])
+        return cls(pick(NODES), f"vm{choice.number}", pick(POOLS), *pick(copies))
 
     def submit(self, node: Node) -> Any:
+        if isinstance(self.archive, str):
+            request = {"source": self.archive, "name": self.name, "pool": self.pool}
+            return node.call("POST", "backup-targets/vault/restore", request)
         return node.call("PUT", f"vms/import?name={self.name}&pool={self.pool}", self.archive)
 
     def apply(self, model: Model) -> None:

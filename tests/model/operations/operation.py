@@ -45,7 +45,7 @@ class Choice:
     """Of the VM to work on."""
     number: int
     """Unique in the run, for new names."""
-    archives: list[tuple[bytes, Vm]]
+    archives: list[tuple[bytes | str, Vm]]
     ahead: Sequence[Operation] = ()
     """In the same queue. The model does not know their effects yet."""
 

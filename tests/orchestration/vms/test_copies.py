@@ -126,7 +126,7 @@ async def test_the_snapshot_of_an_export_does_not_outlive_a_crash(host):
         await parts.tasks.cancel(parts.tasks.list("active")[0]["id"])
         assert parts.inventory.find_vm("web").snapshots[0].temporary
     async with host.running() as parts, trio.open_nursery() as nursery:
-        nursery.start_soon(parts.exports.sweep)
+        nursery.start_soon(parts.temporary_snapshots.sweep)
         await until(lambda: not parts.inventory.find_vm("web").snapshots)
         await idle(parts)
         assert len(layers(parts)) == 1

@@ -5,6 +5,7 @@ to serve a call. Annotations are objects, not strings, which Pydantic would have
 """
 
 from novacron.api.operations.responses.alerts import *  # noqa: F403
+from novacron.api.operations.responses.backups import *  # noqa: F403
 from novacron.api.operations.responses.cluster import *  # noqa: F403
 from novacron.api.operations.responses.cluster_activity import *  # noqa: F403
 from novacron.api.operations.responses.doctor import *  # noqa: F403

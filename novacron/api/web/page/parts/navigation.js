@@ -12,6 +12,7 @@ export const SECTIONS = {
   images: { title: "Images", icon: "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3" },
   networks: { title: "Networks", detail: "network", icon: "M6 2h4v3H6zM2 11h4v3H2zM10 11h4v3h-4zM8 5v3M4 11V8h8v3" },
   pools: { title: "Pools", icon: "M3 4c0-3 10-3 10 0s-10 3-10 0v8c0 3 10 3 10 0V4M3 8c0 3 10 3 10 0" },
+  backups: { title: "Backups", detail: "backup-target", icon: "M2 3h12v3H2zM3 6v7h10V6M6 9h4" },
   quorum: { title: "Quorum", icon: "M6 2h4v4H6zM2 10h4v4H2zM10 10h4v4h-4zM7 6l-3 4M9 6l3 4M6 12h4" },
   tasks: { title: "Tasks", icon: "M2 4l1 2 3-3M9 5h5M2 11l1 2 3-3M9 12h5" },
   events: { title: "Events", icon: "M8 2a6 6 0 100 12A6 6 0 008 2zM8 5v3l2 2" },

@@ -1,0 +1,23 @@
+"""``novacron backup``: back up and restore VMs."""
+
+from __future__ import annotations
+
+from novacron.cli.actions import add_group
+from novacron.cli.backups import commands, restores, schedules, targets
+from novacron.cli.stored import Subparsers
+
+
+def register(subparsers: Subparsers) -> None:
+    actions = add_group(
+        subparsers,
+        "backup",
+        "Back up and restore VMs",
+        "Back up VMs to encrypted restic repositories, and restore them. After a VM's first backup, only\nchanged blocks are read.",
+        [
+            ("novacron backup target add vault /mnt/backup --password-file vault.password", ""),
+            ("novacron backup create web --to vault", ""),
+            ("novacron backup restore web --from vault --name web-2", ""),
+        ],
+    )
+    for module in (commands, restores, schedules, targets):
+        module.register(actions)

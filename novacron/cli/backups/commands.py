@@ -1,0 +1,129 @@
+"""``novacron backup create``, ``list`` and ``delete``."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
+
+from novacron.cli.actions import (
+    add_client_options,
+    add_node_action,
+    add_task_options,
+    quote_segment,
+)
+from novacron.cli.backups.targets import add_target_option, chosen_target, target_names, target_path
+from novacron.cli.client import WRITE_TIMEOUT_SECONDS, NodeClient, client_for
+from novacron.cli.output.failure import print_error
+from novacron.cli.output.progress import format_size
+from novacron.cli.output.tables import cell, print_result, table
+from novacron.cli.stored import Subparsers
+from novacron.cli.task_progress import EXIT_FAILED, SHORT_ID_LENGTH, Task, TaskRunner
+from novacron.cli.times import format_time
+from novacron.errors import ApiError
+
+
+def register(actions: Subparsers) -> None:
+    create = add_node_action(
+        actions,
+        "create",
+        create_backups,
+        "Back up VMs now",
+        "Back up running or stopped VMs. With a guest agent, file systems are frozen for an instant.",
+        [("novacron backup create web db --to vault", "")],
+    )
+    create.add_argument("vms", nargs="+", metavar="VM", help="VM name or id")
+    add_target_option(create, "--to")
+    create.add_argument("--full", action="store_true", help="read all data, not only the changes")
+    listing = add_node_action(
+        actions,
+        "list",
+        list_backups,
+        "List backups",
+        "List backups, oldest first, including those of deleted VMs.",
+        [("novacron backup list web", "the backups of one VM")],
+    )
+    listing.add_argument("source", nargs="?", metavar="VM", help="VM name or id")
+    listing.add_argument("--from", dest="target", metavar="TARGET", help="only this backup target")
+    delete = add_node_action(
+        actions,
+        "delete",
+        delete_backups,
+        "Delete backups",
+        "Delete backups permanently. Data that other backups need stays.",
+        [("novacron backup delete 3f2a9c1e --from vault", "")],
+    )
+    delete.add_argument("backups", nargs="+", metavar="ID", help="backup id")
+    add_target_option(delete, "--from")
+    for parser in (create, delete):
+        add_task_options(parser)
+    for parser in (create, listing, delete):
+        add_client_options(parser, forwardable=parser is not delete)
+
+
+def describe_backup(task: Task) -> str:
+    """Name the backup in a task's result."""
+    backup = task["result"]["backup"]
+    at = format_time(backup["created_at"], precise=True)
+    return cell(f"backup {backup['id'][:SHORT_ID_LENGTH]} of {backup['vm']} ({at})")
+
+
+def create_backups(args: argparse.Namespace) -> int:
+    def describe(task: Task) -> str:
+        result = task["result"]
+        read, new = format_size(result["read_bytes"]), format_size(result["backup"]["stored_bytes"])
+        notes = [
+            cell(f"{disk} was read in full: {why}") for disk, why in result["full_reads"].items()
+        ]
+        return "\n".join([f"created {describe_backup(task)}: {read} read, {new} new", *notes])
+
+    def start(vm: str, client: NodeClient) -> Any:
+        return client.post(f"vms/{quote_segment(vm)}/backups", request)
+
+    with TaskRunner(args) as runner:
+        request = {"target": chosen_target(runner.client, args), "full": args.full}
+        return runner.run([partial(start, vm) for vm in args.vms], describe, several=True)
+
+
+def list_backups(args: argparse.Namespace) -> int:
+    client, backups, status = client_for(args), [], 0
+    query = f"?source={quote_segment(args.source)}" if args.source else ""
+    names = target_names(client, args)
+    for name in names:
+        try:
+            path = f"{target_path(name)}/backups{query}"
+            backups += client.get(path, timeout_seconds=WRITE_TIMEOUT_SECONDS)["backups"]
+        except ApiError as error:
+            if len(names) == 1:
+                raise
+            print_error(error)
+            status = EXIT_FAILED
+    backups.sort(key=lambda one: one["created_at"])
+    heads = ("id", "vm", "created", "target", "kind", "frozen", "new data", "schedule")
+    text = table(heads, [_row(one) for one in backups]) if backups else "no backups found"
+    return print_result(args, {"backups": backups}, text) or status
+
+
+def _row(backup: Mapping[str, Any]) -> list[object]:
+    kind = "incremental" if backup["incremental"] else "full"
+    return [
+        backup["id"][:SHORT_ID_LENGTH],
+        backup["vm"],
+        format_time(backup["created_at"], precise=True),
+        backup["target"],
+        kind if backup["complete"] else "damaged",
+        "yes" if backup["frozen"] else "no",
+        format_size(backup["stored_bytes"]),
+        backup["schedule"],
+    ]
+
+
+def delete_backups(args: argparse.Namespace) -> int:
+    def start(id: str, client: NodeClient) -> Any:
+        return client.delete(f"{target}/backups/{quote_segment(id)}")
+
+    with TaskRunner(args) as runner:
+        target = target_path(chosen_target(runner.client, args))
+        starts = [partial(start, id) for id in args.backups]
+        return runner.run(starts, lambda task: f"deleted {describe_backup(task)}", several=True)

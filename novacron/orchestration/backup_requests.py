@@ -1,0 +1,103 @@
+"""Request models for backups, their targets and their schedules."""
+
+from typing import Annotated, Literal
+
+from pydantic import Field
+
+from novacron.orchestration.requests import Name, OfVm, Reference, Request
+
+Weekday = Literal["mon", "tue", "wed", "thu", "fri", "sat", "sun"]
+Count = Annotated[int, Field(ge=0, le=10_000)]
+Line = Annotated[str, Field(max_length=1024)]
+KeyText = Annotated[str, Field(max_length=16_384)]
+
+_SOURCE = "The name or id that the backed-up VM had, or a backup's id."
+
+
+class OfBackupTarget(Request):
+    target: Name = Field(description="The backup target's name.")
+
+
+class AddBackupTarget(Request):
+    name: Name = Field(description="The backup target's name.")
+    location: Line = Field(
+        description="An absolute path, `s3:https://HOST/BUCKET` or `sftp:USER@HOST:/PATH`."
+    )
+    password: Line = Field(min_length=1, description="The password that encrypts the repository.")
+    s3_access_key_id: Line = Field("", description="The id of the S3 access key.")
+    s3_secret_key: Line = Field("", description="The S3 secret access key.")
+    s3_region: Line = Field("", description="The bucket's region, if the server needs it.")
+    s3_ca: KeyText = Field("", description="The S3 server's CA in PEM. Empty: the system's.")
+    ssh_key: KeyText = Field("", description="A private key without passphrase, for sftp.")
+    ssh_known_hosts: KeyText = Field("", description="The sftp server's lines of `known_hosts`.")
+
+
+class ListBackups(OfBackupTarget):
+    source: Reference | None = Field(None, description=f"{_SOURCE} Null: all backups.")
+
+
+class OfBackup(OfBackupTarget):
+    backup: Reference = Field(description="The backup's id, or its first eight characters.")
+
+
+class CreateBackup(OfBackupTarget, OfVm):
+    full: bool = Field(False, description="Read all data, and begin a new chain of increments.")
+
+
+class BackupTime(OfBackupTarget):
+    at: float | None = Field(
+        None,
+        ge=0,
+        le=2**36,
+        description="Use the last backup up to this time, in seconds since the epoch. Null: the latest.",
+    )
+
+
+class RestoreAllBackups(BackupTime):
+    pool: Name | None = Field(
+        None, description="Pool for all disks. Null: the VM's former pool, or else local."
+    )
+
+
+class RestoreBackup(RestoreAllBackups):
+    source: Reference = Field(description=_SOURCE)
+    name: Name | None = Field(None, description="The new VM's name. Null: its former name.")
+
+
+class ReplaceFromBackup(BackupTime, OfVm):
+    source: Reference | None = Field(None, description=f"{_SOURCE} Null: the VM itself.")
+
+
+class AttachBackup(ReplaceFromBackup):
+    disk: Name | None = Field(None, description="The backup's disk. Null: its first.")
+
+
+class VerifyBackup(RestoreAllBackups):
+    source: Reference | None = Field(None, description=f"{_SOURCE} Null: the whole target.")
+    boot: bool = Field(
+        False, description="Boot the backup without a network until its agent answers."
+    )
+    timeout_seconds: float = Field(
+        600, gt=0, le=86400, description="How long to wait for the agent."
+    )
+
+
+class OfBackupSchedule(Request):
+    schedule: Name = Field(description="The schedule's name.")
+
+
+class SetBackupSchedule(OfBackupTarget):
+    """A backup stays if any `keep_` field selects it. If all are 0, all backups stay."""
+
+    name: Name = Field(description="The schedule's name. A schedule of that name is replaced.")
+    all: bool = Field(False, description="Back up all VMs, also those that are created later.")
+    vms: tuple[Reference, ...] = Field((), max_length=500, description="Or these VMs.")
+    at: str = Field(pattern=r"^([01]?[0-9]|2[0-3]):[0-5][0-9]$", description="Time of day: 02:00.")
+    days: tuple[Weekday, ...] = Field((), max_length=7, description="Weekdays. Empty: every day.")
+    time_zone: str | None = Field(
+        None, max_length=64, description="Such as Europe/Berlin. Null: this host's."
+    )
+    keep_last: Count = Field(0, description="Keep so many of each VM's latest backups.")
+    keep_daily: Count = Field(0, description="Keep the last backup of so many days.")
+    keep_weekly: Count = Field(0, description="Keep the last backup of so many weeks.")
+    keep_monthly: Count = Field(0, description="Keep the last backup of so many months.")

@@ -1,0 +1,135 @@
+"""This node's view of the backup records, which needs no quorum, and the targets' repositories."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from novacron.cluster.collections.collection import Collection, T
+from novacron.orchestration.backups import core
+from novacron.orchestration.backups.records import (
+    SCHEDULES,
+    STATUS,
+    TARGETS,
+    BackupStatus,
+    Schedule,
+    Target,
+)
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.tasks.queue import TaskContext
+from novacron.vm.backups.index import Backup, Index
+from novacron.vm.backups.reader import BackupReader
+from novacron.vm.backups.repository import Repository
+from novacron.vm.backups.restic import Restic
+from novacron.vm.backups.writer import Progress
+from novacron.vm.errors import VmNotFoundError, VmUnavailableError
+from novacron.vm.spec import Vm
+
+if TYPE_CHECKING:
+    from novacron.cluster.collections.service import Collections
+    from novacron.cluster.state.component import StateComponent
+
+
+class BackupCatalog:
+    def __init__(self, state: StateComponent | None, inventory: Inventory, cache: Path) -> None:
+        self._state = state
+        self._inventory = inventory
+        self._cache = cache
+        self._own_status: dict[str, BackupStatus] = {}
+        """What this node has published, which takes until there is a quorum."""
+        inventory.observers.append(self._drop_status)
+
+    async def load(self) -> None:
+        """Wait for the saved records, without starting the cluster state on a standalone node."""
+        if self._state is not None and not self._state.is_standalone:
+            await self._state.service()
+
+    async def collections(self) -> Collections:
+        """Return the cluster's records for a write."""
+        if self._state is None:
+            raise VmUnavailableError(
+                "backups are unavailable", why="the state component is not running"
+            )
+        return await self._state.collections()
+
+    @property
+    def _started(self) -> Collections | None:
+        service = self._state.started_service if self._state is not None else None
+        return None if service is None else service.collections
+
+    def _view(self, collection: Collection[T]) -> Mapping[str, T]:
+        return {} if self._started is None else self._started.view(collection)
+
+    @property
+    def targets(self) -> Mapping[str, Target]:
+        return self._view(TARGETS)
+
+    @property
+    def schedules(self) -> Mapping[str, Schedule]:
+        return self._view(SCHEDULES)
+
+    async def find_target(self, name: str) -> Target:
+        """Raises VmNotFoundError."""
+        await self.load()
+        target = self.targets.get(name.lower())
+        if target is None and self._started is not None:
+            # Another node may have added it a moment ago.
+            target, _ = await self._started.read(TARGETS, name.lower())
+        if target is None:
+            raise VmNotFoundError(
+                f"backup target {name} does not exist",
+                remedy="see `novacron backup target list`, or add it with `novacron backup target add`",
+            )
+        return target
+
+    def repository(self, target: Target, task: TaskContext | None = None) -> Repository:
+        notify = task.progress if task is not None else lambda text: None
+        return Repository(Restic(target.name, target.location, self._cache, notify))
+
+    async def open(self, task: TaskContext, name: str, vm_id: str = "") -> tuple[Repository, Index]:
+        """Open a target, and list the backups of all VMs or of one."""
+        task.progress(f"listing the backups in {name}")
+        repository = self.repository(await self.find_target(name), task)
+        return repository, await repository.index(vm_id)
+
+    def matching(self, index: Index, source: str) -> list[Backup]:
+        vm_id = next((vm.id for vm in self._inventory.vms_named(source)), "")
+        return core.matching(index.backups, source, vm_id)
+
+    async def open_backup(
+        self, task: TaskContext, target: str, source: str, at: float | None
+    ) -> BackupReader:
+        """Open the last backup of *source* up to *at*. Raises VmError."""
+        repository, index = await self.open(task, target)
+        found = core.up_to(self.matching(index, source), at)
+        if not found:
+            limit = "" if at is None else time.strftime(" up to %F %T %Z", time.localtime(at))
+            raise VmNotFoundError(
+                f"backup target {target} has no backup of {source}{limit}",
+                remedy=f"see `novacron backup list --from {target}`",
+            )
+        return await BackupReader.open(repository, index, found[-1], byte_progress(task))
+
+    def status(self, vm_id: str) -> BackupStatus:
+        return self._own_status.get(vm_id) or self._view(STATUS).get(vm_id) or BackupStatus()
+
+    def update_status(self, vm_id: str, change: Callable[[BackupStatus], object]) -> None:
+        """Publish the status of a local VM after *change* has modified a copy of it."""
+        if vm_id in self._inventory.vms and self._started is not None:
+            status = self._own_status[vm_id] = self.status(vm_id).model_copy(deep=True)
+            change(status)
+            self._started.publish(STATUS, vm_id, lambda _: status)
+
+    def _drop_status(self, before: Vm | None, after: Vm | None) -> None:
+        if before is None or after is not None or self._started is None:
+            return
+        known = self._own_status.pop(before.id, None) or before.id in self._view(STATUS)
+        # After a fail-over this costs the new node one listing, which shows what is done.
+        if known and (before.move is None or before.move.state == "arrived"):
+            self._started.publish(STATUS, before.id, lambda _: None)
+
+
+def byte_progress(task: TaskContext) -> Progress:
+    return lambda text, done, total: task.progress(text, done, total, "bytes")

@@ -1,0 +1,146 @@
+"""The task that backs up one VM. It holds neither the VM nor a slot of the task queue."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections import defaultdict
+from functools import partial
+from typing import Final
+from weakref import WeakValueDictionary
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.orchestration.backup_requests import CreateBackup
+from novacron.orchestration.backups.catalog import BackupCatalog, byte_progress
+from novacron.orchestration.backups.records import BackupStatus
+from novacron.orchestration.backups.targets import backup_view
+from novacron.orchestration.network_requests import CreateNetwork
+from novacron.orchestration.networks.catalog import NetworkCatalog
+from novacron.orchestration.vms.fence import Fence
+from novacron.orchestration.vms.guest_networks import networks_of
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.temporary_snapshots import (
+    BACKUP_PREFIX,
+    ReleaseSnapshot,
+    TemporarySnapshots,
+)
+from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments
+from novacron.vm.backups.index import Backup
+from novacron.vm.backups.writer import BackupWriter, bitmap_name
+from novacron.vm.errors import VmConflictError
+from novacron.vm.spec import Vm
+from novacron.vm.storage.pools import Pools
+
+MAX_PARALLEL_BACKUPS: Final = 2  # per target, so that a dead one holds up no other
+
+
+class BackupTask(TaskArguments):
+    KIND = "backup.create"
+    vm: str
+    target: str
+    full: bool = False
+    schedule: str = ""
+    due_at: float = 0.0
+
+
+class BackupCreation:
+    def __init__(
+        self,
+        catalog: BackupCatalog,
+        inventory: Inventory,
+        pools: Pools,
+        tasks: Tasks,
+        snapshots: TemporarySnapshots,
+        fence: Fence,
+        networks: NetworkCatalog,
+    ) -> None:
+        self._catalog = catalog
+        self._inventory = inventory
+        self._pools = pools
+        self._tasks = tasks
+        self._snapshots = snapshots
+        self._fence = fence
+        self._networks = networks
+        self._slots: dict[str, trio.Semaphore] = defaultdict(
+            partial(trio.Semaphore, MAX_PARALLEL_BACKUPS)
+        )
+        self._locks: WeakValueDictionary[tuple[str, str], trio.Lock] = WeakValueDictionary()
+        tasks.register(BackupTask, self._run, idle=True)
+
+    async def create(self, request: CreateBackup, caller: str) -> Task:
+        vm = self._inventory.find_vm(request.vm)
+        target = await self._catalog.find_target(request.target)
+        arguments = BackupTask(vm=vm.id, target=target.name, full=request.full)
+        return await self._tasks.enqueue(arguments, vm.name, caller=caller)
+
+    async def _run(self, task: TaskContext, arguments: BackupTask) -> None:
+        target = arguments.target
+        task.progress(f"waiting for other backups to {target}")
+        lock = self._locks.setdefault((arguments.vm, target), trio.Lock())
+        try:
+            async with lock, self._slots[target]:
+                backup, details = await self._back_up(task, arguments)
+        except Exception as exc:
+            error = {target: str(exc)}
+            self._catalog.update_status(arguments.vm, lambda status: status.errors.update(error))
+            raise
+
+        def record_success(status: BackupStatus) -> None:
+            status.errors.pop(target, None)
+            status.latest[target] = backup.created_at
+            if arguments.schedule:
+                status.done[arguments.schedule] = arguments.due_at
+
+        self._catalog.update_status(arguments.vm, record_success)
+        await task.commit(result={"backup": backup_view(target, backup), **details})
+
+    async def _back_up(self, task: TaskContext, arguments: BackupTask) -> tuple[Backup, JsonObject]:
+        repository, index = await self._catalog.open(task, arguments.target, arguments.vm)
+        # The node that made it may have been lost before it could say so.
+        for earlier in index.backups if arguments.schedule else ():
+            if (earlier.schedule, earlier.due_at) == (arguments.schedule, arguments.due_at):
+                return earlier, {"read_bytes": 0, "full_reads": {}}
+        vm, id = self._inventory.find_vm(arguments.vm), secrets.token_hex(8)
+        writer = BackupWriter(
+            self._pools, repository, index, byte_progress(task), full=arguments.full
+        )
+        snapshot, bitmap = BACKUP_PREFIX + id[:8], bitmap_name(repository.name, id)
+        await task.record_undo(ReleaseSnapshot(id=vm.id, name=snapshot))
+        async with self._snapshots.reading(vm, snapshot):
+            task.progress(f"creating a snapshot of {vm.name}")
+            prune = partial(writer.prune_bitmaps, set(self._catalog.targets))
+            capture = await self._snapshots.create(vm, snapshot, task.task.caller, bitmap, prune)
+            # The order of a VM's backups must not depend on the nodes' clocks.
+            at = max([time.time(), *(one.created_at + 0.002 for one in index.backups)])
+            vm, schedule = capture.vm, (arguments.schedule, arguments.due_at)
+            backup = Backup(id, vm.id, vm.name, round(at, 3), {}, *schedule, capture.frozen)
+            await writer.store_files(backup, vm, self._inventory.images)
+            await self._check_still_owned(vm, snapshot)
+        task.progress("storing the manifest")
+        backup = await writer.commit(backup, vm, capture.state, self._network_requests(vm))
+        task.progress("merging overlays")
+        await self._snapshots.wait_deleted(vm, snapshot)
+        return backup, {"read_bytes": writer.read_bytes, "full_reads": writer.full_reads}
+
+    async def _check_still_owned(self, vm: Vm, snapshot: str) -> None:
+        """Raise VmError if another node may have merged into the snapshot while it was read."""
+        self._fence.deadline(vm.id, vm.name)
+        await self._fence.confirm_owner(vm.id)
+        now = self._inventory.vms.get(vm.id)
+        if now is None or all(one.name != snapshot for one in now.snapshots):
+            raise VmConflictError(
+                f"cannot back up {vm.name}",
+                why="the VM was deleted or taken over during the backup",
+            )
+
+    def _network_requests(self, vm: Vm) -> list[JsonObject]:
+        known = self._networks.networks
+        return [
+            network.model_dump(mode="json", include=set(CreateNetwork.model_fields) - {"default"})
+            | {"nat": network.nat or network.kind == "lan"}
+            | {"encryption": "on" if network.encrypted else "off"}
+            for network in (known[name] for name in sorted(networks_of(vm) & known.keys()))
+        ]

@@ -1,0 +1,225 @@
+"""A backup's disks in an existing VM: in place of its own, or attached read-only.
+
+One task downloads them without holding the VM, and a second one holds it only to put them in.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+
+from novacron.orchestration.backup_requests import AttachBackup, ReplaceFromBackup
+from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.restores import run_subtask
+from novacron.orchestration.backups.targets import backup_view
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import VmPower
+from novacron.orchestration.vms.protection import check_unprotected
+from novacron.orchestration.vms.restores import VmRestores
+from novacron.orchestration.vms.trash.entries import (
+    displaced_state,
+    with_snapshot_added,
+    without_snapshot,
+)
+from novacron.orchestration.vms.trash.store import TrashStore
+from novacron.stored import new_id
+from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.vm.backups.reader import BackupReader, RestoredDisk
+from novacron.vm.devices import state_files
+from novacron.vm.devices.registry import validate_devices, writable_disks
+from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
+from novacron.vm.live import attached_backup
+from novacron.vm.spec import Disk, Vm
+from novacron.vm.storage import volumes
+from novacron.vm.storage.pools import Pools
+
+Step = Callable[[TaskContext, Vm], Awaitable[None]]
+
+
+class ReplaceTask(TaskArguments):
+    KIND = "backup.replace"
+    vm: str
+    target: str
+    source: str
+    at: float | None
+
+
+class AttachTask(ReplaceTask):
+    KIND = "backup.attach"
+    disk: str | None
+
+
+class DetachTask(TaskArguments):
+    KIND = "backup.detach"
+    id: str
+
+
+class ApplyTask(TaskArguments):
+    KIND = "backup.apply"
+    id: str
+    parent: str  # the task that has downloaded the disks
+
+
+class DiscardRestored(UndoStep):
+    KIND = "discard_restored_disks"
+    id: str
+    snapshot: str
+    volumes: tuple[tuple[str, str], ...]
+    files: tuple[str, ...]
+
+
+class BackupDisks:
+    def __init__(
+        self,
+        catalog: BackupCatalog,
+        inventory: Inventory,
+        pools: Pools,
+        tasks: Tasks,
+        power: VmPower,
+        restores: VmRestores,
+        trash: TrashStore,
+    ) -> None:
+        self._catalog = catalog
+        self._inventory = inventory
+        self._pools = pools
+        self._tasks = tasks
+        self._power = power
+        self._restores = restores
+        self._trash = trash
+        self._steps: dict[str, Step] = {}
+        tasks.register(ReplaceTask, self._run_replace, idle=True)
+        tasks.register(AttachTask, self._run_attach, idle=True)
+        tasks.register(DetachTask, self._run_detach)
+        tasks.register(ApplyTask, self._run_step)
+        tasks.register_undo(DiscardRestored, self._discard)
+
+    async def replace(self, request: ReplaceFromBackup, caller: str) -> Task:
+        vm = self._inventory.find_vm(request.vm)
+        check_unprotected(vm, f"replace the disks of {vm.name}")
+        return await self._enqueue(ReplaceTask, request, vm, caller)
+
+    async def attach(self, request: AttachBackup, caller: str) -> Task:
+        vm = self._inventory.find_vm(request.vm)
+        await attached_backup.check_detached(
+            self._power.guest_of(vm), "cannot attach another backup"
+        )
+        return await self._enqueue(AttachTask, request, vm, caller)
+
+    async def detach(self, reference: str, caller: str) -> Task:
+        vm = self._inventory.find_vm(reference)
+        return await self._tasks.enqueue(
+            DetachTask(id=vm.id), vm.name, caller=caller, holds=[vm.id]
+        )
+
+    async def _enqueue(
+        self, kind: type[ReplaceTask], request: ReplaceFromBackup, vm: Vm, caller: str
+    ) -> Task:
+        target = await self._catalog.find_target(request.target)
+        resolved = {"vm": vm.id, "target": target.name, "source": request.source or vm.name}
+        arguments = kind.model_validate(request.model_dump() | resolved)
+        return await self._tasks.enqueue(arguments, vm.name, caller=caller)
+
+    async def _open(self, task: TaskContext, arguments: ReplaceTask) -> tuple[BackupReader, Vm]:
+        reader = await self._catalog.open_backup(
+            task, arguments.target, arguments.source, arguments.at
+        )
+        return reader, self._inventory.find_vm(arguments.vm)
+
+    async def _apply(self, task: TaskContext, vm: Vm, step: Step) -> Mapping[str, object]:
+        """Run *step* with the VM held, and return the result that it commits."""
+        arguments = ApplyTask(id=vm.id, parent=task.task.id)
+        self._steps[arguments.parent] = step
+        try:
+            task.progress(f"changing the disks of {vm.name}")
+            return (await run_subtask(self._tasks, task, arguments, vm.name, vm.id)).result
+        finally:
+            del self._steps[arguments.parent]
+
+    async def _run_step(self, task: TaskContext, arguments: ApplyTask) -> None:
+        if arguments.parent not in self._steps:
+            raise VmError("the restore was interrupted", remedy="run it again")
+        await self._steps[arguments.parent](task, self._inventory.find_vm(arguments.id))
+
+    async def _run_replace(self, task: TaskContext, arguments: ReplaceTask) -> None:
+        reader, vm = await self._open(task, arguments)
+        _check_replaceable(vm, reader.manifest.vm)
+        pools = {disk.name: disk.pool for disk in writable_disks(vm)}
+        async with contextlib.AsyncExitStack() as stack:
+            disks = {}
+            for disk in writable_disks(reader.manifest.vm):
+                pool = self._pools.get(pools.get(disk.name, vm.pool))
+                one = await stack.enter_async_context(reader.restored_disk(self._pools, pool, disk))
+                file = volumes.new_name(vm.id, disk.name)
+                changes = {"pool": pool.name, "file": file, "size_bytes": one.size_bytes}
+                # A new id: it shares no file with the disk's snapshots, replica or image.
+                disks[disk.model_copy(update=changes | {"id": new_id(), "image": None})] = one
+            result = await self._apply(task, vm, partial(self._swap_disks, reader, disks))
+        backup = backup_view(arguments.target, reader.backup)
+        removed = sorted(pools.keys() - {disk.name for disk in disks})
+        await task.commit(result={**result, "backup": backup, "removed_disks": removed})
+
+    async def _swap_disks(
+        self, reader: BackupReader, disks: Mapping[Disk, RestoredDisk], task: TaskContext, vm: Vm
+    ) -> None:
+        """Make the disks a hidden snapshot and restore that, which trashes the current ones."""
+        _check_replaceable(vm, reader.manifest.vm)
+        others = [disk for disk in vm.disks if disk not in writable_disks(vm)]
+        then = vm.model_copy(update={"disks": (*disks, *others), "current": None})
+        validate_devices(then)
+        entry = displaced_state(then, new_id(), self._trash.new_marker("restore"))
+        entry = entry.model_copy(update={"state_files": state_files.snapshot_copies(vm, entry.id)})
+        created = tuple((disk.pool, disk.file) for disk in disks)
+        copies = tuple(entry.saved_files())
+        await task.record_undo(
+            DiscardRestored(id=vm.id, snapshot=entry.id, volumes=created, files=copies)
+        )
+        for disk, restored in disks.items():
+            await restored.publish(disk.file)
+        for file in state_files.as_saved(vm, entry.state_files):
+            await state_files.write(self._pools, file, reader.state[file.name])
+        vm = await self._inventory.modify(vm.id, lambda now: with_snapshot_added(now, entry))
+        await self._restores.run(task, vm, entry)
+
+    async def _discard(self, step: DiscardRestored) -> None:
+        if step.id in self._inventory.vms:
+            vm = await self._inventory.modify(
+                step.id, lambda now: without_snapshot(now, step.snapshot)
+            )
+            await self._restores.clean_up_later(vm, step.volumes, step.files)
+
+    async def _run_attach(self, task: TaskContext, arguments: AttachTask) -> None:
+        reader, vm = await self._open(task, arguments)
+        disks = {one.name.lower(): one for one in writable_disks(reader.manifest.vm)}
+        name = (arguments.disk or next(iter(disks), "root")).lower()
+        if name not in disks:
+            raise VmNotFoundError(
+                f"the backup of {reader.backup.vm_name} has no disk {name}",
+                why=f"its disks: {', '.join(disks) or 'none'}",
+            )
+
+        async def plug(step: TaskContext, now: Vm) -> None:
+            await attached_backup.attach(self._power.guest_of(now), disk.file)
+            await step.commit(result={"name": now.name, "serial": attached_backup.SERIAL})
+
+        async with reader.restored_disk(self._pools, self._pools.get(vm.pool), disks[name]) as disk:
+            result = await self._apply(task, vm, plug)
+        await task.commit(result={**result, "backup": backup_view(arguments.target, reader.backup)})
+
+    async def _run_detach(self, task: TaskContext, arguments: DetachTask) -> None:
+        if guest := self._power.running_guest(arguments.id):
+            task.progress("waiting for the guest to release the disk")
+            await attached_backup.detach(guest)
+        await task.commit()
+
+
+def _check_replaceable(vm: Vm, saved: Vm) -> None:
+    action = f"replace the disks of {vm.name}"
+    check_unprotected(vm, action)
+    if vm.firmware != saved.firmware:
+        raise VmConflictError(
+            f"cannot {action}",
+            why=f"the VM has the firmware {vm.firmware}, and the backup {saved.firmware}",
+            remedy="restore the backup as a new VM with --name",
+        )

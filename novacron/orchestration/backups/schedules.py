@@ -1,0 +1,120 @@
+"""Creating, listing and deleting backup schedules."""
+
+from __future__ import annotations
+
+import os
+import time
+import zoneinfo
+from collections.abc import Sequence
+from functools import partial
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.orchestration.backup_requests import SetBackupSchedule
+from novacron.orchestration.backups import core
+from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.records import SCHEDULES, Schedule
+from novacron.orchestration.hosts.neighbours import Neighbours
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.tasks.references import find
+from novacron.vm.errors import VmInvalidError, VmNotFoundError
+
+_RETENTION = {"keep_last", "keep_daily", "keep_weekly", "keep_monthly"}
+
+
+class BackupSchedules:
+    def __init__(
+        self, catalog: BackupCatalog, inventory: Inventory, neighbours: Neighbours
+    ) -> None:
+        self._catalog = catalog
+        self._inventory = inventory
+        self._neighbours = neighbours
+
+    async def list(self) -> JsonObject:
+        await self._catalog.load()
+        return {
+            "schedules": [self._view(one) for _, one in sorted(self._catalog.schedules.items())]
+        }
+
+    async def set(self, request: SetBackupSchedule) -> JsonObject:
+        """Create or replace a schedule. Raises VmError, or StateError without a quorum."""
+        if request.all == bool(request.vms):
+            raise VmInvalidError(
+                f"cannot save backup schedule {request.name}",
+                why="a schedule covers either all VMs or some",
+                remedy="pass one of --all and --vm",
+            )
+        new = Schedule(
+            name=request.name.lower(),
+            target=(await self._catalog.find_target(request.target)).name,
+            vms=None if request.all else await self._find_vms(request.vms),
+            at=request.at.zfill(5),
+            days=tuple(day for day in core.WEEKDAYS if day in request.days),
+            time_zone=await trio.to_thread.run_sync(_find_time_zone, request.time_zone),
+            since=time.time(),
+            **request.model_dump(include=_RETENTION),
+        )
+        collections = await self._catalog.collections()
+        await collections.update(SCHEDULES, new.name, partial(_replacing, new))
+        return self._view(new)
+
+    async def delete(self, name: str) -> JsonObject:
+        """Delete a schedule. Its backups stay, and no longer expire."""
+
+        def remove(old: Schedule | None) -> None:
+            if old is None:
+                raise VmNotFoundError(
+                    f"backup schedule {name} does not exist",
+                    remedy="see `novacron backup schedule`",
+                )
+
+        await (await self._catalog.collections()).update(SCHEDULES, name.lower(), remove)
+        return {"deleted": name.lower()}
+
+    def _vm_names(self) -> dict[str, str]:
+        names = {vm["id"]: vm["name"] for one in self._neighbours.cached() for vm in one.vms}
+        return names | {id: vm.name for id, vm in self._inventory.vms.items()}
+
+    async def _find_vms(self, references: Sequence[str]) -> dict[str, str]:
+        await self._neighbours.query_all()
+        vms = {id: (id, name) for id, name in self._vm_names().items()}
+        return dict(
+            find(one, vms, lambda vm: vm[1], "VM", "novacron vm list") for one in references
+        )
+
+    def _view(self, schedule: Schedule) -> JsonObject:
+        names = self._vm_names()
+        covered = names if schedule.vms is None else schedule.vms
+        errors = {
+            names[id]: self._catalog.status(id).errors.get(schedule.target)
+            for id in covered.keys() & names.keys()
+        }
+        shown = {"name", "target", "at", "days", "time_zone", *_RETENTION}
+        return schedule.model_dump(mode="json", include=shown) | {
+            "all": schedule.vms is None,
+            "vms": sorted(names[id] for id in schedule.vms or () if id in names),
+            "next_run_at": core.next_run(schedule, time.time()),
+            "problems": [f"{name}: {error}" for name, error in sorted(errors.items()) if error]
+            + [f"{covered[id]}: no node reports this VM" for id in covered if id not in names],
+        }
+
+
+def _replacing(new: Schedule, old: Schedule | None) -> Schedule:
+    """An edit that leaves the times alone must not drop a run that is overdue."""
+    if old is not None and (old.at, old.days, old.time_zone) == (new.at, new.days, new.time_zone):
+        return new.model_copy(update={"since": old.since})
+    return new
+
+
+def _find_time_zone(name: str | None) -> str:
+    """Return the IANA name of a time zone, or of this host's. Blocks."""
+    known = {one.lower(): one for one in zoneinfo.available_timezones() - {"localtime"}}
+    if name is None:
+        configured = os.environ.get("TZ", "").lstrip(":") or os.path.realpath("/etc/localtime")
+        return known.get(configured.rpartition("zoneinfo/")[2].lower(), "UTC")
+    if name.lower() not in known:
+        raise VmInvalidError(
+            f"unknown time zone {name}", remedy="use a name like Europe/Berlin or UTC"
+        )
+    return known[name.lower()]

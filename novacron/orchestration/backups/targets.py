@@ -1,0 +1,139 @@
+"""Adding and removing backup targets, and listing and deleting their backups."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from typing import Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.orchestration.backup_requests import AddBackupTarget, ListBackups, OfBackup
+from novacron.orchestration.backups import core
+from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.records import SCHEDULES, TARGETS, Target
+from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments
+from novacron.vm.backups.index import Backup
+from novacron.vm.backups.location import Location
+from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnresponsiveError
+
+RESPONSE_SECONDS = 22.0
+"""For a call that is not a task; with restic's exit it stays below ``api.request_timeout``."""
+MAX_PARALLEL_LISTINGS: Final = 4  # each restic takes up to 60 MiB to derive its key
+
+
+class DeleteBackupTask(TaskArguments):
+    KIND = "backup.delete"
+    target: str
+    backup: str
+
+
+class BackupTargets:
+    def __init__(self, catalog: BackupCatalog, tasks: Tasks) -> None:
+        self._catalog = catalog
+        self._tasks = tasks
+        self._listings = trio.CapacityLimiter(MAX_PARALLEL_LISTINGS)
+        tasks.register(DeleteBackupTask, self._run_delete, idle=True)
+
+    async def list(self) -> JsonObject:
+        await self._catalog.load()
+        return {"targets": [_target_view(one) for _, one in sorted(self._catalog.targets.items())]}
+
+    async def add(self, request: AddBackupTarget) -> JsonObject:
+        """Open or create the repository. Adding the same location again updates its secrets."""
+        options = request.model_dump(exclude={"name", "location"})
+        target = Target(
+            name=request.name.lower(), location=Location(url=request.location, **options)
+        )
+        what = f"cannot add backup target {target.name}"
+        target.location.check(what)
+
+        def replace(old: Target | None) -> Target:
+            if old is not None and old.location.url != target.location.url:
+                raise VmConflictError(
+                    what,
+                    why=f"that name is in use for {old.location.url}",
+                    remedy="choose another name",
+                )
+            return target
+
+        collections = await self._catalog.collections()
+        known, _ = await collections.read(TARGETS, target.name)
+        replace(known)
+        with _responding(target):
+            # A known target without a repository is probably just not mounted.
+            created = await self._catalog.repository(target).open(create=known is None)
+        await collections.update(TARGETS, target.name, replace)
+        return _target_view(target) | {"created": created}
+
+    async def remove(self, name: str) -> JsonObject:
+        """Forget a target and its secrets; its backups stay."""
+        name = (await self._catalog.find_target(name)).name
+        collections = await self._catalog.collections()
+        for schedule in (await collections.read_all(SCHEDULES)).values():
+            if schedule.target == name:
+                raise VmConflictError(
+                    f"backup target {name} is in use by schedule {schedule.name}",
+                    remedy=f"delete it first: novacron backup schedule {schedule.name} --delete",
+                )
+        await collections.update(TARGETS, name, lambda _: None)
+        return {"deleted": name}
+
+    async def list_backups(self, request: ListBackups) -> JsonObject:
+        target = await self._catalog.find_target(request.target)
+        with _responding(target):
+            async with self._listings:
+                index = await self._catalog.repository(target).index()
+        found = self._catalog.matching(index, request.source) if request.source else index.backups
+        views = (backup_view(target.name, one, whole=not index.missing_files(one)) for one in found)
+        return {"backups": [*views]}
+
+    async def delete_backup(self, request: OfBackup, caller: str) -> Task:
+        target = await self._catalog.find_target(request.target)
+        arguments = DeleteBackupTask(target=target.name, backup=request.backup)
+        return await self._tasks.enqueue(arguments, request.backup, caller=caller)
+
+    async def _run_delete(self, task: TaskContext, arguments: DeleteBackupTask) -> None:
+        repository, index = await self._catalog.open(task, arguments.target)
+        found = core.with_id(index.backups, arguments.backup)
+        if len(found) != 1:
+            raise VmNotFoundError(
+                f"backup target {repository.name} has {len(found) or 'no'} backups with the id {arguments.backup}",
+                remedy=f"see `novacron backup list --from {repository.name}`",
+            )
+        task.progress("deleting the backup and freeing space")
+        await repository.delete(index, found)
+        await task.commit(result={"backup": backup_view(repository.name, found[0])})
+
+
+@contextlib.contextmanager
+def _responding(target: Target) -> Iterator[None]:
+    with trio.move_on_after(RESPONSE_SECONDS) as scope:
+        yield
+    if scope.cancelled_caught:
+        raise VmUnresponsiveError(
+            f"backup target {target.name} did not respond",
+            why=f"no complete response from {target.location.url} in {RESPONSE_SECONDS:g} s",
+            remedy="check that this node reaches it, and that its keys are valid; then try again",
+        )
+
+
+def _target_view(target: Target) -> JsonObject:
+    return {"name": target.name, "location": target.location.url}
+
+
+def backup_view(target: str, backup: Backup, *, whole: bool = True) -> JsonObject:
+    return {
+        "id": backup.id,
+        "target": target,
+        "vm": backup.vm_name,
+        "vm_id": backup.vm_id,
+        "created_at": backup.created_at,
+        "schedule": backup.schedule or None,
+        "incremental": backup.incremental,
+        "frozen": backup.frozen,
+        "stored_bytes": backup.stored_bytes,
+        "complete": whole,
+    }

@@ -1,0 +1,150 @@
+"""Proves that backups can be restored: by reading them, or by booting one."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.orchestration.backup_requests import VerifyBackup
+from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.restores import choose_pool
+from novacron.orchestration.backups.targets import backup_view
+from novacron.orchestration.vms.admission import Purpose, VmAdmission
+from novacron.orchestration.vms.power import VmPower
+from novacron.orchestration.vms.provisioner import VmProvisioner
+from novacron.stored import new_id
+from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.units import GIB
+from novacron.vm import archive
+from novacron.vm.backups.reader import BackupReader
+from novacron.vm.errors import VmInvalidError, VmUnresponsiveError
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.settings import PolicySettings
+from novacron.vm.spec import Vm
+from novacron.vm.storage.pools import Pools
+
+POLL_INTERVAL_SECONDS: Final = 0.25
+
+
+class VerifyTask(TaskArguments):
+    KIND = "backup.verify"
+    id: str  # of the throw-away VM
+    request: VerifyBackup
+
+
+class RemoveTrialVm(UndoStep):
+    KIND = "remove_trial_vm"
+    id: str
+    pool: str
+
+
+class BackupVerification:
+    """The throw-away VM has no record, so nothing lists, restarts, replicates or backs it up."""
+
+    def __init__(
+        self,
+        catalog: BackupCatalog,
+        pools: Pools,
+        tasks: Tasks,
+        admission: VmAdmission,
+        hypervisor: Hypervisor,
+        power: VmPower,
+        provisioner: VmProvisioner,
+    ) -> None:
+        self._catalog = catalog
+        self._pools = pools
+        self._tasks = tasks
+        self._admission = admission
+        self._hypervisor = hypervisor
+        self._power = power
+        self._provisioner = provisioner
+        tasks.register(VerifyTask, self._run, idle=True)
+        tasks.register_undo(RemoveTrialVm, self._remove_vm, safe_later=True)
+
+    async def verify(self, request: VerifyBackup, caller: str) -> Task:
+        target = await self._catalog.find_target(request.target)
+        if request.source is None and (request.boot or request.at is not None):
+            raise VmInvalidError("--boot and --at apply to one backup", remedy="name its VM")
+        arguments, subject = VerifyTask(id=new_id(), request=request), request.source or target.name
+        return await self._tasks.enqueue(arguments, subject, caller=caller, holds=[arguments.id])
+
+    async def _run(self, task: TaskContext, arguments: VerifyTask) -> None:
+        request = arguments.request
+        if request.source is None:
+            await task.commit(result={"backups": await self._check_target(task, request.target)})
+            return
+        reader = await self._catalog.open_backup(task, request.target, request.source, request.at)
+        result: JsonObject = {"backup": backup_view(request.target, reader.backup)}
+        if request.boot:
+            result["boot_seconds"] = await self._boot(task, arguments, reader)
+        else:
+            await reader.verify()
+        await task.commit(result=result)
+
+    async def _check_target(self, task: TaskContext, target: str) -> int:
+        repository, index = await self._catalog.open(task, target)
+        for backup in index.backups:
+            if missing := index.missing_files(backup):
+                raise repository.damaged(
+                    f"backup {backup.id} of {backup.vm_name} lacks {missing[0]}"
+                )
+        task.progress(f"reading all data in {repository.name}")
+        await repository.check()
+        return len(index.backups)
+
+    async def _boot(self, task: TaskContext, arguments: VerifyTask, reader: BackupReader) -> float:
+        """Return the seconds until the guest agent answered. Raises VmError."""
+        request = arguments.request
+        pool = choose_pool(self._pools, request.pool, reader.manifest.vm.pool)
+        undo = RemoveTrialVm(id=arguments.id, pool=pool.name)
+        await task.record_undo(undo)
+        vm, images = await reader.unpack(self._pools, pool, arguments.id, self._isolate)
+        task.progress("waiting for the guest agent")
+        await self._admission.admit(vm, Purpose.IMPORT, runs=True)
+        with self._admission.reserving(vm):
+            began = trio.current_time()
+            guest = await self._hypervisor.start(vm, {image.id: image for image in images})
+            why = await self._wait_for_agent(guest, request.timeout_seconds)
+            seconds = trio.current_time() - began
+        if why:
+            raise VmUnresponsiveError(
+                f"the backup of {reader.backup.vm_name} was restored, but its guest agent did not answer",
+                why=why,
+                remedy="install qemu-guest-agent in the guest, raise --timeout, or restore a copy and open its console",
+            )
+        await self._remove_vm(undo)
+        return round(seconds, 1)
+
+    async def _isolate(self, vm: Vm) -> Vm:
+        changes = {"name": _trial_name(vm.id), "nics": (), "firewall": None}
+        vm = Vm.model_validate(vm.model_dump(exclude=set(PolicySettings.__annotations__)) | changes)
+        await self._admission.admit(vm, Purpose.IMPORT, runs=True)
+        return await self._power.make_bootable(vm)
+
+    async def _wait_for_agent(self, guest: Guest, timeout_seconds: float) -> str:
+        """Return why the agent did not answer, or an empty string."""
+        with trio.move_on_after(timeout_seconds) as waiting:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(guest.supervise)
+                while not guest.ended.is_set() and not await guest.agent.ping():
+                    with trio.move_on_after(POLL_INTERVAL_SECONDS):
+                        await guest.ended.wait()
+                nursery.cancel_scope.cancel()
+        if guest.ended.is_set():
+            message = await trio.to_thread.run_sync(self._hypervisor.last_error, guest.id)
+            return "the guest kernel panicked" if guest.panicked else message or "the VM stopped"
+        return f"timed out after {timeout_seconds:g} s" if waiting.cancelled_caught else ""
+
+    async def _remove_vm(self, step: RemoveTrialVm) -> None:
+        vm = Vm(id=step.id, name=_trial_name(step.id), pool=step.pool, memory_bytes=GIB)
+        await self._provisioner.remove_files(vm)
+        await self._hypervisor.exit_status(step.id)  # The launcher forgets the process.
+        await archive.remove_unpacked(self._pools, self._pools.get(step.pool), step.id)
+
+
+def _trial_name(vm_id: str) -> str:
+    return f"verify-{vm_id[:8]}"

@@ -1,0 +1,100 @@
+"""Gives mirrored disks their dirty bitmaps, so that backups and replicas stay incremental."""
+
+from __future__ import annotations
+
+import base64
+import logging
+import zlib
+from collections.abc import Sequence
+from functools import partial
+
+import trio
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.migration.messages import MigrationRef
+from novacron.orchestration.migration.mirrors import exports_of
+from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
+from novacron.orchestration.peers import Peers
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import VmPower
+from novacron.units import MIB
+from novacron.vm.devices.registry import writable_disks
+from novacron.vm.errors import VmNotFoundError
+from novacron.vm.live import bitmap_files
+from novacron.vm.live.mirroring import Mirror
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Move, Vm
+from novacron.vm.storage import bitmaps
+
+log = logging.getLogger("novacron.vm")
+
+MAX_FILE_BYTES = 256 * MIB  # a bitmap takes at most 2 MiB per TiB of disk
+
+
+class DiskRef(MigrationRef):
+    disk: str
+
+
+class BitmapFile(PeerMessage):
+    content: str  # deflate, then base64
+
+
+OFFER = PeerCall("vm.bitmaps", DiskRef, Empty)
+FETCH = PeerCall("vm.bitmaps.fetch", DiskRef, BitmapFile)
+
+
+class BitmapTransfer:
+    def __init__(self, inventory: Inventory, power: VmPower, peers: Peers) -> None:
+        self._inventory = inventory
+        self._power = power
+        self._peers = peers
+        self._offered: dict[DiskRef, tuple[Guest, str, int]] = {}
+        """The QEMU, block node and size of each disk whose bitmaps may be fetched now."""
+        OFFER.serve(peers, self._receive)
+        FETCH.serve(peers, self._serve_file)
+
+    async def send(self, vm: Vm, guest: Guest, move: Move, mirrors: Sequence[Mirror]) -> None:
+        """Call this once *mirrors* are in sync. A failure does not stop the migration."""
+        sizes = {disk.name: disk.size_bytes for disk in writable_disks(vm)}
+        for mirror in mirrors:
+            if mirror.name not in sizes or not await bitmaps.usable(guest, mirror.node):
+                continue
+            request = DiskRef(move=move.id, id=vm.id, disk=mirror.name)
+            self._offered[request] = guest, mirror.node, sizes[mirror.name]
+            try:
+                await OFFER.call(self._peers, move.node, request)
+            except NovaCronError as exc:
+                text = "cannot migrate the dirty bitmaps of disk %s; it will be read in full: %s"
+                log.warning(text, mirror.name, exc, extra={"vm": vm.name})
+            finally:
+                del self._offered[request]
+
+    async def _serve_file(self, node: str, request: DiskRef) -> BitmapFile:
+        if request not in self._offered:
+            raise _unknown_migration_error()
+        content = await bitmap_files.save(*self._offered[request])
+        packed = await trio.to_thread.run_sync(zlib.compress, content, 1)
+        return BitmapFile(content=base64.b64encode(packed).decode())
+
+    async def _receive(self, node: str, request: DiskRef) -> Empty:
+        vm, guest = self._inventory.vms.get(request.id), self._power.guests.get(request.id)
+        if vm is None or guest is None or vm.move is None:
+            raise _unknown_migration_error()
+        target = exports_of(vm, vm.move.shared).get(request.disk)
+        if target is None or (vm.move.id, vm.move.state) != (request.move, "arriving"):
+            raise _unknown_migration_error()
+        await bitmap_files.load(guest, target, partial(self._fetch, vm.move.node, request))
+        return Empty()
+
+    async def _fetch(self, node: str, request: DiskRef) -> bytes:
+        packed = base64.b64decode((await FETCH.call(self._peers, node, request)).content)
+        inflater = zlib.decompressobj()
+        content = await trio.to_thread.run_sync(inflater.decompress, packed, MAX_FILE_BYTES)
+        if not inflater.eof:
+            # QEMU would read the missing part as unchanged blocks.
+            raise VmNotFoundError("the file with the dirty bitmaps is truncated or too large")
+        return content
+
+
+def _unknown_migration_error() -> VmNotFoundError:
+    return VmNotFoundError("the disk is not being migrated")

@@ -1,0 +1,122 @@
+"""What a repository holds, read from the tags of its restic snapshots. Pure.
+
+Each file is one restic snapshot. A backup exists once its manifest does, whose tags name every file
+that it needs, also those of earlier backups. So deleting one backup never breaks another.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from novacron.record import Record
+from novacron.vm.spec import Disk
+
+TAG: Final = "novacron"
+MANIFEST_TAG: Final = "manifest"
+UNFINISHED_SECONDS: Final = 7 * 86400
+"""How long files without a manifest are taken for a backup that is still running."""
+
+
+class Backup(Record):
+    id: str
+    vm_id: str
+    vm_name: str
+    created_at: float
+    files: Mapping[str, int]  # the size of each, by name
+    schedule: str = ""
+    due_at: float = 0.0  # the schedule's time that it was made for
+    frozen: bool = False
+    stored_bytes: int = 0  # what it added to the repository
+
+    @property
+    def manifest_file(self) -> str:
+        return f"{self.id}.json"
+
+    @property
+    def incremental(self) -> bool:
+        return any(name.endswith(".qcow2") and self.id not in name for name in self.files)
+
+    def chain(self, disk: Disk) -> dict[str, int]:
+        """Return the files of a disk: the full copy, then its increments."""
+        names = sorted(name for name in self.files if name.startswith(_disk_prefix(disk)))
+        return {name: self.files[name] for name in names}
+
+    def disk_file(self, disk: Disk, depth: int) -> str:
+        return f"{_disk_prefix(disk)}{depth:03}.{self.id}.qcow2"
+
+    def file_tags(self) -> list[str]:
+        identity = f"backup={self.id}", f"vm={self.vm_name}", f"vm-id={self.vm_id}"
+        return [TAG, *identity, f"at={self.created_at:.3f}"]
+
+    def manifest_tags(self) -> list[str]:
+        tags = [*self.file_tags(), MANIFEST_TAG, f"stored={self.stored_bytes}"]
+        tags += [f"schedule={self.schedule}", f"due={self.due_at:.0f}"] if self.schedule else []
+        tags += ["frozen"] if self.frozen else []
+        return tags + [f"file={name}:{size}" for name, size in self.files.items()]
+
+
+def _disk_prefix(disk: Disk) -> str:
+    # An imported VM may have any text as an id.
+    return f"{disk.name}.{''.join(filter(str.isalnum, disk.id))[:8]}."
+
+
+class StoredFile(Record):
+    snapshot: str  # restic's id
+    name: str
+    vm_id: str
+    created_at: float  # of the backup that stored it
+
+
+class Index:
+    """Parses the output of ``restic snapshots --json``. Raises ValueError."""
+
+    def __init__(self, listing: bytes) -> None:
+        self.files: list[StoredFile] = []
+        self.unreadable: list[str] = []
+        backups = {}
+        for snapshot in json.loads(listing) or ():
+            try:
+                backup = _from_tags(snapshot["tags"])
+                name = snapshot["paths"][0].removeprefix("/")
+            except (LookupError, ValueError):
+                self.unreadable.append(f"snapshot {snapshot['id'][:8]} has unexpected tags")
+                continue
+            self.files.append(StoredFile(snapshot["id"], name, backup.vm_id, backup.created_at))
+            if name == backup.manifest_file:
+                backups[backup.id] = backup
+        self.backups = sorted(backups.values(), key=lambda one: one.created_at)
+        self.snapshots = {file.name: file.snapshot for file in self.files}
+
+    def missing_files(self, backup: Backup) -> list[str]:
+        return [one for one in (backup.manifest_file, *backup.files) if one not in self.snapshots]
+
+    def garbage(self, deleted: Iterable[Backup], now: float) -> list[StoredFile]:
+        """Return the files that no backup needs, nor one that may be running."""
+        needed = {name for one in self.backups for name in (one.manifest_file, *one.files)}
+        known = sorted([*self.backups, *deleted], key=lambda one: one.created_at)
+        newest = {one.vm_id: one.created_at for one in known}
+        return [
+            file
+            for file in self.files
+            if file.name not in needed
+            and file.created_at <= max(newest.get(file.vm_id, 0), now - UNFINISHED_SECONDS)
+        ]
+
+
+def _from_tags(tags: Iterable[str]) -> Backup:
+    pairs = [tag.partition("=")[::2] for tag in tags]
+    values = dict(pairs)
+    files = (value.rpartition(":") for key, value in pairs if key == "file")
+    return Backup(
+        id=values["backup"],
+        vm_id=values["vm-id"],
+        vm_name=values["vm"],
+        created_at=float(values["at"]),
+        files={name: int(size) for name, _, size in files},
+        schedule=values.get("schedule", ""),
+        due_at=float(values.get("due", 0)),
+        frozen="frozen" in values,
+        stored_bytes=int(values.get("stored", 0)),
+    )

@@ -1,0 +1,64 @@
+"""Where a restic repository is, and the secrets that open it. Pure."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from pydantic import Field
+
+from novacron.stored import Stored
+from novacron.vm.errors import VmInvalidError
+
+_HOST: Final = r"(?P<host>[A-Za-z0-9][A-Za-z0-9.-]*|\[[0-9A-Fa-f:]+\])"
+_USER: Final = r"(?P<user>[A-Za-z0-9_][A-Za-z0-9_.-]*)@"
+_S3: Final = rf"s3:(https?://)?{_HOST}(:\d+)?/[^/@?#][^@?#]*"
+_SFTP_FORMS: Final = (rf"sftp://{_USER}{_HOST}(:(?P<port>\d+))?/.+", rf"sftp:{_USER}{_HOST}:.+")
+
+
+class Location(Stored):
+    url: str
+    password: str = Field(repr=False)
+    s3_access_key_id: str = ""
+    s3_secret_key: str = Field("", repr=False)
+    s3_region: str = ""
+    s3_ca: str = ""
+    ssh_key: str = Field("", repr=False)
+    ssh_known_hosts: str = ""
+
+    def ssh_destination(self) -> list[str]:
+        """Return ssh's arguments for an sftp location; none for any other."""
+        for form in _SFTP_FORMS:
+            if found := re.fullmatch(form, self.url):
+                port = found.groupdict().get("port") or "22"
+                return ["-p", port, "-l", found["user"], found["host"].strip("[]")]
+        return []
+
+    def check(self, what: str) -> None:
+        """Raise VmInvalidError if restic must not get this location. A bad URL may hold a secret."""
+        is_s3, is_sftp = bool(re.fullmatch(_S3, self.url)), bool(self.ssh_destination())
+        if not self.url.isprintable() or not (self.url.startswith("/") or is_s3 or is_sftp):
+            raise VmInvalidError(
+                what,
+                why="the location has an unsupported form",
+                remedy="use an absolute path, s3:https://HOST/BUCKET or sftp:USER@HOST:/PATH, without a password in it",
+            )
+        # Without keys, restic would ask the cloud's metadata service for the host's own.
+        if is_s3 and not (self.s3_access_key_id.strip() and self.s3_secret_key.strip()):
+            raise VmInvalidError(
+                what,
+                why="an S3 target needs an access key",
+                remedy="pass --s3-access-key-id and --s3-secret-key-file",
+            )
+        if is_sftp and not (self.ssh_key and self.ssh_known_hosts):
+            raise VmInvalidError(
+                what,
+                why="an sftp target needs a private key and the server's host key",
+                remedy="pass --ssh-key-file, and the output of ssh-keyscan as --ssh-known-hosts-file",
+            )
+        for name, value in self.model_dump().items():
+            misplaced = {"s3": not is_s3, "ssh": not is_sftp}.get(name.partition("_")[0])
+            if value and misplaced:
+                raise VmInvalidError(what, why=f"{name} does not apply to this kind of location")
+            if "\0" in value:
+                raise VmInvalidError(what, why=f"{name} contains a NUL character")

@@ -1,0 +1,186 @@
+"""Reads one backup: as a whole VM, or disk by disk."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import re
+import subprocess
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Final, Self
+
+import trio
+
+from novacron.vm import archive
+from novacron.vm.backups.index import Backup, Index
+from novacron.vm.backups.manifest import FORMAT, Manifest
+from novacron.vm.backups.repository import Repository
+from novacron.vm.backups.writer import Progress
+from novacron.vm.devices import registry
+from novacron.vm.errors import VmUnavailableError
+from novacron.vm.spec import NAME_PATTERN, Disk, Vm
+from novacron.vm.storage import qemu_img
+from novacron.vm.storage.directory import files, qcow2
+from novacron.vm.storage.pools import Pool, Pools, publish
+from novacron.vm.versions import SPEC_VERSION, check_receiver
+
+PROGRESS_INTERVAL_SECONDS: Final = 0.25
+ACTION: Final = "apply an incremental backup"
+
+
+class RestoredDisk:
+    """A disk from a backup, in a temporary file of a pool."""
+
+    def __init__(self, pool: Pool, file: Path, size_bytes: int) -> None:
+        self._pool = pool
+        self.file = file
+        self.size_bytes = size_bytes
+
+    async def publish(self, name: str) -> None:
+        """Make it the volume *name*."""
+        move = partial(publish, self._pool, self.file, name, written=True)
+        with files.translate_pool_os_errors(self._pool):
+            await trio.to_thread.run_sync(move)
+
+
+class BackupReader:
+    def __init__(
+        self,
+        repository: Repository,
+        index: Index,
+        backup: Backup,
+        manifest: Manifest,
+        progress: Progress,
+    ) -> None:
+        self._repository = repository
+        self._index = index
+        self._progress = progress
+        self.backup = backup
+        self.manifest = manifest
+        self.state = {name: base64.b64decode(text) for name, text in manifest.state.items()}
+
+    @classmethod
+    async def open(
+        cls, repository: Repository, index: Index, backup: Backup, progress: Progress
+    ) -> Self:
+        """Read and check the backup's manifest. Raises VmError."""
+        if missing := index.missing_files(backup):
+            raise repository.damaged(f"{missing[0]} is missing")
+        text = await repository.read(index, backup.manifest_file)
+        try:
+            reader = cls(repository, index, backup, Manifest.model_validate_json(text), progress)
+        except ValueError:
+            # Pydantic's message would quote the VM's user data.
+            raise repository.damaged(f"{backup.manifest_file} is invalid") from None
+        reader._check_manifest()
+        return reader
+
+    def _check_manifest(self) -> None:
+        vm, media = self.manifest.vm, self.manifest.media
+        what = f"cannot restore {self.backup.vm_name}"
+        if self.manifest.format > FORMAT:
+            raise VmUnavailableError(
+                what, why="the backup is from a newer release", remedy="upgrade this node first"
+            )
+        check_receiver(vm, SPEC_VERSION, what, "this node")
+        registry.validate_devices(vm)
+        # These names become file names.
+        if not (
+            re.fullmatch(NAME_PATTERN, vm.name)
+            and media.keys() == set(archive.media_member_names(vm))
+            and all(one.file in self.backup.files for one in media.values())
+            and self.state.keys() == {file.name for file in registry.state_files(vm)}
+            and all(map(self.backup.chain, registry.writable_disks(vm)))
+        ):
+            raise self._repository.damaged(f"{self.backup.manifest_file} does not match its VM")
+
+    async def verify(self) -> None:
+        """Read every file that the backup needs. Raises VmError."""
+        done, total = 0, sum(self.backup.files.values())
+        for name, size_bytes in self.backup.files.items():
+            self._progress("verifying", done, total)
+            await self._repository.read(self._index, name, subprocess.DEVNULL)
+            done += size_bytes
+
+    async def unpack(
+        self, pools: Pools, pool: Pool, id: str, adapt: Callable[[Vm], Awaitable[Vm]]
+    ) -> archive.UnpackedVm:
+        """Create the files of the new VM *id*, as :func:`novacron.vm.archive.unpack` does."""
+        vm, media, source = self.manifest.vm, self.manifest.media, f"backup {self.backup.id}"
+        disks = {archive.disk_member_name(disk): disk for disk in registry.writable_disks(vm)}
+        sizes = {member: self.backup.files[one.file] for member, one in media.items()}
+        sizes |= {member: self._space_for(disk) for member, disk in disks.items()}
+        sizes |= {member: len(content) for member, content in self.state.items()}
+        await pools.require_space(pool, sum(sizes.values()), source)
+
+        async def download(directory: Path) -> None:
+            for member, one in media.items():
+                await self._download(one.file, directory / member, member, [one.file])
+            for member, disk in disks.items():
+                await self._download_disk(disk, directory / member)
+            for member, content in self.state.items():
+                await trio.Path(directory / member).write_bytes(content)
+
+        contents = archive.Contents(vm, sizes, {name: one.sha256 for name, one in media.items()})
+        with files.translate_pool_os_errors(pool):
+            return await archive.install(pools, pool, id, source, contents, adapt, download)
+
+    @contextlib.asynccontextmanager
+    async def restored_disk(
+        self, pools: Pools, pool: Pool, disk: Disk
+    ) -> AsyncIterator[RestoredDisk]:
+        """Download one of the manifest's disks. Unless it is published, it is then deleted."""
+        await pools.require_space(pool, self._space_for(disk), f"backup {self.backup.id}")
+        directory = pool.new_temp_path()
+        try:
+            async with files.changing(pools, pool):
+                await trio.Path(directory).mkdir(0o700)
+                path = directory / archive.disk_member_name(disk)
+                size_bytes = await self._download_disk(disk, path)
+            yield RestoredDisk(pool, path, size_bytes)
+        finally:
+            await files.remove_directory_tree(directory)
+
+    def _space_for(self, disk: Disk) -> int:
+        """Return the most space that a disk takes while its increments are applied."""
+        base, *increments = self.backup.chain(disk).values()
+        return min(base + sum(increments), max(base, disk.size_bytes)) + max(increments, default=0)
+
+    async def _download_disk(self, disk: Disk, path: Path) -> int:
+        """Flatten a disk's chain into one qcow2 file, and return the disk's size."""
+        chain: Mapping[str, int] = self.backup.chain(disk)
+        backing = ""
+        for name in chain:
+            target = path.with_suffix(".increment") if backing else path
+            await self._download(name, target, disk.name, chain)
+            header = await trio.to_thread.run_sync(qcow2.read_header, target)
+            if header.backing != backing or header.has_external_data_file:
+                raise self._repository.damaged(f"{name} refers to an unexpected file")
+            if backing:
+                await qemu_img.rebase(target, path.name, format="qcow2", checked=False, what=ACTION)
+                await qemu_img.commit(target, what=ACTION)
+                await trio.Path(target).unlink()
+            backing = name
+        return header.size_bytes
+
+    async def _download(self, name: str, path: Path, title: str, group: Iterable[str]) -> None:
+        """Download a file, and report the progress of its *group*, which is in order of names."""
+        sizes = {one: self.backup.files[one] for one in group}
+        before = sum(size for one, size in sizes.items() if one < name)
+
+        async def report_progress() -> None:
+            while True:
+                self._progress(
+                    f"restoring {title}", before + await file.tell(), sum(sizes.values())
+                )
+                await trio.sleep(PROGRESS_INTERVAL_SECONDS)
+
+        async with await trio.open_file(path, "xb", buffering=0) as file:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(report_progress)
+                await self._repository.read(self._index, name, file.fileno())
+                nursery.cancel_scope.cancel()
+            if await file.tell() != sizes[name]:
+                raise self._repository.damaged(f"{name} has the wrong size")

@@ -1,0 +1,59 @@
+"""Backups on the web page, in Chromium, before a real node in its own network namespace."""
+
+import pytest
+
+from tests.integration.test_web_page import browser as browser
+from tests.integration.test_web_page import done, log_in, look, submit, visit
+from tests.integration.test_web_page_networks import node as node
+from tests.lab.privilege import needs_lab
+from tests.vm.backups.repositories import PASSWORD, quick_repository
+
+pytestmark = [needs_lab, pytest.mark.slow]
+
+
+def test_backups_need_no_terminal(node, browser, tmp_path):
+    vault = str(quick_repository(tmp_path / "<img src=x>"))
+    log_in(browser, node)
+    visit(browser, "VMs")
+    browser.click("Create VM")
+    submit(
+        browser, "Create", {"Name": "db", "Memory": "64M", "Disk size": "1M", "Start after": False}
+    )
+    done(browser, "Create VM")
+
+    visit(browser, "Backups")
+    browser.click("Add target")
+    submit(browser, "Add", {"Name": "vault", "Location": vault, "Password": "other"})
+    browser.wait_for_text("wrong password", "dialog [role=alert]")
+    submit(browser, "Add", {"Password": PASSWORD})
+    browser.wait_for_text("<img src=x>", "tbody")
+    browser.click("Create schedule")
+    submit(browser, "Save", {"Name": "nightly", "VMs": "db", "Days": "Sat, sun"})
+    browser.wait_for_text("7 daily, 4 weekly")
+    look(browser, "backups")
+    browser.click("Delete")
+    submit(browser, "Delete")
+    browser.wait_for_text("No schedules")
+
+    browser.click("vault")
+    browser.click("Back up a VM")
+    submit(browser, "Back up", {"VM": "db"})
+    done(browser, "Back up to vault")
+    browser.wait_for_text("full", "tbody")
+    look(browser, "backup-target")
+    browser.click("Attach", "tbody")
+    submit(browser, "Attach")
+    browser.wait_for_text("db is not running", "dialog [role=alert]")
+    browser.click("Cancel")
+    for verb, fields in (
+        ("Verify", {}),
+        ("Restore", {"Name": "copy"}),
+        ("Replace", {}),
+        ("Delete", {}),
+    ):
+        browser.click(verb, "tbody")
+        title = browser.wait("document.querySelector('dialog[open]').ariaLabel")
+        submit(browser, verb, fields)
+        done(browser, " ".join(title.split()))
+    browser.wait_for_text("No backups yet")
+    assert node.ask("vms/copy")["state"] == "stopped"

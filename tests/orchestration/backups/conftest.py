@@ -1,0 +1,30 @@
+import pytest
+
+from novacron.orchestration.backup_requests import AddBackupTarget
+from tests.orchestration.backups.nodes import attach_backups
+from tests.orchestration.networks.reserving import nodes
+from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
+
+
+@pytest.fixture
+async def members(new_data_directory, tmp_path, monkeypatch):
+    """The nodes a and b, with the shared pool team and the backup target vault."""
+    isolate_restic(tmp_path, monkeypatch)
+    vault = str(quick_repository(tmp_path / "vault"))
+    async with nodes("ab", new_data_directory, tmp_path) as found:
+        for member in found:
+            attach_backups(member)
+        await found[0].parts.backups.targets.add(
+            AddBackupTarget(name="Vault", location=vault, password=PASSWORD)
+        )
+        yield found
+
+
+@pytest.fixture
+def a(members):
+    return members[0].parts
+
+
+@pytest.fixture
+def b(members):
+    return members[1].parts

@@ -1,0 +1,60 @@
+"""Backups of the VM db in the target vault."""
+
+from novacron.data_directory import DataDirectory
+from novacron.orchestration.backup_requests import CreateBackup, ListBackups, RestoreBackup
+from novacron.orchestration.backup_services import BackupServices
+from novacron.orchestration.requests import DeleteVm, MigrateVm
+from novacron.vm.devices.registry import writable_disks
+from tests.orchestration.qemu_host import disk_path, ended, until
+from tests.orchestration.replicas import content
+
+
+def attach_backups(member):
+    parts, data = member.parts, DataDirectory(member.host.root)
+    parts.backups = BackupServices(
+        parts, data, member.records.state, parts.swarm.neighbours, member.networks.create
+    )
+
+
+async def do(parts, action, request):
+    return await ended(parts, await action(request, "test"))
+
+
+async def migrate(parts, to):
+    await do(parts, parts.migration.migrate, MigrateVm(vm="db", to=to))
+
+
+async def back_up(parts, vm="db", **more):
+    return await do(
+        parts, parts.backups.creation.create, CreateBackup(vm=vm, target="vault", **more)
+    )
+
+
+async def listed(parts, source=None):
+    return (await parts.backups.targets.list_backups(ListBackups(target="vault", source=source)))[
+        "backups"
+    ]
+
+
+def disks(parts, name="db"):
+    vm = parts.inventory.find_vm(name)
+    return {disk.name: content(disk_path(parts, disk)) for disk in writable_disks(vm)}
+
+
+async def restored(parts, source="db", **more):
+    """The disks of a copy that is restored and deleted again."""
+    await do(
+        parts,
+        parts.backups.restores.restore,
+        RestoreBackup(target="vault", source=source, name="copy", **more),
+    )
+    found = disks(parts, "copy")
+    await do(parts, parts.vms.delete, DeleteVm(vm="copy"))
+    return found
+
+
+async def assert_no_leftovers(parts):
+    await until(lambda: not parts.tasks.list("active"), "the end of all tasks")
+    assert (await parts.pool_service.check("local"))["findings"] == []
+    assert list(parts.pools.get("local").incoming.iterdir()) == []
+    assert not any(one.temporary for vm in parts.inventory.vms.values() for one in vm.snapshots)

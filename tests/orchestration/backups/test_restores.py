@@ -1,0 +1,162 @@
+"""Restores as a new VM, into an existing one and of everything; verification and attached disks."""
+
+import os
+
+import pytest
+
+from novacron.api.operations import responses
+from novacron.orchestration.backup_requests import (
+    AttachBackup,
+    ReplaceFromBackup,
+    RestoreAllBackups,
+    RestoreBackup,
+    VerifyBackup,
+)
+from novacron.orchestration.requests import AddDisk, RestoreTrashEntry, TakeSnapshot
+from novacron.vm.devices import state_files
+from novacron.vm.errors import VmConflictError, VmError
+from novacron.vm.spec import Firewall, FirewallRule
+from tests.orchestration.backups.nodes import (
+    assert_no_leftovers,
+    back_up,
+    disks,
+    do,
+    listed,
+    migrate,
+    restored,
+)
+from tests.orchestration.networks.reserving import add_network, add_vm, delete_vm
+from tests.orchestration.qemu_host import MIB, boot_with_disk, create, failure, layers, shell
+from tests.orchestration.replicas import write
+from tests.vm.backups import repositories
+
+pytestmark = pytest.mark.slow
+
+VAULT = {"target": "vault"}
+
+
+async def test_a_vm_is_overwritten_only_on_request_and_that_can_be_undone(a, b, monkeypatch):
+    vm = await create(a, "db", firmware="uefi", start=False, memory_bytes=256 * MIB)
+    variables = await state_files.read_all(a.pools, vm, {})
+    await back_up(a)
+    then = disks(a)
+    await state_files.write_all(
+        a.pools, vm, {name: bytes(len(one)) for name, one in variables.items()}
+    )
+    await do(a, a.vms.add_disk, AddDisk(vm="db", name="data", size_bytes=MIB))
+    now = disks(a)
+    with pytest.raises(VmConflictError, match="--replace"):
+        await a.backups.restores.restore(RestoreBackup(source="DB", **VAULT), "test")
+    request = ReplaceFromBackup(vm="db", **VAULT)
+
+    async def fail(*arguments):
+        raise VmError("cannot start")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(a.restores, "_start_restored_vm", fail)
+        assert (await failure(a, await a.backups.disks.replace(request, "test")))[
+            "what"
+        ] == "cannot start"
+    await assert_no_leftovers(a)
+    assert (disks(a), layers(a, "db")) == (now, ["data", "root"])
+
+    result = await do(a, a.backups.disks.replace, request)
+    await assert_no_leftovers(a)
+    assert (disks(a), result["removed_disks"], result["id"]) == (then, ["data"], vm.id)
+    assert await state_files.read_all(a.pools, vm, {}) == variables
+    await migrate(a, "b")
+    await do(b, b.trash.restore, RestoreTrashEntry(entry=result["trash"][0]["id"]))
+    await assert_no_leftovers(b)
+    assert disks(b) == now
+    await b.inventory.update(vm.id, protect=True)
+    with pytest.raises(VmConflictError, match="protected"):
+        await b.backups.disks.replace(request, "test")
+
+
+async def test_everything_is_restored_with_networks_and_relations(members, a, b):
+    await add_network(members[0])
+    web = await add_vm(members[0], "web", "10.20.0.6")
+    db = await add_vm(members[0], "db", "10.20.0.5", after=["web"], pool="team")
+    await a.inventory.update(db.id, firewall=Firewall(rules=[FirewallRule(peer_vm=web.id)]))
+    await create(b, "kept", start=False)
+    for node, name in ((a, "db"), (a, "web"), (b, "kept")):
+        await back_up(node, name)
+    responses.VmBackupList.model_validate({"backups": await listed(b)})
+    for name in ("db", "web"):
+        await delete_vm(members[0], name)
+    await members[1].networks.delete("backend")
+
+    result = await do(b, b.backups.restores.restore_all, RestoreAllBackups(**VAULT))
+    assert (result["restored"], result["existing"]) == (["db", "web"], ["kept"])
+    new_db, new_web = map(b.inventory.find_vm, ("db", "web"))
+    assert (new_db.nics, new_web.nics, new_db.pool) == (db.nics, web.nics, "team")
+    assert new_db.firewall.rules[0].peer_vm == new_db.related_ids["web"] == new_web.id != web.id
+    assert new_db.instance_id == db.id
+
+
+async def test_damage_is_reported_and_leaves_nothing_behind(a, tmp_path):
+    await create(a, "db")
+    first = (await back_up(a))["backup"]
+    empty = disks(a)
+    (noise := a.pools.get("local").vms / a.inventory.find_vm("db").id / "noise").write_bytes(
+        os.urandom(MIB)
+    )
+    noise.chmod(0o644)
+    await write(a, f"write -s {noise} 0 1M")
+    noise.unlink()
+    second = (await back_up(a))["backup"]
+    verify = a.backups.verification.verify
+    assert (await do(a, verify, VerifyBackup(**VAULT)))["backups"] == 2
+    repositories.damage_largest_pack(tmp_path / "vault")
+    for action, request in (
+        (verify, VerifyBackup(source="db", **VAULT)),
+        (a.backups.restores.restore, RestoreBackup(source="db", name="copy", **VAULT)),
+        (a.backups.disks.replace, ReplaceFromBackup(vm="db", **VAULT)),
+    ):
+        assert "damaged" in (await failure(a, await action(request, "test")))["why"]
+    await assert_no_leftovers(a)
+    assert await restored(a, first["id"]) == empty != disks(a)
+
+    line = f"restic forget $(restic snapshots | grep -F '001.{second['id']}.qcow2' | grep /root | cut -c-8)"
+    repositories.shell(tmp_path / "vault", line)
+    assert [one["complete"] for one in await listed(a)] == [True, False]
+
+
+async def test_a_frozen_guest_is_booted_from_its_backup_and_reads_a_file_from_it(a, b):
+    await boot_with_disk(a, "db")
+    await shell(a, "echo unsynced >/mnt/file", "db")
+    assert (await back_up(a))["backup"]["frozen"]
+    await shell(a, "rm /mnt/file", "db")
+
+    result = await do(
+        b, b.backups.verification.verify, VerifyBackup(source="db", boot=True, **VAULT)
+    )
+    assert result["boot_seconds"] > 0
+    await assert_no_leftovers(b)
+    assert [path for path in b.pools.get("local").path.glob("*/**/*") if path.is_file()] == []
+
+    await do(a, a.backups.disks.attach, AttachBackup(vm="db", **VAULT))
+    await assert_no_leftovers(a)
+    find = "until d=$(grep -l novacron_backup /sys/block/*/serial); do sleep 1; done; d=${d%/*}"
+    mount = (
+        f"{find}; cat $d/ro; mkdir /old; mount -r /dev/${{d##*/}} /old; cat /old/file; umount /old"
+    )
+    assert (await shell(a, mount, "db")).split() == ["1", "unsynced"]
+    with pytest.raises(VmConflictError, match="backup detach"):
+        await migrate(a, "b")
+    snapshot = await a.vms.snapshot(TakeSnapshot(vm="db", name="with-memory", memory=True), "test")
+    assert "backup detach" in (await failure(a, snapshot))["remedy"]
+    assert (await back_up(a))["backup"]["incremental"]
+    await do(a, a.backups.disks.detach, "db")
+    assert await a.power.guest_of(a.inventory.find_vm("db")).execute("query-fdsets") == []
+    await migrate(a, "b")
+
+
+async def test_a_backup_without_an_agent_does_not_pass_for_booted(a):
+    await create(a, "db", start=False)
+    await back_up(a)
+    request = VerifyBackup(source="db", boot=True, timeout_seconds=1, **VAULT)
+    task = await a.backups.verification.verify(request, "test")
+    assert (await failure(a, task))["code"] == "vm.unresponsive"
+    await assert_no_leftovers(a)
+    assert task.holds[0] not in await a.hypervisor.find_all()

@@ -1,0 +1,112 @@
+"""Schedules on two nodes, whose calendar the test turns."""
+
+import time
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from novacron.api.operations import responses
+from novacron.orchestration.backup_requests import SetBackupSchedule
+from novacron.orchestration.backups import runner
+from novacron.orchestration.backups.records import STATUS
+from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
+from tests.orchestration.backups.nodes import back_up, disks, listed, migrate, restored
+from tests.orchestration.qemu_host import create, until
+from tests.orchestration.replicas import write
+from tests.vm.backups.repositories import PASSWORD
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def calendar(monkeypatch):
+    found = SimpleNamespace(days=0, time=lambda: time.time() + found.days * 86400)
+    monkeypatch.setattr(runner, "time", found)
+    monkeypatch.setattr(runner, "POLL_INTERVAL_SECONDS", 0.05)
+    monkeypatch.setattr(runner, "RETRY_SECONDS", 0.5)
+    return found
+
+
+async def set_schedule(parts, **more):
+    in_twelve_hours = time.strftime("%H:%M", time.gmtime(time.time() + 12 * 3600))
+    fields = {"name": "Nightly", "target": "vault", "at": in_twelve_hours, "time_zone": "utc"}
+    return await parts.backups.schedules.set(SetBackupSchedule(**fields | more))
+
+
+def count(parts, kind, state="done"):
+    return sum((task["kind"], task["state"]) == (kind, state) for task in parts.tasks.list())
+
+
+async def run_once(parts):
+    before = count(parts, "backup.expire")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(parts.backups.runner.run)
+        await until(lambda: count(parts, "backup.expire") > before, "a scheduled run")
+        await trio.sleep(0.2)
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_schedule_catches_up_follows_its_vm_and_runs_once(members, a, b, calendar):
+    vm = await create(a, "db")
+    await create(a, "other", start=False)
+    await back_up(a)
+    responses.BackupSchedule.model_validate(await set_schedule(b, vms=["DB"], keep_last=1))
+    calendar.days = 3
+    await run_once(a)
+    assert count(a, "backup.create") == 2
+    before = await listed(a)
+    assert [(one["vm"], one["schedule"]) for one in before] == [("db", None), ("db", "nightly")]
+
+    # As if the first node had been lost before it published the run.
+    await migrate(a, "b")
+    collections = members[1].service.collections
+    await until(lambda: vm.id in collections.view(STATUS) and collections.view(STATUS)[vm.id].done)
+    await collections.update(STATUS, vm.id, lambda _: None)
+    await run_once(b)
+    assert await listed(a) == before
+
+    await write(b, "write -P 7 0 4k")
+    calendar.days, members[1].has_quorum = 4, False
+    await run_once(b)
+    members[1].has_quorum = True
+    by_hand, latest = await listed(a)
+    assert (by_hand, latest["incremental"]) == (before[0], True)
+    assert await restored(a) == disks(b)
+
+
+async def test_a_failed_backup_is_shown_and_retried(a, calendar, tmp_path, nursery, caplog):
+    await create(a, "db", start=False)
+    await set_schedule(a, all=True)
+    (tmp_path / "vault").rename(tmp_path / "unmounted")
+    calendar.days = 2
+    nursery.start_soon(a.backups.runner.run)
+    await until(lambda: runner._failed.values == {("db", "vault"): 1})
+    assert runner._overdue.values["db", "nightly"] >= 35 * 3600
+    [schedule] = (await a.backups.schedules.list())["schedules"]
+    assert "mounted" in schedule["problems"][0]
+    (tmp_path / "unmounted").rename(tmp_path / "vault")
+    await until(lambda: runner._latest.values and count(a, "backup.expire"))
+    assert runner._failed.values == runner._overdue.values == {}
+    stored = b"".join(
+        path.read_bytes() for path in a.pools.get("local").path.parent.glob("state.db*")
+    )
+    assert b"backup.create" in stored
+    assert PASSWORD[:13].encode() not in stored + caplog.text.encode()
+
+
+async def test_what_cannot_work_is_refused(a):
+    for fields, error in (
+        ({}, VmInvalidError),
+        ({"all": True, "time_zone": "../Berlin"}, VmInvalidError),
+        ({"all": True, "target": "other"}, VmNotFoundError),
+        ({"vms": ["nothing"]}, VmNotFoundError),
+    ):
+        with pytest.raises(error):
+            await set_schedule(a, **fields)
+    await set_schedule(a, all=True)
+    with pytest.raises(VmConflictError, match="in use by schedule nightly"):
+        await a.backups.targets.remove("vault")
+    await a.backups.schedules.delete("NIGHTLY")
+    await a.backups.targets.remove("vault")
+    assert await a.backups.targets.list() == {"targets": []}

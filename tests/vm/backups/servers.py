@@ -1,0 +1,64 @@
+"""An S3 server and an SFTP server, in a namespace that has only loopback."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import socket
+import subprocess
+from pathlib import Path
+
+from bench.harness import ROOT
+from bench.network.cluster import wait_until
+from tests.prerequisites import unavailable
+from tests.vm.backups.repositories import quick_repository
+
+SEAWEEDFS = ROOT / ".lab/seaweedfs"
+
+
+def _wait_for_port(namespace, port: int) -> None:
+    def accepts():
+        with namespace.entered(), socket.socket() as client:
+            return client.connect_ex(("127.0.0.1", port)) == 0
+
+    wait_until(accepts, f"port {port}")
+
+
+def start_s3(namespace, folder: Path) -> dict[str, str]:
+    """Return the fields of a location in conda-forge's SeaweedFS."""
+    weed = shutil.which("weed") or str(SEAWEEDFS / "bin/weed")
+    if not Path(weed).exists():
+        if not shutil.which("micromamba"):
+            unavailable("neither SeaweedFS (weed) nor micromamba, which would install it, is here")
+        options = ["-qy", "-p", str(SEAWEEDFS), "-c", "conda-forge", "seaweedfs"]
+        subprocess.run(["micromamba", "create", *options], check=True)
+    key = {"accessKey": "backups", "secretKey": "the-secret-s3-key"}
+    identity = {"name": "node", "credentials": [key], "actions": ["Admin", "Read", "Write", "List"]}
+    (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
+    options = ["-ip=127.0.0.1", "-dir=.", "-s3", "-s3.config=s3.json", "-master.peers=none"]
+    options += ["-master.volumeSizeLimitMB=64", "-volume.max=30", "-volume.minFreeSpace=0"]
+    namespace.spawn([weed, "server", *options], cwd=folder)
+    _wait_for_port(namespace, 8333)
+    return {
+        "url": "s3:http://127.0.0.1:8333/vault/site",
+        "s3_access_key_id": key["accessKey"],
+        "s3_secret_key": key["secretKey"],
+    }
+
+
+def start_sftp(namespace, folder: Path) -> dict[str, str]:
+    """Return the fields of a location on rclone's server."""
+    if not shutil.which("rclone"):
+        unavailable("rclone is not installed")
+    for name in ("host", "client"):
+        subprocess.run(["ssh-keygen", "-qt", "ed25519", "-N", "", "-f", folder / name], check=True)
+    # This server sends no exit status, on which `restic init` of 0.14 insists.
+    quick_repository(folder / "vault")
+    options = ["--addr=127.0.0.1:2222", "--key=host", "--authorized-keys=client.pub", "--config="]
+    namespace.spawn(["rclone", "serve", "sftp", *options, str(folder)], cwd=folder)
+    _wait_for_port(namespace, 2222)
+    return {
+        "url": "sftp://backup@127.0.0.1:2222//vault",
+        "ssh_key": (folder / "client").read_text(),
+        "ssh_known_hosts": f"[127.0.0.1]:2222 {(folder / 'host.pub').read_text()}",
+    }
