@@ -29,6 +29,7 @@ SUBJECTS = {
     "vm": "VM start time versus bare QEMU, listing many VMs, node restarts with running VMs",
     "create": "CPU time to create a VM in a cluster of 1,000 VMs versus an empty cluster",
     "migrate": "live migration between two nodes, compared with QEMU's built-in methods",
+    "backup": "full and incremental backups and restores, compared with restic alone",
     "network": "guest networks: throughput against a bare overlay, migrations, a dead gateway",
     "place": "VM placement: hosts needed, compared with first-fit, best-fit and an oracle",
     "acp": "queueing, goodput and fairness at a bottleneck, congestion prevention on and off",
@@ -54,6 +55,7 @@ MODULES = {
     "vm": "vm.lifecycle",
     "create": "vm.create",
     "migrate": "vm.migration.subject",
+    "backup": "vm.backup",
     "network": "network.subject",
     "place": "vm.place",
 }
@@ -69,7 +71,14 @@ def build_parser() -> argparse.ArgumentParser:
     )
     subjects = result.add_subparsers(dest="subject", required=True, metavar="SUBJECT")
     for name, summary in SUBJECTS.items():
-        subject = subjects.add_parser(name, help=summary, description=summary, allow_abbrev=False)
+        module = _import_subject(name)
+        subject = subjects.add_parser(
+            name,
+            help=summary,
+            description=module.__doc__,
+            formatter_class=argparse.RawDescriptionHelpFormatter,
+            allow_abbrev=False,
+        )
         subject.add_argument("--json", action="store_true", help="print only the JSON result")
         subject.add_argument(
             "--plot", metavar="FILE", type=Path, help="plot the result (.png or .svg)"
@@ -77,7 +86,6 @@ def build_parser() -> argparse.ArgumentParser:
         subject.add_argument(
             "--save", metavar="FILE", type=Path, help="also write the JSON result to FILE"
         )
-        module = _import_subject(name)
         module.add_arguments(subject)
     return result
 

@@ -1,4 +1,15 @@
-"""Benchmark congestion prevention at a deep-queue bottleneck: delay, goodput and fairness."""
+"""Benchmark congestion prevention at a deep-queue bottleneck: delay, goodput and fairness.
+
+Whole nodes send random data over 100 Mbit/s, with a 10 ms round trip and a 400 ms queue. The relay
+measures after 4 s of settling, or 8 s for two flows. The parts are one transfer (`queue`), two
+(`transfers`), one beside iperf3 (`tcp`), and a path whose rate is `halved`.
+
+- `link_share`: share of the path used by IP packets
+- `added_ms_mean`, `added_ms_peak`: delay added at the bottleneck
+- `rtt_ratio`, `rtt_ratio_p95`: smoothed / minimum round trip
+- `jain`: fairness: 1 is equal, 0.5 means that one flow gets everything
+- `seconds_to_react`: until the queue stays within 1.5 round trips for 0.5 s
+"""
 
 from __future__ import annotations
 

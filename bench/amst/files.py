@@ -1,4 +1,10 @@
-"""Benchmark AMST file transfers, plaintext and encrypted, against GridFTP, rsync and cp."""
+"""Benchmark AMST file transfers, plaintext and encrypted, against GridFTP, rsync and cp.
+
+Moves a file within `/dev/shm` or `--dir`, against GridFTP (1, 4 and 16 streams), rsync and cp. The
+competitors neither sync nor encrypt; the `durable` and `aead` keys add those costs to AMST alone.
+AMST's link exists before timing starts, so `ratio_gridftp_without_start` subtracts GridFTP's
+start-up.
+"""
 
 from __future__ import annotations
 

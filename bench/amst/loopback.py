@@ -1,4 +1,17 @@
-"""Benchmark AMST (plaintext, encrypted, v1) memory to memory over loopback against iperf3."""
+"""Benchmark AMST (plaintext, encrypted, v1) memory to memory over loopback against iperf3.
+
+Two engine processes move 2 GiB from memory to memory over loopback with a node's defaults, timed
+until the last acknowledgement. CPU time covers both processes. iperf3 does less work: it resends
+one cached 128 KiB buffer and verifies nothing.
+
+- `amst_raw_gbps`, `amst_aead_gbps`: unencrypted and encrypted medians, by stream count
+- `amst_pipe_gbps`: an encrypted byte stream; CPU time includes its writer and reader
+- `v1_gbps`: protocol 1: one TLS stream in Python
+- `ratio_raw`, `ratio_aead`: best / iperf3's best
+- `cpu_s_per_gib`: at the fastest stream count
+- `copy_s_per_gib`: cost of one plain memory copy
+- `by_congestion`: per congestion control; the top level is cubic
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,16 @@
-"""Benchmark adaptive AMST against fixed stream counts and plain TCP on emulated WAN paths."""
+"""Benchmark adaptive AMST against fixed stream counts and plain TCP on emulated WAN paths.
+
+Compares the stream controller with 1, 4, 16 and 64 fixed streams, and with one unencrypted iperf3
+connection. Each runs for 8 s in 12 combinations of delay, loss and per-connection cap. `--full` has
+80 and takes over an hour.
+
+- `goodput_mbps`: second half of the run, without duplicates; delayed data can lift it slightly
+  above the path's rate
+- `whole_mbps`: the entire run
+- `seconds_to_90`: time to reach 90 % of the best fixed count
+- `queue_mean_ms`, `queue_peak_ms`: delay added at the bottleneck
+- `slow_stream`: one of eight streams slowed tenfold, against the other seven alone
+"""
 
 from __future__ import annotations
 

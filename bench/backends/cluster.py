@@ -3,6 +3,10 @@
 All nodes get REST reads and token writes. Meanwhile tokens are created on one node, used on a
 second, revoked on a third and retried until rejected. Each server in turn is killed (SIGKILL to all
 its processes) and restarted. Finally every acknowledged write is checked in the database.
+
+- `worst_staleness_s`: how long a revoked token worked on another node
+- `longest_step_ms`: longest stall of an event loop, including preemption
+- `writes_lost`: acknowledged writes missing from the primary
 """
 
 from __future__ import annotations

@@ -4,6 +4,11 @@ Each round kills the primary (SIGKILL, every other time with a lagging standby),
 standby and rejoins the old primary as standby. The nodes list both servers. Split-brain cases
 follow: the old primary returns while the new one restarts or a node boots, and a standby is
 promoted beside a live primary. Every acknowledged write is checked after each part under load.
+
+- `write_again_s`: from ordering the promotion until writes succeed
+- `longest_silence_s`: longest time a node answered no caller
+- `writes_lost`: acknowledged writes missing from the primary
+- `writes_to_the_old_one`: writes that only the old primary has
 """
 
 from __future__ import annotations

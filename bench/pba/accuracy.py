@@ -1,4 +1,21 @@
-"""Bandwidth prediction on recorded link traces, against standard predictors."""
+"""Bandwidth prediction on recorded link traces, against standard predictors.
+
+Replays traces through the predictor in one process. Without `--traces` it generates data, which
+shows cost but not accuracy. It reads iperf3, NYU-METS, G-NetTrack, Mahimahi and `seconds Mbit/s`
+files up to 64 MiB. Gaps are dropped, so in sparse traces a "second" is one sample.
+
+A trace whose beginning is on the model's card counts as `learned`, and is scored on the unlearned
+part of its last fifth. Others are `unseen`, and scored after their first fifth; an excerpt of a
+learned trace goes unrecognized. AR(10) and EWMA are refitted after each fifth, borrowing from the
+set's other traces below 2,000 samples.
+
+- `traces`: MAE of the median and RMSE of the mean, at 1 and 5 s
+- `sets`: errors relative to the mean rate, by directory and format; worst of three seeds
+- `worst_to_simple`: highest ratio of the model's MAE to a set's best competitor
+- `coverage`: share of samples inside the 10-90 % band
+- `token_bucket`: error in each drop's time, predicted from the other drops; the other keys use no
+  buckets
+"""
 
 from __future__ import annotations
 

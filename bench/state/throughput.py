@@ -2,6 +2,14 @@
 
 Both etcd clients write to the same one of three members. NovaCron's also writes a small second key
 with each change, to determine whether an unacknowledged change was applied.
+
+- `raft` compares commits on three etcd members with a client that never retries.
+- `gossip` times a change until all nodes have it, against Serf (encrypted, profile `lan`; needs
+  root and `serf`). A missed change counts as delivered with the next, which shortens Serf's worst
+  times.
+- `simulated` runs the gossip core on 100 to 10,000 nodes, with 5 to 50 ms delay and up to 20 %
+  loss. It sends one change at a time and ignores CPU and handshakes. Real clusters have at most
+  1,024 nodes.
 """
 
 from __future__ import annotations

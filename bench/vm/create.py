@@ -2,6 +2,11 @@
 
 Both clusters run side by side and alternate, so noise affects them equally. While one creates a VM,
 the other provides the idle CPU baseline.
+
+Two clusters of three voters take turns, one empty and one with 1,000 stopped VMs, which are copied
+into the nodes' records. A sample is the CPU time of all nodes and their children, including etcd,
+in the 1.3 s after a create through the scheduler. `ratio` subtracts each cluster's idle load;
+`ratio_with_idle` does not.
 """
 
 from __future__ import annotations

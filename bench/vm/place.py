@@ -3,6 +3,16 @@
 The baselines share no code with the product. The oracle knows each VM's lifetime and bounds what a
 learned score can gain; the shuffled control assigns the same lifetimes to the wrong VMs. Survival
 curves are evaluated on held-out VMs and a held-out period.
+
+Replays three samples of an Azure trace (bench/data/azure_v1_vm) on 1,200 hosts with 40 CPUs and 256
+GB, and averages the hosts in use over the second half. Survival curves are learned outside the
+sample, as known when counting begins. Other traces use the shipped curves, which `--ship
+novacron/ml/shipped` writes.
+
+`to_first_fit` and `to_best_fit` compare with independent baselines. The controls are `unlearned`
+(no model), `shuffled_labels` (age alone), `noisy` (a fifth of lifetimes wrong tenfold), `oracle`
+(true lifetimes) and `shuffled` (other VMs' lifetimes). `decisions_per_second` uses CPU time and
+excludes refreshing the curves.
 """
 
 from __future__ import annotations

@@ -41,7 +41,7 @@ class NodeVm:
         for name, file in (files | ({"image": disk_image} if disk_image else {})).items():
             ids = [_import_image(node, file, name) for node in hosts.nodes]
             images[name] = ids[0]
-        _run_task(self.source, "vms", {"cpus": 1, "append": APPEND, **images, **spec})
+        run_task(self.source, "vms", {"cpus": 1, "append": APPEND, **images, **spec})
         # A dry run introduces the nodes to each other.
         self.source.request(f"{self._path}/migrate/plan", {"to": self.destination.peer})
 
@@ -141,7 +141,7 @@ def _import_image(node: LabNode, file: Path, name: str) -> str:
         try:
             url = f"http://127.0.0.1:{server.server_address[1]}/{file.name}"
             request = {"url": url, "name": name, "kind": "disk" if name == "image" else "boot"}
-            return str(_run_task(node, "images", request)["id"])
+            return str(run_task(node, "images", request)["id"])
         finally:
             server.shutdown()
 
@@ -151,7 +151,7 @@ class _QuietFileHandler(http.server.SimpleHTTPRequestHandler):
         """Suppress request logging."""
 
 
-def _run_task(node: LabNode, path: str, body: Mapping[str, Any]) -> dict[str, Any]:
+def run_task(node: LabNode, path: str, body: Mapping[str, Any]) -> dict[str, Any]:
     return _wait_task(node, node.request(path, body)["task"])
 
 

@@ -154,7 +154,7 @@ def _measure_disk(hosts: Hosts, args: argparse.Namespace) -> dict[str, Any]:
 
     print_progress(f"Writing {args.disk_data} MiB to the disk\n")
     original = hosts.folder / "original.raw"
-    _write_sparse_disk(original, args.disk * GIB, args.disk_data)
+    write_sparse_disk(original, args.disk * GIB, args.disk_data, library_blocks())
     convert = "qemu-img convert -n --target-is-zero -f raw -O qcow2"
     run([*convert.split(), str(original), str(disk_file())], timeout=3600)
     links = {}
@@ -197,21 +197,23 @@ def link_name(gbps: float) -> str:
     return f"{gbps:g} Gbit/s" if gbps else "uncapped"
 
 
-def _write_sparse_disk(path: Path, size_bytes: int, data_mib: int) -> None:
-    """Write the host's libraries in extents that are spread over the whole disk."""
+def write_sparse_disk(
+    path: Path, size_bytes: int, data_mib: int, blocks: Iterator[bytes]
+) -> list[int]:
+    """Write *blocks* of one MiB in extents spread over the whole disk; return their offsets."""
     starts = range(0, data_mib, EXTENT_MIB)
     stride_bytes = size_bytes // len(starts) // MIB * MIB
     if stride_bytes < EXTENT_MIB * MIB:
         raise BenchError("--disk is too small for --disk-data")
-    blocks = _library_blocks()
     with path.open("wb") as disk:
         disk.truncate(size_bytes)
         for number, start in enumerate(starts):
             disk.seek(number * stride_bytes)
             disk.writelines(itertools.islice(blocks, min(EXTENT_MIB, data_mib - start)))
+    return [n // EXTENT_MIB * stride_bytes + n % EXTENT_MIB * MIB for n in range(data_mib)]
 
 
-def _library_blocks() -> Iterator[bytes]:
+def library_blocks() -> Iterator[bytes]:
     """Yield the libraries one MiB at a time, starting again at their end."""
     pending = bytearray()
     for file in itertools.cycle(sorted(FILES.glob("*.so*"))):

@@ -1,4 +1,4 @@
-"""The options of ``python -m bench migrate``, and its plot."""
+"""Live migration between two nodes, compared with QEMU's built-in methods."""
 
 from __future__ import annotations
 

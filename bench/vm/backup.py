@@ -1,0 +1,193 @@
+"""Backups and restores of one disk, against restic alone on the same disk as a raw file."""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import random
+import shutil
+import tempfile
+import time
+from collections import defaultdict
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+from bench.harness import BenchError, print_progress
+from bench.lab.netns import Lab, LabError, run
+from bench.nodes.lab_nodes import LabNode, NodeSpec, start_nodes
+from bench.processes import find_program, first_line
+from bench.vm.migration.node_vm import run_task
+from bench.vm.migration.scale import library_blocks, write_sparse_disk
+from novacron.units import GIB, KIB, MIB
+
+BLOCK_BYTES = 64 * KIB
+CHANGED_SHARE = 0.01
+TIMEOUT_SECONDS = 3600
+PASSWORD = "benchmark"
+REACHES = {
+    "full_to_restic": 1.1,
+    "incremental_to_restic": 0.15,
+    "read_to_changed": 1.2,
+    "stored_to_changed": 1.2,
+    "restore_to_restic": 1.1,
+}
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    for name, default, text in (
+        ("runs", 3, "rounds of a full backup, an increment and a restore"),
+        ("disk", 10, "the disk's size in GiB"),
+        ("data", 2048, "MiB of data on it"),
+    ):
+        parser.add_argument(
+            f"--{name}", type=int, default=default, help=f"{text} (default: %(default)s)"
+        )
+
+
+class _Contest:
+    """The stopped VM db, and a raw file with the same content."""
+
+    def __init__(self, folder: Path, node: LabNode, args: argparse.Namespace) -> None:
+        self._folder, self._node = folder, node
+        self._raw, self._random = folder / "disk.raw", random.Random(1)
+        self.samples: dict[str, list[float]] = defaultdict(list)
+        # The libraries repeat, so each block gets a mark that defeats deduplication.
+        marked = (self._marked(block) for block in library_blocks())
+        self._blocks = write_sparse_disk(self._raw, args.disk * GIB, args.data, marked)
+        spec = {
+            "name": "db",
+            "memory_bytes": 64 * MIB,
+            "disk_bytes": args.disk * GIB,
+            "start": False,
+        }
+        self._vm = run_task(node, "vms", spec)["vm"]["id"]
+        convert = "qemu-img convert -n --target-is-zero -f raw -O qcow2"
+        run([*convert.split(), str(self._raw), self._disk_of(self._vm)], timeout=TIMEOUT_SECONDS)
+        (folder / "password").write_text(PASSWORD)
+
+    def _marked(self, block: bytes) -> bytes:
+        starts = range(0, len(block), BLOCK_BYTES)
+        return b"".join(
+            self._random.randbytes(8) + block[at + 8 : at + BLOCK_BYTES] for at in starts
+        )
+
+    def _disk_of(self, vm_id: str) -> str:
+        [file] = self._node.data.glob(f"vm/pool/machines/{vm_id}/*.qcow2")
+        return str(file)
+
+    def _restic(self, *words: str) -> None:
+        options = ["-r", "theirs", "--cache-dir", "cache", "--password-file", "password", "--quiet"]
+        command = ["env", "-C", str(self._folder), "restic", *options, *words]
+        self._node.namespace.run(command, timeout=TIMEOUT_SECONDS)
+
+    def _compare(self, name: str, path: str, request: dict[str, str], *words: str) -> Any:
+        """Time a task and a restic command, in alternating order; return the task's result."""
+        sides = ["novacron", "restic"]
+        for side in sides if len(self.samples[f"{name}_novacron_s"]) % 2 else reversed(sides):
+            run(["sync"], timeout=TIMEOUT_SECONDS)
+            began = time.monotonic()
+            if side == "novacron":
+                result = run_task(self._node, path, request)
+            else:
+                self._restic(*words)
+            self.samples[f"{name}_{side}_s"].append(time.monotonic() - began)
+            print_progress(f"{name}, {side}: {time.monotonic() - began:.1f} s\n")
+        return result
+
+    def _change_blocks(self) -> int:
+        blocks = [
+            start + at for start, at in itertools.product(self._blocks, range(0, MIB, BLOCK_BYTES))
+        ]
+        offsets = self._random.sample(blocks, max(1, round(len(blocks) * CHANGED_SHARE)))
+        with tempfile.TemporaryDirectory() as noise:
+            for offset in offsets:
+                Path(noise, str(offset)).write_bytes(self._random.randbytes(BLOCK_BYTES))
+            writes = [
+                f"-cwrite -q -s {noise}/{offset} {offset} {BLOCK_BYTES}" for offset in offsets
+            ]
+            for format, file in (("raw", str(self._raw)), ("qcow2", self._disk_of(self._vm))):
+                run(
+                    ["qemu-io", "-t", "writeback", "-f", format, *writes, file],
+                    timeout=TIMEOUT_SECONDS,
+                )
+        return len(offsets) * BLOCK_BYTES
+
+    def run_round(self, number: int) -> None:
+        target = f"vault-{number}"
+        ours, theirs, restored = (self._folder / name for name in ("ours", "theirs", "restored"))
+        self._node.request(
+            "backup-targets", {"name": target, "location": str(ours), "password": PASSWORD}
+        )
+        # The same key and chunk boundaries for both.
+        shutil.copytree(ours, theirs)
+        backup = ("vms/db/backups", {"target": target}, "backup", self._raw.name)
+        self._compare("full", *backup)
+        changed_bytes, before = self._change_blocks(), _size_bytes(ours)
+        read_bytes = self._compare("incremental", *backup)["read_bytes"]
+        self.samples["read_to_changed"].append(read_bytes / changed_bytes)
+        self.samples["stored_to_changed"].append((_size_bytes(ours) - before) / changed_bytes)
+        request = {"source": "db", "name": f"copy-{number}"}
+        words = ("restore", "latest", "--target", restored.name)
+        copy = self._compare("restore", f"backup-targets/{target}/restore", request, *words)["vm"][
+            "id"
+        ]
+        run(
+            ["qemu-img", "compare", "-f", "raw", str(self._raw), self._disk_of(copy)],
+            timeout=TIMEOUT_SECONDS,
+        )
+        for folder in (ours, theirs, restored):
+            shutil.rmtree(folder)
+
+
+def _size_bytes(folder: Path) -> int:
+    return sum(path.stat().st_size for path in folder.rglob("*") if path.is_file())
+
+
+def _peak_memory_mib(pid: int) -> float:
+    return int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0]) / KIB
+
+
+def measure(args: argparse.Namespace) -> dict[str, Any]:
+    if min(args.runs, args.disk, args.data) < 1:
+        raise BenchError("--runs, --disk and --data must be at least 1")
+    version = first_line([find_program("restic", "restic"), "version"])
+    try:
+        with (
+            tempfile.TemporaryDirectory(prefix="novacron-backup-") as folder,
+            Lab() as lab,
+            start_nodes(Path(folder), NodeSpec(lab.namespace("a"), "127.0.0.1")) as (node,),
+        ):
+            contest = _Contest(Path(folder), node, args)
+            before_mib = _peak_memory_mib(node.pid)
+            for number in range(args.runs):
+                contest.run_round(number)
+            growth_mib = _peak_memory_mib(node.pid) - before_mib
+    except LabError as exc:
+        raise BenchError(str(exc)) from exc
+    figures = {name: median(values) for name, values in contest.samples.items()}
+    for name in ("full", "incremental", "restore"):
+        figures[f"{name}_to_restic"] = figures[f"{name}_novacron_s"] / figures[f"{name}_restic_s"]
+    figures["node_growth_mib"] = growth_mib
+    return {name: round(one, 3) for name, one in figures.items()} | {
+        "runs": args.runs,
+        "restic": version,
+    }
+
+
+def as_text(result: dict[str, Any]) -> str:
+    lines = [
+        f"{name:<22} {result[name]:6.3f} (goal {reach}{'' if result[name] <= reach else ', MISSED'})"
+        for name, reach in REACHES.items()
+    ]
+    return "\n".join(
+        [*lines, f"the node's peak memory grew by {result['node_growth_mib']:.0f} MiB"]
+    )
+
+
+def plot(result: dict[str, Any], path: Path) -> None:
+    from bench.plotting import save, subplots
+
+    figure, axis = subplots(1, 1, width=7.0, height=2.6)
+    axis.barh(list(REACHES), [result[name] for name in REACHES], height=0.6)
+    save(figure, path, result["environment"])
