@@ -40,12 +40,17 @@ MAX_STDERR_BYTES: Final = 16 * KIB
 INHERITED_VARIABLES: Final = ("PATH", "TMPDIR", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY")
 
 _FULL: Final = "no space left|quota exceeded|QuotaExceeded|storage ?full|free drive threshold"
+_UNWRITABLE: Final = "permission denied|read-only file"
 _LOCKED: Final = "already locked"
 _MISSING: Final = "config.*(no such file|does not exist)|repository does not exist"
 _DAMAGED: Final = (
     "verification failed|contains errors|not found in (repository|index)|invalid data|damaged"
     "|does not match|<data/.*(no such file|does not exist|EOF|too short)"
 )
+_FUTILE_RETRY: Final = re.compile(
+    rf"(?i)(retrying.*({_FULL}|{_UNWRITABLE})|Stat\(<config.*retrying).*\n".encode()
+)
+"""restic would retry these for 15 minutes. The last is its first request, as with a wrong key."""
 
 Send = Callable[[bytes | memoryview], Awaitable[None]]
 Feed = Callable[[Send], Awaitable[None]]
@@ -228,8 +233,7 @@ class _Run:
         assert self._process.stderr is not None
         async for chunk in self._process.stderr:
             self._errors = (self._errors + chunk)[-MAX_STDERR_BYTES:]
-            # restic would retry these for up to 15 minutes.
-            if re.search(f"(?i)({_FULL}|read-only file).*retrying".encode(), self._errors):
+            if _FUTILE_RETRY.search(self._errors):
                 self._scope.cancel()
 
     async def _abort_if_stalled(self) -> None:
@@ -284,7 +288,7 @@ def error_from_output(what: str, code: int, errors: str) -> VmError:
         )
     if re.search(_DAMAGED, text):
         return damaged_error(what, why)
-    if re.search("permission denied|read-only file", text):
+    if re.search(_UNWRITABLE, text):
         return VmUnavailableError(
             what,
             why=why,
