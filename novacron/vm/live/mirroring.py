@@ -46,15 +46,6 @@ _tracked: WeakKeyDictionary[Guest, Sequence[Mirror]] = WeakKeyDictionary()
 """The mirrors whose early writes are in a dirty bitmap, to be copied again at the end."""
 
 
-def misses_early_writes(version: tuple[int, int, int]) -> bool:
-    """Return whether this QEMU may lose writes while a new mirror job scans the disk for data.
-
-    QEMU's commit 0f51f9c3420b, "mirror: Fix missed dirty bitmap writes during startup", ends that.
-    Some stable releases have it too, but a version number does not prove a backport.
-    """
-    return (8, 0, 0) <= version < (11, 0, 0)
-
-
 async def export(guest: Guest, nodes: Mapping[str, str], images: Sequence[str] = ()) -> None:
     """Start QEMU's NBD server and export block nodes.
 
@@ -157,8 +148,7 @@ async def proxy_socket(
 
 async def start_mirrors(guest: Guest, mirrors: Sequence[Mirror], socket_name: str) -> None:
     """Start block jobs that copy the disks and then mirror every guest write."""
-    version = (await guest.execute("query-version"))["qemu"]
-    if misses_early_writes((version["major"], version["minor"], version["micro"])):
+    if await block_nodes.has_lossy_mirror_start(guest):
         _tracked[guest] = mirrors
         await _remove_early_bitmaps(guest, mirrors)  # A node that was killed leaves them behind.
         for mirror in mirrors:

@@ -82,3 +82,17 @@ async def children(guest: RunningVm) -> dict[str, str]:
         one["node-name"]: one.get("parent", {}).get("node-name", "")
         for one in await guest.execute("query-blockstats", {"query-nodes": True})
     }
+
+
+def misses_early_writes(version: tuple[int, int, int]) -> bool:
+    """Return whether this QEMU may lose writes while a new mirror job scans the disk for data.
+
+    QEMU's commit 0f51f9c3420b, "mirror: Fix missed dirty bitmap writes during startup", ends that.
+    Some stable releases have it too, but a version number does not prove a backport.
+    """
+    return (8, 0, 0) <= version < (11, 0, 0)
+
+
+async def has_lossy_mirror_start(guest: RunningVm) -> bool:
+    version = (await guest.execute("query-version"))["qemu"]
+    return misses_early_writes((version["major"], version["minor"], version["micro"]))

@@ -4,17 +4,18 @@ import pytest
 
 from novacron.orchestration.requests import MigrateVm
 from novacron.vm.live import mirroring
+from novacron.vm.storage import block_nodes
 from tests.orchestration.qemu_host import boot_with_disk, ended, shell
 
 
 def test_which_releases_of_qemu_miss_early_writes():
-    assert all(map(mirroring.misses_early_writes, [(8, 2, 2), (10, 0, 13), (10, 2, 1)]))
-    assert not any(map(mirroring.misses_early_writes, [(7, 2, 22), (11, 0, 0)]))
+    assert all(map(block_nodes.misses_early_writes, [(8, 2, 2), (10, 0, 13), (10, 2, 1)]))
+    assert not any(map(block_nodes.misses_early_writes, [(7, 2, 22), (11, 0, 0)]))
 
 
 @pytest.mark.slow
 async def test_early_writes_are_copied_again(hosts, monkeypatch):
-    monkeypatch.setattr(mirroring, "misses_early_writes", lambda version: True)
+    monkeypatch.setattr(block_nodes, "misses_early_writes", lambda version: True)
     wait_ready = mirroring.wait_ready
 
     async def lose_an_early_write(guest, mirrors, progress):

@@ -21,9 +21,25 @@ async def run_copy_phase(
     guest: RunningVm, command: str, arguments: Mapping[str, Any], progress: Progress | None
 ) -> None:
     """Run ``block-stream`` or ``block-commit``; :func:`finalize` then changes the chain."""
+    await start(guest, command, arguments)
+    await wait_copied(guest, progress)
+
+
+async def start(guest: RunningVm, command: str, arguments: Mapping[str, Any]) -> None:
     # Without auto-dismiss, the job's error is still available when it is polled.
     options = {"job-id": JOB_ID, "auto-dismiss": False, "auto-finalize": False}
     await guest.execute(command, {**options, **arguments}, within=DISK_TIMEOUT_SECONDS)
+
+
+async def wait_scanned(guest: RunningVm) -> None:
+    """Wait until an active commit has found what to copy, from when on it reports a total."""
+    while job := await _query_merge_job(guest):
+        if job["total-progress"] or job["status"] not in ("created", "running", "paused"):
+            return
+        await trio.sleep(POLL_INTERVAL_SECONDS / 25)
+
+
+async def wait_copied(guest: RunningVm, progress: Progress | None) -> None:
     await _wait_for_merge_job_status(guest, ("ready", "pending"), progress)
 
 

@@ -272,7 +272,12 @@ class OverlayMerger:
         """Commit the active overlay, pausing the guest while the record switches files."""
         lower, upper = (self._nodes[name] for name in merge)
         arguments = {"device": upper, "base-node": lower}
-        await block_jobs.run_copy_phase(guest, "block-commit", arguments, self._progress)
+        # An active commit is a mirror job.
+        is_lossy = await block_nodes.has_lossy_mirror_start(guest)
+        async with self._owner.paused() if is_lossy else contextlib.nullcontext():
+            await block_jobs.start(guest, "block-commit", arguments)
+            await block_jobs.wait_scanned(guest)
+        await block_jobs.wait_copied(guest, self._progress)
         await bitmaps.replace(guest, upper, lower)
         async with self._owner.paused():
             await block_jobs.complete(guest)
