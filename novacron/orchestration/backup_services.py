@@ -30,7 +30,7 @@ class BackupServices:
     ) -> None:
         inventory, pools, tasks = parts.inventory, parts.pools, parts.tasks
         networks, admission = parts.network_catalog, parts.admission
-        catalog = BackupCatalog(state, inventory, data.root / "vm" / "restic-cache")
+        catalog = BackupCatalog(state, inventory, neighbours, data.root / "vm" / "restic-cache")
         self.targets = BackupTargets(catalog, tasks)
         self.schedules = BackupSchedules(catalog, inventory, neighbours)
         self.runner = ScheduleRunner(catalog, inventory, tasks)
@@ -38,7 +38,7 @@ class BackupServices:
             catalog, inventory, pools, tasks, parts.temporary_snapshots, parts.fence, networks
         )
         self.restores = BackupRestores(
-            catalog, pools, tasks, admission, parts.imports, networks, create_network
+            catalog, inventory, pools, tasks, admission, parts.imports, networks, create_network
         )
         self.disks = BackupDisks(
             catalog, inventory, pools, tasks, parts.power, parts.restores, parts.trash_store

@@ -17,6 +17,7 @@ from novacron.orchestration.backups.records import (
     Schedule,
     Target,
 )
+from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.tasks.queue import TaskContext
 from novacron.vm.backups.index import Backup, Index
@@ -33,9 +34,16 @@ if TYPE_CHECKING:
 
 
 class BackupCatalog:
-    def __init__(self, state: StateComponent | None, inventory: Inventory, cache: Path) -> None:
+    def __init__(
+        self,
+        state: StateComponent | None,
+        inventory: Inventory,
+        neighbours: Neighbours,
+        cache: Path,
+    ) -> None:
         self._state = state
         self._inventory = inventory
+        self._neighbours = neighbours
         self._cache = cache
         self._own_status: dict[str, BackupStatus] = {}
         """What this node has published, which takes until there is a quorum."""
@@ -95,8 +103,15 @@ class BackupCatalog:
         return repository, await repository.index(vm_id)
 
     def matching(self, index: Index, source: str) -> list[Backup]:
-        vm_id = next((vm.id for vm in self._inventory.vms_named(source)), "")
-        return core.matching(index.backups, source, vm_id)
+        return core.matching(index.backups, source, self._vm_id(source))
+
+    def _vm_id(self, name: str) -> str:
+        """Return the id of the VM that has this name in the cluster, or an empty string."""
+        remote = (vm for one in self._neighbours.cached() for vm in one.vms)
+        ids = [vm.id for vm in self._inventory.vms_named(name)]
+        return next(
+            iter(ids or (vm["id"] for vm in remote if vm["name"].lower() == name.lower())), ""
+        )
 
     async def open_backup(
         self, task: TaskContext, target: str, source: str, at: float | None
@@ -110,6 +125,9 @@ class BackupCatalog:
                 f"backup target {target} has no backup of {source}{limit}",
                 remedy=f"see `novacron backup list --from {target}`",
             )
+        # Another VM may have had the name, here or in a cluster that shares the target.
+        vm_id = self._vm_id(source)
+        found = [one for one in found if one.vm_id == vm_id] or found
         return await BackupReader.open(repository, index, found[-1], byte_progress(task))
 
     def status(self, vm_id: str) -> BackupStatus:

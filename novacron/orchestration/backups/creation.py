@@ -23,12 +23,13 @@ from novacron.orchestration.vms.guest_networks import networks_of
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.temporary_snapshots import (
     BACKUP_PREFIX,
+    BACKUP_TASK,
     ReleaseSnapshot,
     TemporarySnapshots,
 )
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
-from novacron.vm.backups.index import Backup
+from novacron.vm.backups.index import Backup, plausible
 from novacron.vm.backups.writer import BackupWriter, bitmap_name
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Vm
@@ -38,7 +39,7 @@ MAX_PARALLEL_BACKUPS: Final = 2  # per target, so that a dead one holds up no ot
 
 
 class BackupTask(TaskArguments):
-    KIND = "backup.create"
+    KIND = BACKUP_TASK
     vm: str
     target: str
     full: bool = False
@@ -113,8 +114,9 @@ class BackupCreation:
             task.progress(f"creating a snapshot of {vm.name}")
             prune = partial(writer.prune_bitmaps, set(self._catalog.targets))
             capture = await self._snapshots.create(vm, snapshot, task.task.caller, bitmap, prune)
-            # The order of a VM's backups must not depend on the nodes' clocks.
-            at = max([time.time(), *(one.created_at + 0.002 for one in index.backups)])
+            # The order of a VM's backups must not depend on small differences between clocks.
+            earlier_times = (one.created_at for one in plausible(index.backups, time.time()))
+            at = max([time.time(), *(one + 0.002 for one in earlier_times)])
             vm, schedule = capture.vm, (arguments.schedule, arguments.due_at)
             backup = Backup(id, vm.id, vm.name, round(at, 3), {}, *schedule, capture.frozen)
             await writer.store_files(backup, vm, self._inventory.images)

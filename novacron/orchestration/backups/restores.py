@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from functools import partial
 
 import trio
 
@@ -15,11 +16,11 @@ from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.network_requests import CreateNetwork
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.vms.admission import VmAdmission
-from novacron.orchestration.vms.imports import Adapt, VmImports
+from novacron.orchestration.vms.imports import VmImports
+from novacron.orchestration.vms.inventory import Inventory
 from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, check_done
-from novacron.vm.archive import UnpackedVm
 from novacron.vm.backups.reader import BackupReader
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.spec import Vm
@@ -30,8 +31,6 @@ class RestoreTask(TaskArguments):
     KIND = "backup.restore"
     id: str
     request: RestoreBackup
-    new_ids: dict[str, str]
-    """By their former ids, the VMs that this one refers to and that are restored with it."""
 
 
 class RestoreAllTask(TaskArguments):
@@ -45,6 +44,7 @@ class BackupRestores:
     def __init__(
         self,
         catalog: BackupCatalog,
+        inventory: Inventory,
         pools: Pools,
         tasks: Tasks,
         admission: VmAdmission,
@@ -53,6 +53,7 @@ class BackupRestores:
         create_network: Callable[[CreateNetwork], Awaitable[object]],
     ) -> None:
         self._catalog = catalog
+        self._inventory = inventory
         self._pools = pools
         self._tasks = tasks
         self._admission = admission
@@ -67,7 +68,7 @@ class BackupRestores:
         self._pools.get(request.pool or LOCAL)
         name = request.name or request.source
         await self._check_name_free(name)
-        arguments = RestoreTask(id=new_id(), request=request, new_ids={})
+        arguments = RestoreTask(id=new_id(), request=request)
         return await self._tasks.enqueue(arguments, name, caller=caller, holds=[arguments.id])
 
     async def restore_all(self, request: RestoreAllBackups, caller: str) -> Task:
@@ -92,12 +93,7 @@ class BackupRestores:
         reader = await self._catalog.open_backup(task, request.target, request.source, request.at)
         await self._check_name_free(request.name or reader.manifest.vm.name)
         pool = choose_pool(self._pools, request.pool, reader.manifest.vm.pool)
-
-        async def unpack(adapt: Adapt) -> UnpackedVm:
-            return await reader.unpack(
-                self._pools, pool, arguments.id, lambda vm: adapt(_relinked(vm, arguments.new_ids))
-            )
-
+        unpack = partial(reader.unpack, self._pools, pool, arguments.id)
         result = {"backup": backup_view(request.target, reader.backup)}
         await self._imports.create_vm(task, arguments.id, request.name or "", pool, unpack, result)
 
@@ -111,51 +107,64 @@ class BackupRestores:
                 remedy=f"see `novacron backup list --from {repository.name}`",
             )
         in_order = sorted(by_vm.values(), key=lambda one: one.created_at)
-        missing, existing, failures = [], [], []
-        for backup in {one.vm_name.lower(): one for one in in_order}.values():
-            try:
-                await self._admission.names.check(backup.vm_name)
-                missing.append(backup)
-            except VmConflictError:
-                existing.append(backup.vm_name)
-        new_ids = {one.vm_id: new_id() for one in missing}
-        warnings: list[str] = []
-        for number, backup in enumerate(missing):
-            task.progress(f"restoring {backup.vm_name}", number, len(missing), "VMs")
+        by_name = {one.vm_name.lower(): one for one in in_order}
+        warnings = [
+            f"skipped backup {one.id[:8]} of another VM that was named {one.vm_name}"
+            for one in in_order
+            if by_name[one.vm_name.lower()] is not one
+        ]
+        restored, existing, failures, originals = [], [], [], []
+        for number, backup in enumerate(by_name.values()):
+            task.progress(f"restoring {backup.vm_name}", number, len(by_name), "VMs")
             try:
                 reader = await BackupReader.open(repository, index, backup, byte_progress(task))
-                done = await self._restore_with_networks(task, request, reader, new_ids)
+                originals.append(reader.manifest.vm)
+                if await self._exists(reader.manifest.vm):
+                    existing.append(backup.vm_name)
+                    continue
+                done = await self._restore_with_networks(task, request, reader)
                 warnings += filter(None, [done.result.get("warning")])
+                restored.append(backup.vm_name)
             except NovaCronError as exc:
                 failures.append(f"{backup.vm_name}: {exc}")
+        await self._relink(originals)
         if failures:
             raise VmConflictError(
-                f"cannot restore {len(failures)} of {len(missing)} VMs",
+                f"cannot restore {len(failures)} of {len(by_name)} VMs",
                 why="\n".join(failures),
                 remedy="fix the cause and run the command again; it skips the VMs that exist",
             )
-        restored = [one.vm_name for one in missing]
         result = {"restored": restored, "existing": existing, "warning": "; ".join(warnings)}
         await task.commit(result=result)
 
+    async def _exists(self, vm: Vm) -> bool:
+        try:
+            await self._admission.names.check(vm.name)
+        except VmConflictError:
+            return True
+        return vm.id in self._inventory.vms
+
     async def _restore_with_networks(
-        self,
-        task: TaskContext,
-        request: RestoreAllBackups,
-        reader: BackupReader,
-        new_ids: Mapping[str, str],
+        self, task: TaskContext, request: RestoreAllBackups, reader: BackupReader
     ) -> Task:
-        backup, vm = reader.backup, reader.manifest.vm
         for network in reader.manifest.networks:
             if network["name"] not in self._networks.networks:
                 await self._create_network(CreateNetwork(**network))
-        peers = {rule.peer_vm or "" for rule in vm.firewall.rules} if vm.firewall else set()
-        arguments = RestoreTask(
-            id=new_ids[backup.vm_id],
-            request=RestoreBackup(target=request.target, pool=request.pool, source=backup.id),
-            new_ids={id: new_ids[id] for id in new_ids.keys() & {*peers, *vm.related_ids.values()}},
-        )
-        return await run_subtask(self._tasks, task, arguments, vm.name, arguments.id)
+        one = RestoreBackup(target=request.target, pool=request.pool, source=reader.backup.id)
+        arguments = RestoreTask(id=new_id(), request=one)
+        return await run_subtask(self._tasks, task, arguments, reader.backup.vm_name, arguments.id)
+
+    async def _relink(self, originals: Iterable[Vm]) -> None:
+        """Make the restored VMs refer to each other, also those of an earlier, partial run."""
+        new_ids = {
+            original.id: vm.id
+            for original in originals
+            for vm in self._inventory.vms_named(original.name)
+            # A restored VM keeps its creation time, unlike another VM of that name.
+            if vm.created_at == original.created_at and vm.id != original.id
+        }
+        for id in new_ids.values():
+            await self._inventory.modify(id, partial(_relinked, new_ids=new_ids))
 
 
 async def run_subtask(

@@ -5,6 +5,7 @@ No node leads: a VM is backed up wherever it is, so a schedule follows migration
 
 from __future__ import annotations
 
+import random
 import time
 from collections.abc import Iterator
 from typing import Final
@@ -16,10 +17,12 @@ from novacron.orchestration.backups import core
 from novacron.orchestration.backups.catalog import BackupCatalog
 from novacron.orchestration.backups.creation import MAX_PARALLEL_BACKUPS, BackupTask
 from novacron.orchestration.backups.records import Schedule
-from novacron.orchestration.containment import contained
+from novacron.orchestration.scheduler.drains import Drain
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.tasks.queue import TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
+from novacron.vm.backups.index import plausible
+from novacron.vm.errors import VmCapacityError
 from novacron.vm.spec import Vm
 
 POLL_INTERVAL_SECONDS = 5.0
@@ -43,6 +46,7 @@ _not_expired = Gauge(
 class RetentionTask(TaskArguments):
     KIND = "backup.expire"
     schedule: str
+    target_is_full: bool = False
 
 
 class ScheduleRunner:
@@ -50,8 +54,12 @@ class ScheduleRunner:
         self._catalog = catalog
         self._inventory = inventory
         self._tasks = tasks
-        self._running: set[str] = set()
-        self._retry_at: dict[tuple[str, str], float] = {}  # by schedule and VM
+        # These three by schedule and VM.
+        self._running: set[tuple[str, str]] = set()
+        self._retry_at: dict[tuple[str, str], float] = {}
+        self._first_due: dict[tuple[str, str], float] = {}
+        self._slot_freed = trio.Event()
+        self._retention_due: dict[str, bool] = {}  # by schedule, whether its target is full
         self._retention_failed: set[str] = set()
         tasks.register(RetentionTask, self._delete_expired, idle=True)
 
@@ -61,13 +69,26 @@ class ScheduleRunner:
                 self._update_gauges()
                 now = trio.current_time()
                 self._retry_at = {key: at for key, at in self._retry_at.items() if at > now}
-                for name, schedule in self._catalog.schedules.items():
-                    due = [vm.id for vm, _ in self._overdue(schedule)]
-                    due = [id for id in due if (name, id) not in self._retry_at]
-                    if due and name not in self._running:
-                        self._running.add(name)
-                        nursery.start_soon(self._run_schedule, schedule, due)
-                await trio.sleep(POLL_INTERVAL_SECONDS)
+                self._slot_freed = trio.Event()
+                # A drain cancels backups; the VM's next node makes up for them.
+                if all(task.kind != Drain.KIND for task in self._tasks.unfinished()):
+                    for schedule in list(self._catalog.schedules.values()):
+                        await self._start_due_work(nursery, schedule)
+                with trio.move_on_after(POLL_INTERVAL_SECONDS):
+                    await self._slot_freed.wait()
+
+    async def _start_due_work(self, nursery: trio.Nursery, schedule: Schedule) -> None:
+        name, blocked = schedule.name, self._running | self._retry_at.keys()
+        due = [one for one in self._overdue(schedule) if (name, one[0].id) not in blocked]
+        free = MAX_PARALLEL_BACKUPS - sum(running == name for running, _ in self._running)
+        # At random, so that VMs whose backups keep failing cannot starve the others.
+        for vm, _ in random.sample(due, min(free, len(due))):
+            self._running.add((name, vm.id))
+            nursery.start_soon(self._back_up, schedule, vm)
+        # Only now: a prune cannot run beside a backup.
+        if not due and free == MAX_PARALLEL_BACKUPS and name in self._retention_due:
+            retention = RetentionTask(schedule=name, target_is_full=self._retention_due.pop(name))
+            await self._tasks.enqueue(retention, name, caller=f"schedule:{name}", resumes=True)
 
     def _overdue(self, schedule: Schedule) -> Iterator[tuple[Vm, float]]:
         """Yield each local VM that lacks its backup, and since when. One run makes up for all."""
@@ -80,38 +101,26 @@ class ScheduleRunner:
                 # A clock that was once far ahead must not suspend the schedule.
                 known = (at for at in (done, schedule.since, vm.created_at) if at < now + 86400)
                 if (covered := max(known, default=0.0)) < latest:
-                    yield vm, core.next_run(schedule, covered)
+                    # The schedule may have covered the VM only since today.
+                    noticed = done or self._first_due.setdefault((schedule.name, vm.id), now)
+                    yield vm, max(core.next_run(schedule, covered), min(noticed, now))
 
-    async def _run_schedule(self, schedule: Schedule, due: list[str]) -> None:
-        caller, succeeded = f"schedule:{schedule.name}", False
-
-        async def back_up_due_vms() -> None:
-            nonlocal succeeded
-            while due and self._catalog.schedules.get(schedule.name) == schedule:
-                if vm := self._inventory.vms.get(due.pop()):
-                    succeeded = await self._back_up(schedule, vm, caller) or succeeded
-
+    async def _back_up(self, schedule: Schedule, vm: Vm) -> None:
+        name, due_at = schedule.name, core.latest_run(schedule, time.time())
+        arguments = BackupTask(vm=vm.id, target=schedule.target, schedule=name, due_at=due_at)
         try:
-            with contained(f"run backup schedule {schedule.name}"):
-                async with trio.open_nursery() as nursery:
-                    for _ in range(MAX_PARALLEL_BACKUPS):
-                        nursery.start_soon(back_up_due_vms)
-                if succeeded:
-                    retention = RetentionTask(schedule=schedule.name)
-                    await self._tasks.enqueue(retention, schedule.name, caller=caller, resumes=True)
+            task = await self._tasks.enqueue(arguments, vm.name, caller=f"schedule:{name}")
+            task = await self._tasks.wait_ended(task.id)
         finally:
-            self._running.remove(schedule.name)
-
-    async def _back_up(self, schedule: Schedule, vm: Vm, caller: str) -> bool:
-        due_at = core.latest_run(schedule, time.time())
-        arguments = BackupTask(
-            vm=vm.id, target=schedule.target, schedule=schedule.name, due_at=due_at
-        )
-        task = await self._tasks.enqueue(arguments, vm.name, caller=caller)
-        if (await self._tasks.wait_ended(task.id)).state == "done":
-            return True
-        self._retry_at[schedule.name, vm.id] = trio.current_time() + RETRY_SECONDS
-        return False
+            self._running.remove((name, vm.id))
+            self._slot_freed.set()
+        if task.state == "done":
+            self._first_due.pop((name, vm.id), None)
+            self._retention_due.setdefault(name, False)
+            return
+        self._retry_at[name, vm.id] = trio.current_time() + RETRY_SECONDS
+        if task.error and task.error["code"] == VmCapacityError.code:
+            self._retention_due[name] = True
 
     async def _delete_expired(self, task: TaskContext, arguments: RetentionTask) -> None:
         await self._catalog.load()
@@ -120,11 +129,15 @@ class ScheduleRunner:
             try:
                 repository, index = await self._catalog.open(task, schedule.target)
                 # A damaged backup must not displace a whole one.
-                whole = [one for one in index.backups if not index.missing_files(one)]
+                whole = [
+                    one
+                    for one in plausible(index.backups, time.time())
+                    if not index.missing_files(one)
+                ]
                 for id in self._inventory.vms:
                     expired += core.expired(schedule, [one for one in whole if one.vm_id == id])
                 task.progress("deleting expired backups")
-                await repository.delete(index, expired)
+                await repository.delete(index, expired, is_full=arguments.target_is_full)
             except Exception:
                 self._retention_failed.add(schedule.name)
                 raise

@@ -20,6 +20,7 @@ from novacron.orchestration.vms.inventory import Inventory
 from novacron.tasks.references import find
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 
+OVERDUE_SECONDS = 6 * 3600  # as in the alert
 _RETENTION = {"keep_last", "keep_daily", "keep_weekly", "keep_monthly"}
 
 
@@ -83,13 +84,21 @@ class BackupSchedules:
             find(one, vms, lambda vm: vm[1], "VM", "novacron vm list") for one in references
         )
 
+    def _problem(self, schedule: Schedule, vm_id: str) -> str:
+        """From the shared status, so that it also covers a node that is down or too old."""
+        status = self._catalog.status(vm_id)
+        done = status.done.get(schedule.name)
+        if (
+            done
+            and core.next_run(schedule, max(done, schedule.since)) < time.time() - OVERDUE_SECONDS
+        ):
+            return status.errors.get(schedule.target, "its backup is overdue")
+        return status.errors.get(schedule.target, "")
+
     def _view(self, schedule: Schedule) -> JsonObject:
         names = self._vm_names()
         covered = names if schedule.vms is None else schedule.vms
-        errors = {
-            names[id]: self._catalog.status(id).errors.get(schedule.target)
-            for id in covered.keys() & names.keys()
-        }
+        errors = {names[id]: self._problem(schedule, id) for id in covered.keys() & names.keys()}
         shown = {"name", "target", "at", "days", "time_zone", *_RETENTION}
         return schedule.model_dump(mode="json", include=shown) | {
             "all": schedule.vms is None,

@@ -25,10 +25,13 @@ from novacron.vm.live.mirroring import Mirror
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm
 from novacron.vm.storage import bitmaps
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.pools import Pools
 
 log = logging.getLogger("novacron.vm")
 
 MAX_FILE_BYTES = 256 * MIB  # a bitmap takes at most 2 MiB per TiB of disk
+MIN_FREE_BYTES = 16 * MIB
 
 
 class DiskRef(MigrationRef):
@@ -44,8 +47,9 @@ FETCH = PeerCall("vm.bitmaps.fetch", DiskRef, BitmapFile)
 
 
 class BitmapTransfer:
-    def __init__(self, inventory: Inventory, power: VmPower, peers: Peers) -> None:
+    def __init__(self, inventory: Inventory, pools: Pools, power: VmPower, peers: Peers) -> None:
         self._inventory = inventory
+        self._pools = pools
         self._power = power
         self._peers = peers
         self._offered: dict[DiskRef, tuple[Guest, str, int]] = {}
@@ -68,6 +72,15 @@ class BitmapTransfer:
                 log.warning(text, mirror.name, exc, extra={"vm": vm.name})
             finally:
                 del self._offered[request]
+        await self._drop_in_full_pools(vm, guest)
+
+    async def _drop_in_full_pools(self, vm: Vm, guest: Guest) -> None:
+        """QEMU stores its bitmaps at the switchover, which fails if there is no space for them."""
+        for disk in writable_disks(vm):
+            driver = driver_for(self._pools, disk.pool)
+            if (await self._pools.space(driver.pool)).free_bytes < MIN_FREE_BYTES:
+                for name in await driver.bitmaps(disk.file, guest):
+                    await driver.remove_bitmap(disk.file, name, guest)
 
     async def _serve_file(self, node: str, request: DiskRef) -> BitmapFile:
         if request not in self._offered:

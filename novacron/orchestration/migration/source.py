@@ -103,7 +103,7 @@ class MigrationSource:
         self._provisioner = provisioner
         self._restores = restores
         self._memory = MemorySource(inventory, admission, peers)
-        self._bitmaps = BitmapTransfer(inventory, power, peers)
+        self._bitmaps = BitmapTransfer(inventory, pools, power, peers)
         self._peers = peers
         self._history = history
         self._node_name = node_name

@@ -29,6 +29,7 @@ from novacron.orchestration.vms.admission import VmAdmission
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.lifetimes import LifetimePredictor
 from novacron.orchestration.vms.power import VmPower
+from novacron.orchestration.vms.temporary_snapshots import cancel_backups
 from novacron.record import Record
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
@@ -255,6 +256,7 @@ class NodeDrainer:
 
     async def _evacuate(self, vm: Vm, to: str | None, caller: str) -> tuple[str, bool]:
         """Migrate a VM to the best node; return the error, if any, and whether to retry."""
+        await cancel_backups(self._tasks, vm.id)
         node, why, may_change = await self._choose_destination(
             vm, await self._build_destination_fleet(to)
         )

@@ -27,6 +27,7 @@ from novacron.vm.storage.pools import Pools
 
 SWEEP_INTERVAL_SECONDS = 60.0
 BACKUP_PREFIX = "backup-"  # of a snapshot's name; any other belongs to an export
+BACKUP_TASK = "backup.create"
 
 Preparation = Callable[[Vm, Guest | None], Awaitable[None]]
 
@@ -201,6 +202,17 @@ def check_not_being_read(vm: Vm, what: str) -> None:
             why=f"{vm.name} is being {'backed up' if reader == 'backup' else 'exported'}",
             remedy=f"wait for the {reader}, or cancel it: novacron task list",
         )
+
+
+async def cancel_backups(tasks: Tasks, vm_id: str) -> None:
+    """Cancel a VM's backups, and wait until their snapshots no longer prevent its migration."""
+    for task in reversed(tasks.unfinished()):
+        if task.kind == BACKUP_TASK and task.arguments["vm"] == vm_id:
+            with contextlib.suppress(VmConflictError):
+                await tasks.cancel(task.id)
+    for task in tasks.active(vm_id):
+        if task.kind == DeleteBackupSnapshot.KIND:
+            await tasks.wait_ended(task.id)
 
 
 def interrupted_error(vm_name: str, name: str) -> VmError:

@@ -17,6 +17,7 @@ TAG: Final = "novacron"
 MANIFEST_TAG: Final = "manifest"
 UNFINISHED_SECONDS: Final = 7 * 86400
 """How long files without a manifest are taken for a backup that is still running."""
+MAX_CLOCK_SKEW_SECONDS: Final = 600
 
 
 class Backup(Record):
@@ -57,6 +58,11 @@ class Backup(Record):
         return tags + [f"file={name}:{size}" for name, size in self.files.items()]
 
 
+def plausible(backups: Iterable[Backup], now: float) -> list[Backup]:
+    """Leave out backups from a clock that was far ahead, which would pass for the newest."""
+    return [one for one in backups if one.created_at < now + MAX_CLOCK_SKEW_SECONDS]
+
+
 def _disk_prefix(disk: Disk) -> str:
     # An imported VM may have any text as an id.
     return f"{disk.name}.{''.join(filter(str.isalnum, disk.id))[:8]}."
@@ -95,7 +101,7 @@ class Index:
     def garbage(self, deleted: Iterable[Backup], now: float) -> list[StoredFile]:
         """Return the files that no backup needs, nor one that may be running."""
         needed = {name for one in self.backups for name in (one.manifest_file, *one.files)}
-        known = sorted([*self.backups, *deleted], key=lambda one: one.created_at)
+        known = sorted(plausible([*self.backups, *deleted], now), key=lambda one: one.created_at)
         newest = {one.vm_id: one.created_at for one in known}
         return [
             file

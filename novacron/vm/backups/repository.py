@@ -71,6 +71,12 @@ class Repository:
                 why=f"restic did not confirm all {size_bytes} bytes of {name}",
                 remedy="run the backup again",
             )
+        if "refresh lock" in self._restic.warnings:
+            raise VmUnavailableError(
+                f"cannot write to backup target {self.name}",
+                why="restic lost its lock, so a prune may have removed the new data",
+                remedy="give all hosts distinct host names and the same time, and back up again",
+            )
         return int(summaries[-1]["data_added"])
 
     async def commit(self, backup: Backup, manifest: bytes, parents: Iterable[Backup]) -> None:
@@ -94,7 +100,9 @@ class Repository:
         arguments = "dump", index.snapshots[name], f"/{name}"
         return await self._restic.run(*arguments, action="read", stdout=descriptor, reads_only=True)
 
-    async def delete(self, index: Index, backups: Sequence[Backup]) -> None:
+    async def delete(
+        self, index: Index, backups: Sequence[Backup], *, is_full: bool = False
+    ) -> None:
         """Delete *backups*, and free what only they or interrupted backups have stored."""
         await self._forget_manifests(index, backups)
         index = await self._list("--tag", TAG)
@@ -105,7 +113,8 @@ class Repository:
             )
         garbage = index.garbage(backups, time.time())
         await self._forget([file.snapshot for file in garbage])
-        if garbage:
+        # An aborted upload leaves data without a snapshot.
+        if backups or garbage or is_full:
             await self._restic.run("prune", "--quiet", action="free space in")
 
     async def check(self) -> None:

@@ -22,6 +22,8 @@ from novacron.vm.backups import writer
 from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmConflictError
 from novacron.vm.live import bitmap_files
+from novacron.vm.storage import block_nodes
+from novacron.vm.storage.directory import block_jobs
 from novacron.vm.storage.drivers import driver_for
 from tests.orchestration.backups.nodes import (
     assert_no_leftovers,
@@ -238,3 +240,44 @@ async def test_a_replica_is_not_compared_again_after_stops_snapshots_and_backups
     await next_round(a)
     assert await replica(b) == disks(a)
     assert set(tracked) == {True}
+
+
+async def test_the_guest_is_paused_while_a_lossy_qemu_begins_to_merge(a, monkeypatch):
+    wait_scanned, running = block_jobs.wait_scanned, []
+
+    async def note(guest):
+        await wait_scanned(guest)
+        running.append((await guest.execute("query-status"))["running"])
+
+    monkeypatch.setattr(block_nodes, "misses_early_writes", lambda version: True)
+    monkeypatch.setattr(block_jobs, "wait_scanned", note)
+    guest = a.power.guest_of(await filled(a))
+    await back_up(a)
+    assert running == [False]
+    assert (await guest.execute("query-status"))["running"]
+
+
+@pytest.mark.slow
+@pytest.mark.root("mounts a small pool")
+async def test_a_vm_with_bitmaps_migrates_out_of_a_full_pool(hosts, tmp_path):
+    small, large = tmp_path / "small", tmp_path / "large"
+    for host, pool in zip(hosts, (small, large), strict=True):
+        pool.mkdir()
+        host.vm["pools"] = {"data": str(pool)}
+    await trio.run_process(["mount", "-t", "tmpfs", "-o", "size=12m", "tmpfs", small])
+    try:
+        async with hosts[0].running() as a, hosts[1].running() as b:
+            vm = await filled(a, pool="data")
+            await driver_for(a.pools, "data").add_bitmap(
+                vm.disks[0].file, "backup-1", a.power.guest_of(vm)
+            )
+            await change(a)
+            with pytest.raises(OSError, match="No space"):
+                (small / "filler").write_bytes(bytes(12 * MIB))
+            await migrate(a, "b")
+            vm = b.inventory.find_vm("db")
+            assert await driver_for(b.pools, "data").bitmaps(
+                vm.disks[0].file, b.power.guest_of(vm)
+            ) == {"backup-1"}
+    finally:
+        await trio.run_process(["umount", "--lazy", small])

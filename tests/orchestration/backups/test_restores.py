@@ -94,6 +94,16 @@ async def test_everything_is_restored_with_networks_and_relations(members, a, b)
     assert new_db.instance_id == db.id
 
 
+async def test_a_name_means_the_vm_that_has_it_now(a):
+    new, old = await create(a, "new", start=False), await create(a, "db", start=False)
+    own = await back_up(a, "new")
+    await back_up(a, "db")
+    await a.inventory.update(old.id, name="old")
+    await a.inventory.update(new.id, name="db")
+    result = await do(a, a.backups.disks.replace, ReplaceFromBackup(vm="db", **VAULT))
+    assert result["backup"] == own["backup"]
+
+
 async def test_damage_is_reported_and_leaves_nothing_behind(a, tmp_path):
     await create(a, "db")
     first = (await back_up(a))["backup"]

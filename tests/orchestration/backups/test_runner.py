@@ -8,10 +8,12 @@ import trio
 
 from novacron.api.operations import responses
 from novacron.orchestration.backup_requests import SetBackupSchedule
-from novacron.orchestration.backups import runner
+from novacron.orchestration.backups import creation, runner
 from novacron.orchestration.backups.records import STATUS
+from novacron.orchestration.requests import DrainNode
+from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
-from tests.orchestration.backups.nodes import back_up, disks, listed, migrate, restored
+from tests.orchestration.backups.nodes import back_up, disks, do, listed, migrate, restored
 from tests.orchestration.qemu_host import create, until
 from tests.orchestration.replicas import write
 from tests.vm.backups.repositories import PASSWORD
@@ -82,7 +84,9 @@ async def test_a_failed_backup_is_shown_and_retried(a, calendar, tmp_path, nurse
     calendar.days = 2
     nursery.start_soon(a.backups.runner.run)
     await until(lambda: runner._failed.values == {("db", "vault"): 1})
-    assert runner._overdue.values["db", "nightly"] >= 35 * 3600
+    assert runner._overdue.values["db", "nightly"] < 3600
+    calendar.days = 3
+    await until(lambda: runner._overdue.values["db", "nightly"] >= 86400)
     [schedule] = (await a.backups.schedules.list())["schedules"]
     assert "mounted" in schedule["problems"][0]
     (tmp_path / "unmounted").rename(tmp_path / "vault")
@@ -93,6 +97,37 @@ async def test_a_failed_backup_is_shown_and_retried(a, calendar, tmp_path, nurse
     )
     assert b"backup.create" in stored
     assert PASSWORD[:13].encode() not in stored + caplog.text.encode()
+
+
+async def test_a_slow_vm_holds_up_no_other_and_a_drain_cancels_its_backup(
+    a, b, calendar, nursery, monkeypatch
+):
+    store = Repository.store
+
+    async def stall_db(*arguments):
+        if "vm=db" in arguments[-1]:
+            await trio.sleep_forever()
+        return await store(*arguments)
+
+    monkeypatch.setattr(Repository, "store", stall_db)
+    for name in ("db", "web"):
+        await create(a, name, start=False)
+    await set_schedule(a, all=True)
+    nursery.start_soon(a.backups.runner.run)
+    for calendar.days in (1, 2):
+        await until(lambda: count(a, "backup.create") == calendar.days)
+    await until(lambda: a.inventory.find_vm("db").snapshots)
+    assert sorted((await do(a, a.drains.drain, DrainNode()))["moved"]) == ["db", "web"]
+    assert b.inventory.find_vm("db").snapshots == ()
+
+
+async def test_a_clock_that_was_ahead_does_not_date_later_backups(a, calendar, monkeypatch):
+    monkeypatch.setattr(creation, "time", calendar)
+    await create(a, "db", start=False)
+    await set_schedule(a, all=True, keep_last=1)
+    for calendar.days in (400, 1):
+        await run_once(a)
+    assert [round((one["created_at"] - time.time()) / 86400) for one in await listed(a)] == [1, 400]
 
 
 async def test_what_cannot_work_is_refused(a):

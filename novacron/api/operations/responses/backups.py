@@ -60,7 +60,9 @@ class BackupSchedule(Response):
     keep_weekly: int = Field(description="Weeks of which the last backup is kept.")
     keep_monthly: int = Field(description="Months of which the last backup is kept.")
     next_run_at: Timestamp
-    problems: list[str] = Field(description="VMs that are missing, or whose last backup failed.")
+    problems: list[str] = Field(
+        description="VMs that are missing, or whose backup failed or is overdue."
+    )
 
 
 class BackupScheduleList(Response):
