@@ -188,6 +188,7 @@ def test_a_vm_is_backed_up_and_restored(host: Host, db: str) -> None:
         lambda: "novacron_backup" in in_guest(host, db, "cat /sys/block/vd*/serial"), "the disk"
     )
     host.novacron(f"backup detach {db}")
+    host.novacron(f"vm edit {db} --no-protect")
     host.novacron(f"backup restore {db} --replace")
     guests.wait_for_agent(host, db)
     assert in_guest(host, db, "head -n1 /dev/vda") == "saved"

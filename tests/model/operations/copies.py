@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import json
+import tempfile
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Self
 
 import trio
 import trio_websocket
 
+from tests.model.disk_bytes import Reader
 from tests.model.model import Disk, Model, State, Vm
 from tests.model.mounts import NODES, POOLS
 from tests.model.nodes import ApiError, Node
 from tests.model.operations.operation import MOST_VMS, Choice, Operation, require
+from tests.vm.backups.repositories import shell
 
 
 @dataclass
@@ -83,10 +87,24 @@ class Export(Operation):
 @dataclass
 class BackUp(Export):
     def submit(self, node: Node) -> Any:
+        vault = Path(node.get("backup-targets")["targets"][0]["location"])
         started = node.call("POST", f"vms/{self.name}/backups", {"target": "vault"})
         if (task := node.ended(started["task"]))["state"] == "done":
-            self.archives.append((task["result"]["backup"]["id"], self.vm_then))
+            id = task["result"]["backup"]["id"]
+            self._check_disks(vault, id)
+            self.archives.append((id, self.vm_then))
         return started
+
+    def _check_disks(self, vault: Path, id: str) -> None:
+        """Few backups are restored later, so read each one now, without the product."""
+        dump = "restic dump --no-lock --path /{0} latest /{0}".format
+        with tempfile.TemporaryDirectory() as folder:
+            stored = {}
+            for disk, files in json.loads(shell(vault, dump(f"{id}.json")))["disks"].items():
+                shell(vault, "\n".join(f"{dump(file)} >{file}" for file in files), Path(folder))
+                stored[disk] = Reader(Path).content(Path(folder, files[-1]))
+        expected = {name: disk.content for name, disk in self.vm_then.state.disks.items()}
+        assert stored == expected, f"the backup has {stored}, not {expected}"
 
 
 @dataclass
