@@ -19,6 +19,7 @@ from typing import Final
 import trio
 
 from novacron.errors import NovaCronError
+from novacron.system_calls import memfd_create
 from novacron.units import KIB, MIB
 from novacron.vm.backups.location import Location
 from novacron.vm.errors import (
@@ -118,7 +119,7 @@ class Restic:
                 source = subprocess.PIPE
                 if isinstance(stdin, bytes):
                     # Not a pipe: if the node died, restic would store a truncated input.
-                    source = os.memfd_create("restic-input")
+                    source = memfd_create("restic-input")
                     stack.callback(os.close, source)
                     os.pwrite(source, stdin, 0)
                 process = await trio.lowlevel.open_process(

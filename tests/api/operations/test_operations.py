@@ -33,6 +33,10 @@ BODIES: dict[str, dict[str, Any]] = {
     "vm.firewall.add": {"traffic": "tcp:22"},
     "vm.exec": {"command": ["echo", "hello"]},
     "image.import": {"url": "https://example.org/debian-12.qcow2"},
+    "backup.create": {"target": "vault"},
+    "backup.restore": {"source": "web"},
+    "backup.replace": {"target": "vault"},
+    "backup.attach": {"target": "vault"},
 }
 """Of those that need one."""
 
@@ -53,6 +57,7 @@ async def call(client: httpx.AsyncClient, row: Operation) -> httpx.Response:
         rule=1,
         node="gone",
         model="lifetimes",
+        target="vault",
     )
     body = BODIES.get(row.name)
     return await client.request(row.method, f"/api/v1{path}", json=body)

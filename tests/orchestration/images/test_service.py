@@ -302,7 +302,7 @@ async def test_an_archive_is_not_imported_without_the_image_that_it_reuses(open_
         box, setup = await created(a, "box", iso="setup"), a.inventory.image("setup")
         await delete_vm(a, "box")
 
-        async def unpack(pools, received, pool, id, *_):
+        async def unpack(pools, received, pool, id, *_, progress):
             return box.model_copy(update={"id": id}), [setup.model_copy(update={"id": id})]
 
         async def chunks():
