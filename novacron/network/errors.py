@@ -88,6 +88,12 @@ class NetworkStoppingError(NetworkError, UnavailableError):
     code: ClassVar[str] = "network.stopping"
 
 
+class NotServingYetError(NetworkError, TransientError):
+    """Raised by a request handler whose component is starting; the peer repeats the request."""
+
+    code: ClassVar[str] = "network.starting"
+
+
 class RequestFailedError(NetworkError, UnavailableError):
     """The peer responded to a request with an error; ``status`` is its code."""
 

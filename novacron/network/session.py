@@ -18,7 +18,12 @@ import trio
 from novacron import spans
 from novacron._native.tcp import TcpInfo
 from novacron.errors import NetworkError, NovaCronError
-from novacron.network.errors import PeerForbiddenError, RequestFailedError, TlsError
+from novacron.network.errors import (
+    NotServingYetError,
+    PeerForbiddenError,
+    RequestFailedError,
+    TlsError,
+)
 from novacron.network.metrics import BYTES, FRAMES, ROUND_TRIP, SEED_ROUND_TRIP
 from novacron.network.tcp_tls import TlsStream
 from novacron.protocol import messages
@@ -57,6 +62,8 @@ STATUS_FAILED: Final = 2
 STATUS_INTERNAL: Final = 3
 STATUS_DENIED: Final = 4
 """Denied by the access rules; a retry will not help."""
+STATUS_STARTING: Final = 5
+"""Not carried out, because the node or the method's component is starting; a retry is safe."""
 
 _FRAME_NAMES: Final = {kind.type: kind.__name__.lower() for kind in messages.MESSAGES}
 
@@ -335,6 +342,8 @@ class PeerSession:
                 body = await handler(self, request.body)
         except PeerForbiddenError as exc:
             await self._send_response(request.id, STATUS_DENIED, exc.what)
+        except NotServingYetError as exc:
+            await self._send_response(request.id, STATUS_STARTING, exc.what)
         except NovaCronError as exc:
             await self._send_response(request.id, STATUS_FAILED, exc.what)
         except Exception:

@@ -17,9 +17,9 @@ from novacron.dwcp.amst.transfers.transfers import Transfers
 from novacron.dwcp.pba.service import BandwidthService
 from novacron.errors import NetworkError, NovaCronError
 from novacron.network import Network
-from novacron.network.errors import RequestFailedError
+from novacron.network.errors import NotServingYetError, RequestFailedError
 from novacron.network.fragments import Fragments, max_fragment_bytes
-from novacron.network.session import STATUS_UNKNOWN_METHOD, PeerSession
+from novacron.network.session import STATUS_STARTING, STATUS_UNKNOWN_METHOD, PeerSession
 from novacron.orchestration import peer_messages
 from novacron.protocol.codes import FEATURE_LZ4
 from novacron.record import Record
@@ -50,6 +50,14 @@ ERRORS_BY_CODE = {
 
 class UnknownRequestError(VmUnavailableError):
     """The peer does not support the request: its release is older, or it is still starting."""
+
+
+class PeerStartingError(VmUnavailableError):
+    """A node, or the component that serves a request, is starting; nothing was carried out.
+
+    A request handler raises it before it changes anything, and the caller then waits and repeats
+    the request. The caller gets it only when its own deadline has passed.
+    """
 
 
 class Node(Record):
@@ -147,12 +155,26 @@ class NodePeers:
         self, node: str, method: str, body: JsonObject, *, within: float = TIMEOUT_SECONDS
     ) -> JsonObject:
         """Send a request to a peer and return its response; its errors are raised here."""
+        deadline = trio.current_time() + within
+        while True:
+            try:
+                return await self._request_once(node, method, body, deadline - trio.current_time())
+            except PeerStartingError:
+                if trio.current_time() + 0.2 >= deadline:
+                    raise
+            await trio.sleep(0.1)
+
+    async def _request_once(
+        self, node: str, method: str, body: JsonObject, within: float
+    ) -> JsonObject:
         session = self._network.session(node) or await self._network.reach(node)
         try:
             response = await session.request(
                 method, self._encode_message(session, method, body), within=within
             )
         except RequestFailedError as exc:
+            if exc.status == STATUS_STARTING:
+                raise PeerStartingError("the node is starting", why=exc.why) from exc
             if exc.status == STATUS_UNKNOWN_METHOD:
                 raise UnknownRequestError(
                     "the peer does not support this VM request",
@@ -176,7 +198,12 @@ class NodePeers:
             request = peer_messages.decode(
                 await self._fragments.reassemble(session, body, TIMEOUT_SECONDS)
             )
-            response = await call_handler(handler, session.node_id, request)
+            try:
+                response = {"answer": await handler(session.node_id, request)}
+            except PeerStartingError as exc:
+                raise NotServingYetError(exc.what) from exc
+            except NovaCronError as exc:
+                response = {"error": encode_error(exc)}
             return self._encode_message(session, method, response)
 
         # The component may be restarted while the node runs.
