@@ -43,7 +43,7 @@ class Listener(trio.abc.Instrument):
     """Runs inside a node and records when each peer's cordon reason arrives by gossip."""
 
     def __init__(self, path: Path) -> None:
-        from novacron.orchestration.hosts.neighbours import Neighbours
+        from novacron.orchestration.nodes.neighbours import Neighbours
 
         hear = Neighbours.receive_report
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import ssl
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -17,6 +18,7 @@ from novacron.cache import Cache
 from novacron.cluster.state.component import StateComponent
 from novacron.cluster.trust.component import ClusterTrust
 from novacron.component import (
+    Component,
     Criticality,
     Health,
     HealthDepth,
@@ -33,11 +35,12 @@ from novacron.database import Database
 from novacron.dwcp import Dwcp
 from novacron.environment import Environment, Identity
 from novacron.environment.ports import Listener, open_listening
-from novacron.errors import DatabaseError
 from novacron.http import HttpLimits, HttpServer
 from novacron.monitoring import Monitoring
 from novacron.network import Network
 from novacron.orchestration.component import Orchestration
+from novacron.orchestration.peer_routes import serve_on_demand
+from novacron.orchestration.peers import Peers, PeerStartingError
 from novacron.rates import Buckets
 from novacron.security import Security
 
@@ -45,7 +48,7 @@ if TYPE_CHECKING:
     from novacron.cluster.tokens.component import ClusterTokens
     from novacron.http.reverse_proxy import ReverseProxy
 
-ORCHESTRATION_RETRY_SECONDS = 1.0
+FORWARDED_CALLS = ("operation.call", "operation.stream")
 MAX_STREAMS_PER_CONNECTION = 100
 PROBE_TIMEOUT_SECONDS = 0.5  # For the deep health check's connection; half of its time limit.
 
@@ -106,6 +109,7 @@ class Api(ReloadableComponent, ObservableComponent):
             monitoring=monitoring,
         )
         self._buckets = Buckets(settings.rate_limit, settings.rate_burst)
+        self._gate: ApiGate
         self._front: Frontend | None = None
         self._server: HttpServer | None = None
         self._address = ""
@@ -133,8 +137,8 @@ class Api(ReloadableComponent, ObservableComponent):
             max_request_bytes=settings.max_request_bytes,
             request_timeout=settings.request_timeout,
         )
-        if self._services.orchestration is not None:
-            nursery.start_soon(self._serve_forwarded_calls, gate)
+        self._gate = gate
+        self._serve_forwarded_calls()
         front = self._front = Frontend(self._node, gate)
         front.reverse_proxy = reverse_proxy_from_settings(self._settings)
         limits = HttpLimits(
@@ -144,22 +148,28 @@ class Api(ReloadableComponent, ObservableComponent):
         await nursery.start(self._server.serve, listener)
         self._node.publish_address("rest", self._address)
 
-    async def _serve_forwarded_calls(self, gate: ApiGate) -> None:
-        """Accept calls forwarded by peers, once the orchestration database is open."""
-        orchestration = self._services.orchestration
-        assert orchestration is not None
-        while True:
-            try:
-                await orchestration.wait_open()
-                break
-            except DatabaseError:
-                # Orchestration is waiting for disk space and reports that itself.
-                await trio.sleep(ORCHESTRATION_RETRY_SECONDS)
-        from novacron.api.forwarded import ForwardedCalls
+    async def dependency_changed(self, dependency: Component) -> None:
+        if dependency is self._services.orchestration:
+            self._serve_forwarded_calls()
 
-        ForwardedCalls(
-            gate.router.operations, gate.streams, self._security.audit, orchestration.peers
-        )
+    def _serve_forwarded_calls(self) -> None:
+        """Accept the calls that peers forward; their code is loaded for the first one."""
+        orchestration, gate = self._services.orchestration, self._gate
+        if orchestration is None or not orchestration.available:
+            return
+
+        @functools.cache
+        def load() -> None:
+            from novacron.api.forwarded import ForwardedCalls
+
+            ForwardedCalls(gate.router.operations, gate.streams, self._security.audit, peers)
+
+        async def prepare() -> None:
+            if not orchestration.is_open:
+                raise PeerStartingError(f"{orchestration.context.own.name} is starting")
+            load()
+
+        peers: Peers = serve_on_demand(orchestration.context.peers, FORWARDED_CALLS, prepare)
 
     async def reload(self, settings: ApiSettings) -> None:
         """Apply changed rate limits, shutdown delay and reverse proxy settings."""

@@ -19,7 +19,7 @@ from novacron.api.websocket.remote import ForwardedClientStream, error_to_json
 from novacron.component import JsonObject
 from novacron.errors import DeniedError, NovaCronError
 from novacron.http.websocket import unwrap_group
-from novacron.orchestration.hosts.calls import CALL, STREAM, ForwardedRequest, ForwardedResponse
+from novacron.orchestration.nodes.calls import CALL, STREAM, ForwardedRequest, ForwardedResponse
 from novacron.security import Principal, Role
 from novacron.security.access.policy import RULES, decide
 

@@ -9,7 +9,7 @@ from typing import Any
 from novacron.boot.node_view import EngineView
 from novacron.boot.options import EngineOptions, HealthOptions, StopBudget
 from novacron.boot.registry import ComponentDefinition, construct
-from novacron.component import Component, NodeView, Phase, Progress, UndoLog
+from novacron.component import Component, Criticality, NodeView, Phase, Progress, UndoLog
 from novacron.config import LoadedConfiguration
 from novacron.config.component import Configuration
 from novacron.config.schema import Settings
@@ -36,7 +36,23 @@ def component_classes() -> list[type[Component]]:
     from novacron.ml.component import Ml
     from novacron.monitoring import Monitoring
     from novacron.network import Network
+    from novacron.orchestration.backups.component import Backups
+    from novacron.orchestration.ceph.component import Ceph
     from novacron.orchestration.component import Orchestration
+    from novacron.orchestration.doctor.component import HostDoctor
+    from novacron.orchestration.drains.component import Drains
+    from novacron.orchestration.failover.component import VmFailover
+    from novacron.orchestration.fence.component import Fencing
+    from novacron.orchestration.images.component import VmImages
+    from novacron.orchestration.metrics.component import VmMetrics
+    from novacron.orchestration.migration.component import Migration
+    from novacron.orchestration.networks.component import GuestNetworks
+    from novacron.orchestration.nodes.component import Nodes
+    from novacron.orchestration.peer_access import PeerAccess
+    from novacron.orchestration.replication.component import VmReplication
+    from novacron.orchestration.scheduler.component import Scheduling
+    from novacron.orchestration.storage.component import Storage
+    from novacron.orchestration.vms.component import Vms
     from novacron.security import Security
 
     return [
@@ -54,7 +70,23 @@ def component_classes() -> list[type[Component]]:
         StateComponent,
         Dwcp,
         Ml,
+        PeerAccess,
         Orchestration,
+        Vms,
+        Fencing,
+        Nodes,
+        VmMetrics,
+        GuestNetworks,
+        Storage,
+        VmImages,
+        Scheduling,
+        Migration,
+        Drains,
+        VmReplication,
+        VmFailover,
+        Backups,
+        Ceph,
+        HostDoctor,
         Api,
         Monitoring,
         SystemHealth,
@@ -88,7 +120,20 @@ def resolve(
     inert = EngineView("", os.getpid(), 0.0)
     provided = {type(one): one for one in (loaded, data, settings, *dict(settings).values())}
     provided |= {NodeView: inert, Progress: inert, UndoLog: None, ReadyFile: ReadyFile(None)}
-    return construct(component_classes(), provided | (values or {}), settings.boot.criticality)
+    classes = component_classes()
+    return construct(classes, provided | (values or {}), _criticalities(classes, settings))
+
+
+def _criticalities(classes: list[type[Component]], settings: Settings) -> dict[str, str]:
+    """Return the overrides. That of ``orchestration`` stands for all critical parts of the VM layer."""
+    given: dict[str, str] = dict(settings.boot.criticality)
+    if "orchestration" in given:
+        for one in classes:
+            if one.criticality is Criticality.CRITICAL and one.__module__.startswith(
+                "novacron.orchestration."
+            ):
+                given.setdefault(one.name, given["orchestration"])
+    return given
 
 
 def check_component_names(loaded: LoadedConfiguration) -> None:

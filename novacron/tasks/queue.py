@@ -87,18 +87,27 @@ BeforeTask = Callable[[Task], Awaitable[None]]  # awaited before each attempt, w
 
 
 class Tasks:
-    """This node's durable task queue."""
+    """This node's durable task queue.
+
+    *missing_handlers* is called for a task or undo step without a handler. It returns why one may
+    yet be registered, and the task then waits; or nothing, if this release has none.
+    """
 
     def __init__(
-        self, records: HostRecords, events: Events, settings: OrchestrationSettings
+        self,
+        records: HostRecords,
+        events: Events,
+        settings: OrchestrationSettings,
+        missing_handlers: Callable[[], str] = str,
     ) -> None:
+        self._missing_handlers = missing_handlers
         self._records = records
-        self._events = events
+        self.events = events
         self._settings = settings
         self._entries: dict[str, TaskEntry] = {}
         self._unfinished: dict[str, TaskEntry] = {}  # waiting, running or to roll back; by age
         self._handlers: dict[str, Handler] = {}
-        self._rollbacks = Rollbacks(self._save_task)
+        self._rollbacks = Rollbacks(self._save_task, missing_handlers)
         self._held: set[str] = set()
         self._idle: set[str] = set()
         self._despite_rollback: set[str] = set()
@@ -148,6 +157,10 @@ class Tasks:
             return await handler(kind.model_validate(arguments))
 
         self._rollbacks.register_undo_handler(kind.KIND, call_undo_handler, safe_later=safe_later)
+
+    def note_new_handlers(self) -> None:
+        """Start the tasks that were waiting for a handler."""
+        self._start_waiting_tasks()
 
     async def enqueue(
         self,
@@ -335,6 +348,9 @@ class Tasks:
         for entry in list(self._unfinished.values()):
             task = entry.task
             if task.state != "waiting" or entry.scope is not None or entry.cancel_requested:
+                continue
+            if task.kind not in self._handlers and self._missing_handlers():
+                needed.update(task.holds)
                 continue
             if task.overtakes:
                 entry.scope = trio.CancelScope()
@@ -552,7 +568,7 @@ class Tasks:
         entry.changed.set()
         entry.changed = trio.Event()
         task = entry.task
-        self._events.publish("task", task.id, task.subject, task=task.kind, state=task.state)
+        self.events.publish("task", task.id, task.subject, task=task.kind, state=task.state)
 
     def has(self, reference: str) -> bool:
         """Return whether *reference* matches a task on this node."""

@@ -20,8 +20,13 @@ UndoHandler = Callable[..., Awaitable[Trashed]]
 class Rollbacks:
     """Runs the undo steps of tasks. *save* stores a new version of an entry's task."""
 
-    def __init__(self, save: Callable[[TaskEntry, Task], Awaitable[None]]) -> None:
+    def __init__(
+        self,
+        save: Callable[[TaskEntry, Task], Awaitable[None]],
+        missing_handlers: Callable[[], str],
+    ) -> None:
         self._save = save
+        self._missing_handlers = missing_handlers
         self._handlers: dict[str, UndoHandler] = {}
         self._safe_later: set[str] = set()
         self.before_step: Callable[[Task], Awaitable[None]] | None = None
@@ -81,6 +86,8 @@ class Rollbacks:
                 await self.before_step(task)
             if handler := self._handlers.get(step.kind):
                 return "", await handler(**step.arguments)
+            if why := self._missing_handlers():
+                raise VmConflictError(f"cannot undo {step.kind} yet", why=why)
         except Exception as exc:
             expected = isinstance(exc, NovaCronError)
             error = str(exc) if expected else f"{type(exc).__name__}: {exc}"

@@ -1,6 +1,6 @@
 """Starts VMs (:meth:`Hypervisor.start` launches QEMU) and finds running ones.
 
-Its caller, ``VmPower`` in :mod:`novacron.orchestration.vms.power`, checks capacity and supervises.
+Its caller, ``VmPower`` in :mod:`novacron.orchestration.host.power`, checks capacity and supervises.
 """
 
 from __future__ import annotations
@@ -89,6 +89,7 @@ class Hypervisor:
         data: DataDirectory,
         pools: Pools,
         on_change: Callable[[Guest], None],
+        ports: PortOpener | None = None,
     ) -> None:
         self._settings = settings
         self._run_root = data.root / "vm" / "run"
@@ -97,7 +98,7 @@ class Hypervisor:
         self._qemu_locator = QemuLocator(settings.qemu)
         self._launcher = Launcher(settings, data)
         self._bridges = Bridges(settings)
-        self.ports: PortOpener | None = None
+        self.ports = ports
         self.accelerator: Accelerator | None = None  # set by capabilities()
         self._probe_lock = trio.Lock()
         self.last_qemu: Qemu | None = None  # the latest result of capabilities()

@@ -9,14 +9,14 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 from novacron.ml.engine import MlEngine
-from novacron.orchestration.hosts.calls import HostQuery, HostReport
-from novacron.orchestration.hosts.forwarder import Forwarder
-from novacron.orchestration.hosts.names import VmNameRegistry
-from novacron.orchestration.hosts.neighbours import Neighbours, matches_vm
-from novacron.orchestration.hosts.status import HostStatus
+from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.names import VmNameGuard
+from novacron.orchestration.nodes.calls import HostQuery, HostReport
+from novacron.orchestration.nodes.forwarder import Forwarder
+from novacron.orchestration.nodes.names import VmNameRegistry
+from novacron.orchestration.nodes.neighbours import Neighbours, matches_vm
+from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.peers import Node
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.names import VmNameGuard
 from novacron.security import Principal
 from tests.orchestration.twins import Line
 

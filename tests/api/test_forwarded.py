@@ -17,7 +17,7 @@ from novacron.api.operations.caller import Caller
 from novacron.api.operations.responses.cluster import ReleasedName
 from novacron.api.rest.router import Router
 from novacron.api.websocket.streams import Streams
-from novacron.orchestration.hosts.calls import CALL
+from novacron.orchestration.nodes.calls import CALL
 from novacron.security import Principal, Role
 from tests.api.calling import calling, records
 from tests.api.conftest import Node, running

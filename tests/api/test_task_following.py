@@ -8,8 +8,8 @@ import pytest
 import trio
 import trio.testing
 
-from novacron.orchestration.hosts import forwarder, restarts
-from novacron.orchestration.hosts.calls import CALL
+from novacron.orchestration.nodes import forwarder, restarts
+from novacron.orchestration.nodes.calls import CALL
 from novacron.security import Role
 from novacron.tasks.events import MAX_EVENTS, Events
 from tests.api.calling import calling

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from novacron.data_directory import DataDirectory
-from novacron.orchestration.network_requests import CreateNetwork
+from novacron.orchestration.networks.requests import CreateNetwork
 from tests.api.network_stand_ins import network_view
 from tests.cli.conftest import Answers
 

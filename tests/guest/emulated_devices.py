@@ -9,8 +9,8 @@ from guest import build
 from guest.archive import Archive
 from guest.isolation import isolate_network
 from novacron.orchestration import requests
-from novacron.orchestration.network_requests import AddNic, OfNic
-from novacron.orchestration.storage_requests import LimitDisk, MoveDisk
+from novacron.orchestration.networks.requests import AddNic, OfNic
+from novacron.orchestration.storage.requests import LimitDisk, MoveDisk
 from tests.orchestration.backups.nodes import do
 from tests.orchestration.conftest import hosts as hosts
 from tests.orchestration.disk_contents import assert_clean, limits
@@ -104,38 +104,41 @@ async def test_a_guest_keeps_its_devices_through_every_operation(
         await prints(a, PING, "yes")
         for name, device in (("virtio", "vdb"), ("scsi", "sdb")):
             await do(
-                a, a.vms.add_disk, requests.AddDisk(vm="web", name=name, bus=name, size_bytes=MIB)
+                a, a.disks.add, requests.AddDisk(vm="web", name=name, bus=name, size_bytes=MIB)
             )
             await prints(a, f"cat /sys/block/{device}/size", "2048")
 
         await shell(a, f"printf first >/dev/sda; sync; ({WRITER}) >/dev/null 2>&1 &")
-        await do(a, a.vms.limit_disk, LimitDisk(vm="web", disk="root", limit_iops=500))
+        await do(a, a.disks.limit, LimitDisk(vm="web", disk="root", limit_iops=500))
         await move(a, "b")
         await take(b, "busy")
         await shell(b, "printf later >/dev/sda; sync")
         await restore(b, "busy")
-        await do(b, b.vms.move_disk, MoveDisk(vm="web", disk="root", pool="other"))
+        await do(b, b.disk_moves.move, MoveDisk(vm="web", disk="root", pool="other"))
         assert await limits(b, "web") == (500, 0)
         await prints(b, "touch /tmp/stop; cat /tmp/verdict", "intact")
         await prints(b, LABELS, "ade")
         await prints(b, PING, "yes")
         for name in ("virtio", "scsi"):
-            await do(b, b.vms.remove_disk, requests.RemoveDisk(vm="web", disk=name))
+            await do(b, b.disks.remove, requests.RemoveDisk(vm="web", disk=name))
         await prints(b, "ls /sys/block | grep -v sr | xargs", "sda vda")
 
-        await do(b, b.vms.clone, requests.CloneVm(vm="web", name="copy"))
-        await do(b, b.vms.stop, requests.StopVm(vm="web"))
+        await do(b, b.clones.clone, requests.CloneVm(vm="web", name="copy"))
+        await do(b, b.commands.stop, requests.StopVm(vm="web"))
         await ended(
-            a, await take_in(a, b"".join([one async for one in b.vms.send("copy", "test")]), "new")
+            a,
+            await take_in(
+                a, b"".join([one async for one in b.exports.send("copy", "test")]), "new"
+            ),
         )
-        await do(a, a.vms.start, requests.OfVm(vm="new"))
+        await do(a, a.commands.start, requests.OfVm(vm="new"))
         await answering(a, "new")
         await prints(a, "head -c 5 /dev/sda", "first", "new")
         await prints(a, LABELS, "ade", "new")
 
         virtio = {"*": "virtio"}
         await b.vms.edit(requests.EditVm(vm="web", disk_buses=virtio, nic_models=virtio))
-        await do(b, b.vms.start, requests.OfVm(vm="web"))
+        await do(b, b.commands.start, requests.OfVm(vm="web"))
         await answering(b)
         await prints(b, "head -c 5 /dev/vda", "first")
         await prints(b, DRIVER, "virtio_net")

@@ -31,7 +31,7 @@ async def test_a_tpm_moves_to_ceph_migrates_and_is_restored_there(pair, ceph):
     await shell(b, store("4th!"), "db")
     await do(b, b.migration.migrate, requests.MigrateVm(vm="db", to="a", offline=True))
     assert await stored(a) == "4th!"
-    await do(a, a.vms.restore, requests.RestoreSnapshot(vm="db", snapshot="first"))
+    await do(a, a.snapshots.restore, requests.RestoreSnapshot(vm="db", snapshot="first"))
     assert await stored(a) == "1st!"
     await delete_all(a)
     assert ceph.images() == set()

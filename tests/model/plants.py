@@ -19,7 +19,7 @@ async def _nothing(*_: Any) -> None:
 def stale_undo() -> None:
     """The undo of a restore fails in a full pool. Later tasks pass it, and the node's next start replays it
     on whatever the VM has become."""
-    from novacron.orchestration.vms.restores import VmRestores
+    from novacron.orchestration.storage.restores import VmRestores
     from novacron.tasks.queue import Tasks
 
     roll_back = VmRestores._roll_back
@@ -46,7 +46,7 @@ def stale_undo() -> None:
 
 def shrinking_resize() -> None:
     """The new size is checked when the task is submitted, and QEMU is given it whatever it is by then."""
-    from novacron.orchestration.vms.disks import Disks
+    from novacron.orchestration.storage.disks import Disks
 
     resize = Disks._run_resize_disk_task
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import trio
 
-from novacron.orchestration.storage_requests import MoveDisk
+from novacron.orchestration.storage.requests import MoveDisk
 from novacron.vm.storage.drivers import driver_for
 from tests.orchestration.qemu_host import MIB, ended, until
 
@@ -26,7 +26,7 @@ async def mebibytes(parts, name="db", disk="root"):
 
 async def move(parts, pool, disk="root"):
     request = MoveDisk(vm="db", disk=disk, pool=pool)
-    return await ended(parts, await parts.vms.move_disk(request, "test"))
+    return await ended(parts, await parts.disk_moves.move(request, "test"))
 
 
 async def assert_clean(parts):

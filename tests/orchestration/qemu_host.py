@@ -1,20 +1,27 @@
-"""A host with real QEMUs, without the node around it. Leaving it is the node's end; machines run on
-until the fixture ends them."""
+"""A node with the real components of the VM layer and real QEMUs, but no network and no API.
+
+Leaving it is like the death of the node: its VMs run on until the fixture ends them.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import re
 import subprocess
+from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import trio
 
 from guest.build import APPEND, build
+from novacron.cluster.state.component import StateComponent
 from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
-from novacron.orchestration.cluster_services import ClusterServices
-from novacron.orchestration.parts import NodeServices
+from novacron.node.composition import component_classes
+from novacron.orchestration.component import Orchestration
+from novacron.orchestration.feature import Feature
+from novacron.orchestration.peer_access import PeerAccess
 from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import (
     CreateVm,
@@ -24,9 +31,11 @@ from novacron.orchestration.requests import (
     TakeSnapshot,
 )
 from tests.orchestration.twins import Switchboard
+from tests.real_node import running_node
 from tests.vm.launching import end_processes
 
 MIB = 1024**2
+FEATURES = [one for one in component_classes() if issubclass(one, Feature)]
 
 
 class Host:
@@ -39,40 +48,110 @@ class Host:
         self.peers = Switchboard().node(root.name)
         self.state = None
         """What stands in for the component that has the nodes' shared state."""
+        self.without_work: set[str] = set()
+        """The names of background work that does not run, because the test does it by hand."""
 
     @contextlib.asynccontextmanager
     async def running(self, **vm):
-        parts = NodeServices(
-            VmSettings(**self.vm | vm),
-            OrchestrationSettings(**self.orchestration),
-            DataDirectory(self.root),
-            self.peers,
-            self.peers.name,
-        )
         own = Node(self.peers.name, self.peers.name)
-        opened = trio.Event()
-        settings = OrchestrationSettings(**self.orchestration)
-        company = trio.sleep_forever if self.state is None else trio.lowlevel.checkpoint
-        around = (self.state, company)
-        parts.swarm = ClusterServices(own, parts, self.peers, settings, str, opened.wait, *around)
-        parts.drains = parts.swarm.drains
-        await parts.open()
-        await parts.swarm.failover.open()
-        async with trio.open_nursery() as nursery:
-            await parts.discover(nursery)
-            opened.set()
-            nursery.start_soon(parts.swarm.failover.run)
-            await parts.agent.run(nursery, parts.swarm.failover.before_task)
-            nursery.start_soon(parts.drains.after_start)
-            try:
-                yield parts
-            finally:
-                nursery.cancel_scope.cancel()
-        await parts.close()
+        wait_for_peer = trio.sleep_forever if self.state is None else trio.lowlevel.checkpoint
+        values = {
+            VmSettings: VmSettings(**self.vm | vm),
+            OrchestrationSettings: OrchestrationSettings(**self.orchestration),
+            PeerAccess: SimpleNamespace(own=own, peers=self.peers, wait_for_peer=wait_for_peer),
+            StateComponent: self.state,
+        }
+        scopes = {}
+        features = [self._observed(kind, scopes) for kind in FEATURES]
+        async with running_node(
+            self.root, components=[Orchestration, *features], values=values
+        ) as node:
+            parts = parts_of(node)
+            parts.stop_work = lambda *names: [scopes[name].cancel() for name in names]
+            await parts.agent.started.wait()
+            yield parts
+
+    def _observed(self, kind, scopes):
+        """The feature, loaded at its start, with a cancel scope in *scopes* for each loop."""
+        without_work = self.without_work
+
+        async def run_in_scope(run, scope):
+            with scope:
+                await run()
+
+        class Observed(kind):
+            async def has_records(self):
+                return True
+
+            async def initialize(self, nursery):
+                await super().initialize(nursery)
+                for work in self._work:
+                    scopes[work.name] = scope = trio.CancelScope()
+                    # Not on the object itself: a test may run that by hand.
+                    if work.name in without_work:
+                        scope.cancel()
+                self._work = [
+                    SimpleNamespace(
+                        run=partial(run_in_scope, _after_checkpoint(one.run), scopes[one.name]),
+                        status=one.status,
+                    )
+                    for one in self._work
+                ]
+
+            async def drain(self):
+                """No lease is extended: the other nodes see this one die."""
+
+        return Observed
 
     def end(self) -> None:
         """Kill every machine, as a power cut does."""
         end_processes(DataDirectory(self.root))
+
+
+def _after_checkpoint(run):
+    async def checked():
+        await trio.lowlevel.checkpoint()
+        await run()
+
+    return checked
+
+
+class Parts(SimpleNamespace):
+    __eq__, __hash__ = object.__eq__, object.__hash__
+
+
+def parts_of(node):
+    """The objects of the host and of all features, by short names."""
+    services = {kind.name: node[kind].services for kind in FEATURES}
+    orchestration = node[Orchestration]
+    found = {}
+    for one in services.values():
+        found |= {name: part for name, part in vars(one).items() if not name.startswith("_")}
+    return Parts(
+        **found
+        | orchestration.host._asdict()
+        | {
+            "node": node,
+            "context": orchestration.context,
+            "rbd_pools": orchestration.rbd_pools,
+            "vms": services["vms"].vms,
+            "disks": services["storage"].disks,
+            "restores": services["storage"].restores,
+            "pool_service": services["storage"].pools,
+            "fencing": services["fence"],
+            "vm_catalog": services["fence"].catalog,
+            "own_host": services["nodes"].own,
+            "network_catalog": services["guest_networks"].catalog,
+            "image_catalog": services["images"].catalog,
+            "cluster_images": services["images"].cluster,
+            "migration": services["migration"].source,
+            "arrivals": services["migration"].destination,
+            "drains": services["drains"].drainer,
+            "failover": services["failover"],
+            "backups": services["backups"],
+            "ceph": services["ceph"].pools,
+        }
+    )
 
 
 def disk_path(parts, disk) -> Path:
@@ -158,7 +237,7 @@ async def answering(parts, name="web"):
 
 async def run(parts, name, *command, data=None):
     """What *command* printed in the guest, where it must succeed."""
-    done = await parts.vms.execute(Execute(vm=name, command=command, input=data))
+    done = await parts.access.execute(Execute(vm=name, command=command, input=data))
     assert done["exit_code"] == 0, done
     return done["stdout"]
 
@@ -181,12 +260,12 @@ def layers(parts, name="web"):
 
 async def take(parts, name, **more):
     wanted = TakeSnapshot(vm="web", name=name, **more)
-    return await ended(parts, await parts.vms.snapshot(wanted, "test"))
+    return await ended(parts, await parts.snapshots.create(wanted, "test"))
 
 
 async def restore(parts, name):
     wanted = RestoreSnapshot(vm="web", snapshot=name)
-    return await ended(parts, await parts.vms.restore(wanted, "test"))
+    return await ended(parts, await parts.snapshots.restore(wanted, "test"))
 
 
 async def empty_trash(parts):

@@ -27,7 +27,7 @@ def content(path):
 
 async def hurry(parts):
     """Have the next round begin now, as after a task."""
-    await parts.swarm.replication.pause_for_task(parts.inventory.find_vm("db").id)
+    await parts.replication.pause_for_task(parts.inventory.find_vm("db").id)
 
 
 async def next_round(parts):

@@ -15,6 +15,9 @@ from novacron.orchestration.requests import RecoverVm
 from tests.orchestration.qemu_host import Host, ended, until
 from tests.orchestration.twins import Switchboard
 
+NEEDS_WHOLE_STATE = {"exchange host reports", "apply the guest networks"}
+"""Work that needs gossip or a host's kernel; other tests have these."""
+
 
 def state_of(service):
     """What stands in for the component State."""
@@ -22,7 +25,21 @@ def state_of(service):
     async def get():
         return service
 
-    return SimpleNamespace(service=get, wait_started=get, is_standalone=False)
+    async def collections():
+        return service.collections
+
+    async def store():
+        return service.store
+
+    return SimpleNamespace(
+        service=get,
+        wait_started=get,
+        collections=collections,
+        store=store,
+        started_service=service,
+        is_standalone=False,
+        uses_external_etcd=False,
+    )
 
 
 @asynccontextmanager
@@ -45,6 +62,7 @@ class Member:
         self.host.peers.round_trips = lambda: dict.fromkeys(cluster.up - {name}, 0.001)
         self.host.vm |= {"pools": {"team": str(cluster.pool)}, "shared_pools": ("team",)}
         self.service = SimpleNamespace(
+            node_id=name,
             store=StateClient(name, lambda: [cluster.state] if self.has_quorum else []),
             external=cluster.failover,
             mode=SimpleNamespace(forced=True, gossip_reason="there are no voters"),
@@ -57,6 +75,7 @@ class Member:
         )
         self.service.in_cluster.set()
         self.host.state = state_of(self.service)
+        self.host.without_work |= NEEDS_WHOLE_STATE
 
     async def boot(self):
         await self.cluster.nursery.start(self._run)
@@ -65,7 +84,7 @@ class Member:
     async def _run(self, task_status):
         self._stop, self._ended = trio.Event(), trio.Event()
         async with following(self.host, self.service), self.host.running() as self.parts:
-            self.failover, self.catalog = self.parts.swarm.failover, self.parts.swarm.catalog
+            self.failover, self.catalog = self.parts.failover, self.parts.vm_catalog
             task_status.started()
             await self._stop.wait()
         self._ended.set()
@@ -86,7 +105,7 @@ class Member:
         return view()[vm.id]
 
     async def stranded(self):
-        listed = await self.failover.stranded.list(await self.parts.swarm.neighbours.query_all())
+        listed = await self.failover.stranded.list(await self.parts.neighbours.query_all())
         return {vm["name"]: vm for vm in listed}
 
     async def recover(self, name, **more):

@@ -9,9 +9,9 @@ import pytest
 import trio
 
 from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.failover import engine, service
-from novacron.orchestration.hosts import neighbours, reports
-from novacron.orchestration.hosts.names import VM_NAMES
+from novacron.orchestration.fence import engine, wiring
+from novacron.orchestration.nodes import neighbours, reports
+from novacron.orchestration.nodes.names import VM_NAMES
 from tests.cluster.state.nodes import state_nodes
 from tests.orchestration.catalog.test_names import put
 from tests.orchestration.qemu_host import Host, until
@@ -47,10 +47,10 @@ async def lines_of_a_create(here, other, name):
         return count if any(part in frame.f_code.co_filename for part in COUNTED) else None
 
     def is_known():
-        [one] = other.swarm.neighbours.cached()
+        [one] = other.neighbours.cached()
         return (one.vms.get(id) or {}).get("state") == "stopped" and id in catalog
 
-    catalog, tracer = other.swarm.catalog.view(), sys.gettrace()
+    catalog, tracer = other.vm_catalog.view(), sys.gettrace()
     sys.settrace(enter)
     try:
         id = (await made(here, name, start=False))["vm"]["id"]
@@ -67,7 +67,7 @@ async def test_no_line_runs_once_for_each_vm(tmp_path, new_data_directory, monke
     # What runs by the clock is no cost of a create.
     monkeypatch.setattr(engine, "RECONCILE_SECONDS", 3600)
     monkeypatch.setattr(reports, "POLL_INTERVAL_SECONDS", 3600)
-    monkeypatch.setattr(service, "why_no_failover", lambda _: "")
+    monkeypatch.setattr(wiring, "why_no_failover", lambda _: "")
     board = Switchboard()
     async with state_nodes(tmp_path, 2, voters=1) as nodes, AsyncExitStack() as stack:
         both = []
@@ -77,12 +77,6 @@ async def test_no_line_runs_once_for_each_vm(tmp_path, new_data_directory, monke
             host.peers, host.state = board.node(node.id), state_of(node)
             both.append(await stack.enter_async_context(host.running()))
         here, other = both
-        nursery = await stack.enter_async_context(trio.open_nursery())
-        stack.callback(nursery.cancel_scope.cancel)
-        for parts, node in zip(both, nodes, strict=True):
-            nursery.start_soon(parts.swarm.gossip)
-            nursery.start_soon(parts.swarm.share_names)
-            nursery.start_soon(parts.swarm.cluster_images.run, state_of(node))
         await other.admission.cordon("")
         await until(lambda: here.fence.engine and here.fence.engine.has_lease(), "a lease")
         await made(here, "first", start=False)

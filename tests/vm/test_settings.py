@@ -39,7 +39,7 @@ from types import SimpleNamespace
 from novacron.api.operations.responses.vms import VmSummary
 from novacron.orchestration.requests import CreateVm, EditVm
 from novacron.orchestration.vms import blueprint, views
-from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.host.inventory import Inventory
 from novacron.vm.spec import Vm
 
 inventory = Inventory(None, print)

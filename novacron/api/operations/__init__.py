@@ -16,7 +16,7 @@ Every boot imports this package, so it imports no Pydantic records.
 from __future__ import annotations
 
 from novacron.api.operations.alerts import Alerts
-from novacron.api.operations.backups import BackupAdministration, Backups
+from novacron.api.operations.backups import BackupAdministration, BackupOperations
 from novacron.api.operations.ceph_pools import CephPoolAdministration
 from novacron.api.operations.cluster import Cluster
 from novacron.api.operations.cluster_activity import ClusterActivity
@@ -34,7 +34,7 @@ from novacron.api.operations.tokens import Tokens
 from novacron.api.operations.transfers import Transfers
 from novacron.api.operations.trash import Trash
 from novacron.api.operations.trust import Trust
-from novacron.api.operations.vms import Vms
+from novacron.api.operations.vms import VmOperations
 
 __all__ = ["Operation", "build_table"]
 
@@ -44,14 +44,14 @@ _GROUPS = (
     Transfers,
     Tokens,
     Trust,
-    Vms,
+    VmOperations,
     Nics,
     Firewalls,
     Networks,
     Images,
     Replicas,
     Trash,
-    Backups,
+    BackupOperations,
     BackupAdministration,
     CephPoolAdministration,
     Tasks,

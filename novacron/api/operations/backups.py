@@ -4,32 +4,28 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from novacron.api.operations.operation import Group, operation, wait_for_orchestration
+from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
+from novacron.orchestration.backups.component import Backups
 
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
-    from novacron.orchestration import backup_requests as requests
-    from novacron.orchestration.backup_services import BackupServices
+    from novacron.orchestration.backups import requests
     from novacron.orchestration.requests import OfVm
 
 _TARGET = "/backup-targets/{target}"
 
 
-class Backups(Group):
+class BackupOperations(Group):
     orchestrated = True
-
-    @property
-    def _backups(self) -> BackupServices:
-        return self._orchestration.backups
 
     @operation(
         "backup.target.list", "GET /backup-targets", action="backup.read", answer="BackupTargetList"
     )
     async def list_targets(self, caller: Caller, request: Nothing) -> JsonObject:
         """List the cluster's backup targets, without their secrets."""
-        return await self._backups.targets.list()
+        return await (await self._use(Backups)).targets.list()
 
     @operation(
         "backup.schedule.list",
@@ -39,52 +35,60 @@ class Backups(Group):
     )
     async def list_schedules(self, caller: Caller, request: Nothing) -> JsonObject:
         """List the cluster's backup schedules, with the VMs whose last backup failed."""
-        return await self._backups.schedules.list()
+        return await (await self._use(Backups)).schedules.list()
 
     @operation("backup.list", f"GET {_TARGET}/backups", action="backup.read", answer="VmBackupList")
     async def list_backups(self, caller: Caller, request: requests.ListBackups) -> JsonObject:
         """List the backups in a target, including those of deleted VMs and of other clusters."""
-        return await self._backups.targets.list_backups(request)
+        return await (await self._use(Backups)).targets.list_backups(request)
 
     @operation("backup.create", "POST /vms/{vm}/backups")
     async def create(self, caller: Caller, request: requests.CreateBackup) -> JsonObject:
         """Back up a running or stopped VM. The task's result has the `backup`, `read_bytes`, and in
         `full_reads` why a disk was read in full."""
-        return self._task_response(await self._backups.creation.create(request, str(caller)))
+        return self._task_response(
+            await (await self._use(Backups)).creation.create(request, str(caller))
+        )
 
     @operation("backup.restore", f"POST {_TARGET}/restore")
     async def restore(self, caller: Caller, request: requests.RestoreBackup) -> JsonObject:
         """Create a new, stopped VM from a backup. Refused if a VM has its name."""
-        return self._task_response(await self._backups.restores.restore(request, str(caller)))
+        return self._task_response(
+            await (await self._use(Backups)).restores.restore(request, str(caller))
+        )
 
     @operation("backup.replace", "POST /vms/{vm}/backups/restore")
     async def replace(self, caller: Caller, request: requests.ReplaceFromBackup) -> JsonObject:
         """Replace a VM's disks with those of a backup, and restart it if it runs. Its settings stay,
         and its disks go to the trash; see the result's `trash`."""
-        return self._task_response(await self._backups.disks.replace(request, str(caller)))
+        return self._task_response(
+            await (await self._use(Backups)).disks.replace(request, str(caller))
+        )
 
     @operation("backup.verify", f"POST {_TARGET}/verify")
     async def verify(self, caller: Caller, request: requests.VerifyBackup) -> JsonObject:
         """Read and check a backup or a whole target, or boot a backup in a throw-away VM."""
-        return self._task_response(await self._backups.verification.verify(request, str(caller)))
+        return self._task_response(
+            await (await self._use(Backups)).verification.verify(request, str(caller))
+        )
 
     @operation("backup.attach", "POST /vms/{vm}/attached-backup")
     async def attach(self, caller: Caller, request: requests.AttachBackup) -> JsonObject:
         """Attach a backup's disk read-only to a running VM, until it is detached or the VM stops."""
-        return self._task_response(await self._backups.disks.attach(request, str(caller)))
+        return self._task_response(
+            await (await self._use(Backups)).disks.attach(request, str(caller))
+        )
 
     @operation("backup.detach", "DELETE /vms/{vm}/attached-backup")
     async def detach(self, caller: Caller, request: OfVm) -> JsonObject:
         """Detach a backup's disk from a VM, and free its space."""
-        return self._task_response(await self._backups.disks.detach(request.vm, str(caller)))
+        return self._task_response(
+            await (await self._use(Backups)).disks.detach(request.vm, str(caller))
+        )
 
 
 class BackupAdministration(Group):
     """Not ``orchestrated``: these need an administrator, and so cannot be forwarded."""
-
-    async def _backups(self) -> BackupServices:
-        await wait_for_orchestration(self._services)
-        return self._orchestration.backups
 
     @operation(
         "backup.target.add", "POST /backup-targets", answer="AddedBackupTarget", creates=True
@@ -92,33 +96,33 @@ class BackupAdministration(Group):
     async def add_target(self, caller: Caller, request: requests.AddBackupTarget) -> JsonObject:
         """Add a restic repository as a backup target of all nodes, and create it if there is none.
         Adding the same name and location again updates its secrets."""
-        return await (await self._backups()).targets.add(request)
+        return await (await self._use(Backups)).targets.add(request)
 
     @operation("backup.target.remove", f"DELETE {_TARGET}", answer="Deleted")
     async def remove_target(self, caller: Caller, request: requests.OfBackupTarget) -> JsonObject:
         """Remove a backup target from the cluster. Its backups stay in the repository."""
-        return await (await self._backups()).targets.remove(request.target)
+        return await (await self._use(Backups)).targets.remove(request.target)
 
     @operation("backup.schedule.set", "POST /backup-schedules", answer="BackupSchedule")
     async def set_schedule(self, caller: Caller, request: requests.SetBackupSchedule) -> JsonObject:
         """Create or replace a backup schedule with its retention."""
-        return await (await self._backups()).schedules.set(request)
+        return await (await self._use(Backups)).schedules.set(request)
 
     @operation("backup.schedule.delete", "DELETE /backup-schedules/{schedule}", answer="Deleted")
     async def delete_schedule(
         self, caller: Caller, request: requests.OfBackupSchedule
     ) -> JsonObject:
         """Delete a backup schedule. Its backups stay, and no longer expire."""
-        return await (await self._backups()).schedules.delete(request.schedule)
+        return await (await self._use(Backups)).schedules.delete(request.schedule)
 
     @operation("backup.delete", f"DELETE {_TARGET}/backups/{{backup}}")
     async def delete(self, caller: Caller, request: requests.OfBackup) -> JsonObject:
         """Delete a backup, and free the data that no other backup needs."""
-        targets = (await self._backups()).targets
+        targets = (await self._use(Backups)).targets
         return self._task_response(await targets.delete_backup(request, str(caller)))
 
     @operation("backup.restore_all", f"POST {_TARGET}/restore-all")
     async def restore_all(self, caller: Caller, request: requests.RestoreAllBackups) -> JsonObject:
         """Restore each VM of a target whose name is free, and create missing guest networks."""
-        restores = (await self._backups()).restores
+        restores = (await self._use(Backups)).restores
         return self._task_response(await restores.restore_all(request, str(caller)))

@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from novacron.api.operations.operation import Group, operation, wait_for_orchestration
+from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
+from novacron.orchestration.ceph.component import Ceph
 
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
-    from novacron.orchestration import storage_requests as requests
-    from novacron.orchestration.pools.ceph import CephPools
+    from novacron.orchestration.ceph.pools import CephPools
+    from novacron.orchestration.storage import requests
 
 
 class CephPoolAdministration(Group):
     """Never forwarded: a node acts for another only with an operator's rights."""
 
     async def _pools(self) -> CephPools:
-        await wait_for_orchestration(self._services)
-        return self._orchestration.ceph_pools
+        return (await self._use(Ceph)).pools
 
     @operation("pool.add", "POST /pools", answer="Pool", creates=True)
     async def add_pool(self, caller: Caller, request: requests.AddPool) -> JsonObject:

@@ -8,11 +8,15 @@ from typing import TYPE_CHECKING, Any
 
 from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
+from novacron.orchestration.failover.component import VmFailover
+from novacron.orchestration.fence.component import Fencing
+from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.vms.component import Vms
 
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
-    from novacron.orchestration.hosts.neighbours import Neighbour
+    from novacron.orchestration.nodes.neighbours import Neighbour
     from novacron.orchestration.requests import ListAll, ListTasks, OfHost, OfVmName, RecoverVm
 
 
@@ -26,10 +30,13 @@ class Cluster(Group):
         `vms` has this node's VMs, as in `GET /vms`, and `elsewhere` those of the other nodes.
         `nodes` shows which nodes did not respond; their VMs have their last known values.
         """
-        own = list(self._orchestration.vms.list())
-        others = self._orchestration.neighbours
+        own = list((await self._use(Vms)).vms.list())
+        if self._orchestration.context.is_standalone:
+            return {"vms": own, "elsewhere": [], "nodes": []}
+        others = (await self._use(Nodes)).neighbours
         neighbours = await others.query_all() if request.fresh else others.cached()
-        stranded = await self._orchestration.failover.stranded.list(neighbours)
+        failover = await self._orchestration.feature(VmFailover).use_if_up()
+        stranded = await failover.stranded.list(neighbours) if failover else []
         return {
             "vms": own,
             "elsewhere": _list_remote_vms({vm["id"] for vm in own}, neighbours, stranded),
@@ -48,7 +55,7 @@ class Cluster(Group):
         Nothing is deleted: if the VM returns, its name is a duplicate and must be given as
         `NAME@NODE`.
         """
-        return await self._orchestration.names.release(request.name)
+        return await (await self._use(Nodes)).names.release(request.name)
 
     @operation("vm.recover", "POST /cluster/vms/{name}/recover")
     async def recover(self, caller: Caller, request: RecoverVm) -> JsonObject:
@@ -57,7 +64,7 @@ class Cluster(Group):
         To choose the node, prefix the path with `/nodes/{node}/`. Refused while the VM may be
         running elsewhere.
         """
-        failover = self._orchestration.failover
+        failover = await self._use(VmFailover)
         id = await failover.stranded.resolve_id(request.name)
         return self._task_response(await failover.recovery.submit(id, request, str(caller)))
 
@@ -75,7 +82,7 @@ class Cluster(Group):
             for one in voters
             if one["role"] == "voter" and not (state and state.uses_external_etcd)
         }
-        return {"nodes": await self._orchestration.failover.forecast.simulate_losses(serving)}
+        return {"nodes": await (await self._use(VmFailover)).forecast.simulate_losses(serving)}
 
     @operation("cluster.task.list", "GET /cluster/tasks", action="task.read", answer="ClusterTasks")
     async def list_tasks(self, caller: Caller, request: ListTasks) -> JsonObject:
@@ -84,15 +91,14 @@ class Cluster(Group):
         `tasks` has this node's tasks, as in `GET /tasks`, and `elsewhere` those of the other
         reachable nodes.
         """
-        orchestration = self._orchestration
-        others, missing = await orchestration.forwarder.gather(
+        others, missing = await (await self._use(Nodes)).forwarder.gather(
             "task.list", request, caller.principal
         )
         elsewhere = [
             {**task, "node": node.name} for node, answer in others for task in answer["tasks"]
         ]
         return {
-            "tasks": list(orchestration.tasks.list(request.state)),
+            "tasks": list(self._host.tasks.list(request.state)),
             "elsewhere": sorted(elsewhere, key=lambda task: -task["created_at"]),
             "missing_nodes": [one.to_json() for one in missing],
         }
@@ -105,9 +111,9 @@ class Cluster(Group):
 
         An unreachable node is reported as unknown, not dead: other nodes may still reach it.
         """
-        orchestration = self._orchestration
-        neighbours = {one.node.id: one for one in await orchestration.neighbours.query_all()}
-        own = await orchestration.host.status()
+        nodes = await self._use(Nodes)
+        neighbours = {one.node.id: one for one in await nodes.neighbours.query_all()}
+        own = await nodes.own.status()
         names = {own.id: own.name} | {id: one.node.name for id, one in neighbours.items()}
         sees = {own.id: own.sees} | {
             id: one.host.sees
@@ -115,10 +121,10 @@ class Cluster(Group):
             if one.state == "answers" and one.host is not None
         }
         network = self._services.network
-        listed = [*orchestration.vms.list()]
+        listed = [*nodes.local_vms.list()]
         for neighbour in neighbours.values():
             listed += neighbour.vms
-        doubtful = orchestration.failover.suspect_nodes()
+        doubtful = (await self._use(Fencing)).suspect_nodes()
         rows = []
         for row in network.nodes() if network is not None else []:
             id = row["node_id"]
@@ -126,7 +132,7 @@ class Cluster(Group):
             found = dict(row)
             if id == own.id:
                 found |= _host_fields(own._asdict()) | {"status": "up", "why": "", "heard_at": None}
-                found["vms"] = _count_running_and_all_vms(orchestration.vms.list())
+                found["vms"] = _count_running_and_all_vms(nodes.local_vms.list())
             else:
                 one = neighbours.get(id)
                 host = one.host._asdict() if one is not None and one.host is not None else {}
@@ -160,20 +166,19 @@ class Cluster(Group):
         certificate, it rejoins.
         """
         # Imported lazily to keep boot fast.
-        from novacron.orchestration.hosts.removal import remove_node
+        from novacron.orchestration.nodes.removal import remove_node
 
-        orchestration, network = self._orchestration, self._services.network
+        nodes, network = await self._use(Nodes), self._services.network
+        fencing, failover = await self._use(Fencing), await self._use(VmFailover)
         assert network is not None
-        node = orchestration.neighbours.find(request.node)
+        node = nodes.neighbours.find(request.node)
         caller.target = f"node:{node.id}"
-        own_vms = {vm["id"] for vm in orchestration.vms.list()}
-        left = await remove_node(
-            node, network, orchestration.neighbours, orchestration.failover.declare_lost
-        )
+        own_vms = {vm["id"] for vm in nodes.local_vms.list()}
+        left = await remove_node(node, network, nodes.neighbours, fencing.declare_lost)
         # Only a peer vouches for a forwarded call, which is not enough to remove a voter.
         if self._services.state is not None and not caller.via:
             await self._services.state.confirm_removal(node.id)
-        fates = orchestration.failover.recovery.node_removed(node.id)
+        fates = failover.recovery.node_removed(node.id)
         vms = {vm["name"] for vm in (*left, *fates) if vm["id"] not in own_vms}
         return {"node_id": node.id, "name": node.name, "vms": sorted(vms), "fates": fates}
 

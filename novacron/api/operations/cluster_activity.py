@@ -33,7 +33,7 @@ class ClusterActivity(Group):
 
         async def read_local_events(caller: Caller, request: ReadEvents) -> JsonObject:
             await wait_for_orchestration(self._services)
-            events = self._orchestration.events
+            events = self._host.events
             return await events.read(request.after, request.wait, request.kind, request.name)
 
         reader = await self._open_cluster_reader(caller, request.node)

@@ -13,12 +13,13 @@ from novacron.api.merging import NodePage, PageCursor, Row, merge
 from novacron.api.operations.requests import Nothing, ReadAudit
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
-from novacron.orchestration.hosts.missing import (
+from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.nodes.missing import (
     MissingNode,
     missing_from_error,
     missing_from_timeout,
 )
-from novacron.orchestration.hosts.neighbours import find_node
+from novacron.orchestration.nodes.neighbours import find_node
 from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import ReadEvents
 
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.operation import Handler, Services
     from novacron.api.operations.requests import ReadClusterAudit
-    from novacron.orchestration.hosts.forwarder import Forwarder
+    from novacron.orchestration.nodes.forwarder import Forwarder
     from novacron.orchestration.requests import ReadClusterEvents
 
 TIMEOUT_SECONDS: Final = 3.0
@@ -71,11 +72,10 @@ class ClusterReader:
         forwarder = None
         orchestration = services.orchestration
         if orchestration is not None and orchestration.available:
-            # A node whose disk is full must still show its own alerts and audit log.
+            # A node with a broken component must still show its own alerts and audit log.
             with suppress(NovaCronError), trio.move_on_after(TIMEOUT_SECONDS):
-                await orchestration.wait_open()
-                own, others = orchestration.neighbours.own, orchestration.peers.all_nodes()
-                forwarder = orchestration.forwarder
+                forwarder = (await orchestration.feature(Nodes).use()).forwarder
+                own, others = orchestration.context.own, orchestration.context.peers.all_nodes()
         nodes = [own, *others]
         return cls(caller, own, [find_node(nodes, only)] if only else nodes, forwarder)
 
@@ -181,7 +181,7 @@ class ClusterReader:
                     return missing_from_error(node, exc)
             return missing_from_timeout(node, timeout_seconds)
         if self._forwarder is None:
-            why = f"{self._own.name} cannot query other nodes while its orchestration component is unavailable"
+            why = f"{self._own.name} cannot query other nodes while its component nodes is not running"
             return MissingNode(node, "unreachable", why)
         return await self._forwarder.try_forward(
             node, operation, request, self._caller.principal, timeout_seconds

@@ -6,6 +6,8 @@ from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
+from novacron.orchestration.images.component import VmImages
+from novacron.orchestration.storage.component import Storage
 
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
@@ -19,19 +21,19 @@ class Images(Group):
     @operation("image.list", "GET /images", action="image.read", answer="ImageList")
     async def list_images(self, caller: Caller, request: requests.ListImages) -> JsonObject:
         """List this node's images: disks, ISOs and kernels."""
-        return {"images": list(self._orchestration.images.list(request))}
+        return {"images": list((await self._use(VmImages)).images.list(request))}
 
     @operation(
         "image.catalog", "GET /image-catalog", action="image.read", answer="PublishedImageList"
     )
     async def list_published(self, caller: Caller, request: Nothing) -> JsonObject:
         """List the images that can be downloaded by name, such as debian/13."""
-        return {"catalog": list(await self._orchestration.images.list_published())}
+        return {"catalog": list(await (await self._use(VmImages)).images.list_published())}
 
     @operation("image.read", "GET /images/{image}", answer="Image")
     async def view(self, caller: Caller, request: requests.OfImage) -> JsonObject:
         """Get one image."""
-        return self._orchestration.images.view(request.image)
+        return (await self._use(VmImages)).images.view(request.image)
 
     @operation("image.import", "POST /images")
     async def fetch(self, caller: Caller, request: requests.ImportImage) -> JsonObject:
@@ -39,7 +41,9 @@ class Images(Group):
 
         The image becomes visible once it is verified. The task's result has its `id` and `name`.
         """
-        return self._task_response(await self._orchestration.images.fetch(request, str(caller)))
+        return self._task_response(
+            await (await self._use(VmImages)).images.fetch(request, str(caller))
+        )
 
     @operation("image.delete", "DELETE /images/{image}", answer="Deleted")
     async def delete(self, caller: Caller, request: requests.OfImage) -> JsonObject:
@@ -47,7 +51,7 @@ class Images(Group):
 
         A copy in a shared pool is deleted for the other nodes too.
         """
-        deletion = self._orchestration.cluster_images.deletion
+        deletion = (await self._use(VmImages)).cluster.deletion
         return await deletion.delete_local(request.image, caller.principal)
 
     @operation(
@@ -55,7 +59,7 @@ class Images(Group):
     )
     async def list_in_cluster(self, caller: Caller, request: requests.ListImages) -> JsonObject:
         """List the images of all nodes, including nodes that are down, with their copies and uses."""
-        return await self._orchestration.cluster_images.survey.list_cluster_images(
+        return await (await self._use(VmImages)).cluster.survey.list_cluster_images(
             request, caller.principal
         )
 
@@ -67,7 +71,7 @@ class Images(Group):
     )
     async def view_in_cluster(self, caller: Caller, request: requests.OfClusterImage) -> JsonObject:
         """Get one image with its copies on all nodes."""
-        return await self._orchestration.cluster_images.survey.describe_image(
+        return await (await self._use(VmImages)).cluster.survey.describe_image(
             request.image, caller.principal
         )
 
@@ -84,13 +88,15 @@ class Images(Group):
 
         A node that is down deletes its copy when it returns.
         """
-        deletion = self._orchestration.cluster_images.deletion
+        deletion = (await self._use(VmImages)).cluster.deletion
         return await deletion.delete_everywhere(request.image, caller.principal)
 
     @operation("pool.list", "GET /pools", action="vm.read", answer="PoolList")
     async def list_pools(self, caller: Caller, request: Nothing) -> JsonObject:
         """List the storage pools with their size and free space."""
-        return await self._orchestration.pools()
+        views = await (await self._use(Storage)).pools.describe_pools()
+        nodes_of = (await self._use(VmImages)).cluster.pool_nodes
+        return {"pools": [view | {"nodes": nodes_of(view["id"])} for view in views]}
 
     @operation("pool.check", "POST /pools/check", answer="PoolReport")
     async def check_pools(self, caller: Caller, request: requests.CheckPools) -> JsonObject:
@@ -99,9 +105,9 @@ class Images(Group):
         Compares records, backing chains and files. Differences are reported as findings, not
         errors.
         """
-        return await self._orchestration.pool_service.check(request.pool, repair=request.repair)
+        return await (await self._use(Storage)).pools.check(request.pool, repair=request.repair)
 
     @operation("pool.accept", "POST /pools/{pool}/accept", answer="Pool")
     async def accept_pool(self, caller: Caller, request: requests.OfPool) -> JsonObject:
         """Accept a new or replaced directory as the pool. VMs whose files are missing cannot start."""
-        return await self._orchestration.pool_service.accept(request.pool)
+        return await (await self._use(Storage)).pools.accept(request.pool)

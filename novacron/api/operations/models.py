@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from novacron.api.errors import ForbiddenError
 from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
+from novacron.orchestration.scheduler.component import Scheduling
 from novacron.security import Role
 
 if TYPE_CHECKING:
@@ -21,7 +22,7 @@ class Models(Group):
     @operation("ml.list", "GET /models", action="ml.read", answer="MlModelList")
     async def list_models(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """List this node's ML models and their versions."""
-        engine = await self._orchestration.predictor.engine()
+        engine = await (await self._use(Scheduling)).predictor.engine()
         return {"models": [await served.view() for served in engine.models]}
 
     @operation("ml.read", "GET /models/{model}", answer="MlModel")
@@ -39,7 +40,7 @@ class Models(Group):
                 remedy="omit --traces to train on the node's own links",
             )
         return self._task_response(
-            await self._orchestration.predictor.train(request.model_dump(), str(caller))
+            await (await self._use(Scheduling)).predictor.train(request.model_dump(), str(caller))
         )
 
     @operation("ml.promote", "POST /models/{model}/promote", answer="MlModel")
@@ -59,4 +60,4 @@ class Models(Group):
         return await served.view()
 
     async def _find_ml_model(self, request: requests.OfModel) -> ServedModel:
-        return (await self._orchestration.predictor.engine()).model_named(request.model)
+        return (await (await self._use(Scheduling)).predictor.engine()).model_named(request.model)

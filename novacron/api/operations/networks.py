@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from novacron.api.operations.operation import Group, operation, wait_for_orchestration
+from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
+from novacron.orchestration.networks.component import GuestNetworks
 
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
-    from novacron.orchestration import network_requests as requests
+    from novacron.orchestration.networks import requests
     from novacron.orchestration.requests import OfVm
 
 
@@ -26,31 +27,28 @@ class Networks(Group):
     )
     async def list_networks(self, caller: Caller, request: Nothing) -> JsonObject:
         """List the cluster's guest networks, without their NICs."""
-        return await self._orchestration.networks.list()
+        return await (await self._use(GuestNetworks)).networks.list()
 
     @operation("network.read", "GET /networks/{network}", answer="GuestNetwork", orchestrated=True)
     async def view(self, caller: Caller, request: requests.OfNetwork) -> JsonObject:
         """Get one guest network with its gateway node, nodes and NICs."""
-        return await self._orchestration.networks.view(request.network)
+        return await (await self._use(GuestNetworks)).networks.view(request.network)
 
     @operation("network.create", "POST /networks", answer="GuestNetwork", creates=True)
     async def create(self, caller: Caller, request: requests.CreateNetwork) -> JsonObject:
         """Create a guest network on all nodes: a lan on an existing `bridge`, or else a private
         network with DHCP, DNS and NAT. The response's `nodes` shows which nodes lack it."""
-        await wait_for_orchestration(self._services)
-        return await self._orchestration.networks.create(request)
+        return await (await self._use(GuestNetworks)).networks.create(request)
 
     @operation("network.edit", "PATCH /networks/{network}", answer="GuestNetwork")
     async def edit(self, caller: Caller, request: requests.EditNetwork) -> JsonObject:
         """Update the given settings of a guest network, or hand its gateway over to another node."""
-        await wait_for_orchestration(self._services)
-        return await self._orchestration.networks.edit(request)
+        return await (await self._use(GuestNetworks)).networks.edit(request)
 
     @operation("network.delete", "DELETE /networks/{network}", answer="DeletedNetwork")
     async def delete(self, caller: Caller, request: requests.OfNetwork) -> JsonObject:
         """Delete a guest network. Refused while a VM has a NIC on it."""
-        await wait_for_orchestration(self._services)
-        return await self._orchestration.networks.delete(request.network)
+        return await (await self._use(GuestNetworks)).networks.delete(request.network)
 
 
 class Nics(Group):
@@ -59,17 +57,21 @@ class Nics(Group):
     @operation("vm.nic.add", "POST /vms/{vm}/nics")
     async def add(self, caller: Caller, request: requests.AddNic) -> JsonObject:
         """Add a NIC to a running or stopped VM."""
-        return self._task_response(await self._orchestration.nics.add(request, str(caller)))
+        return self._task_response(
+            await (await self._use(GuestNetworks)).nics.add(request, str(caller))
+        )
 
     @operation("vm.nic.edit", "PATCH /vms/{vm}/nics/{nic}", answer="Vm")
     async def edit(self, caller: Caller, request: requests.EditNic) -> JsonObject:
         """Change a NIC's anti-spoofing or rate limit, with immediate effect."""
-        return await self._orchestration.nics.edit(request)
+        return await (await self._use(GuestNetworks)).nics.edit(request)
 
     @operation("vm.nic.remove", "DELETE /vms/{vm}/nics/{nic}")
     async def remove(self, caller: Caller, request: requests.OfNic) -> JsonObject:
         """Remove a NIC from a VM, and release its addresses."""
-        return self._task_response(await self._orchestration.nics.remove(request, str(caller)))
+        return self._task_response(
+            await (await self._use(GuestNetworks)).nics.remove(request, str(caller))
+        )
 
 
 class Firewalls(Group):
@@ -78,19 +80,19 @@ class Firewalls(Group):
     @operation("vm.firewall.read", "GET /vms/{vm}/firewall", action="vm.read", answer="VmFirewall")
     async def view(self, caller: Caller, request: OfVm) -> JsonObject:
         """Get a VM's firewall policies and rules."""
-        return await self._orchestration.firewalls.read(request)
+        return await (await self._use(GuestNetworks)).firewalls.read(request)
 
     @operation("vm.firewall.edit", "PATCH /vms/{vm}/firewall", answer="VmFirewall")
     async def edit(self, caller: Caller, request: requests.EditFirewall) -> JsonObject:
         """Set what happens to traffic that no rule matches, or reset a VM's firewall."""
-        return await self._orchestration.firewalls.edit(request)
+        return await (await self._use(GuestNetworks)).firewalls.edit(request)
 
     @operation("vm.firewall.add", "POST /vms/{vm}/firewall/rules", answer="VmFirewall")
     async def add_rule(self, caller: Caller, request: requests.AddFirewallRule) -> JsonObject:
         """Add a firewall rule. A direction's first rule, if it allows, makes deny its policy."""
-        return await self._orchestration.firewalls.add_rule(request)
+        return await (await self._use(GuestNetworks)).firewalls.add_rule(request)
 
     @operation("vm.firewall.remove", "DELETE /vms/{vm}/firewall/rules/{rule}", answer="VmFirewall")
     async def remove_rule(self, caller: Caller, request: requests.RemoveFirewallRule) -> JsonObject:
         """Remove a firewall rule. The later rules move up by one number."""
-        return await self._orchestration.firewalls.remove_rule(request)
+        return await (await self._use(GuestNetworks)).firewalls.remove_rule(request)

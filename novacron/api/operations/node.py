@@ -6,6 +6,10 @@ from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
+from novacron.orchestration.doctor.component import HostDoctor
+from novacron.orchestration.drains.component import Drains
+from novacron.orchestration.metrics.component import VmMetrics
+from novacron.orchestration.vms.component import Vms
 
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
@@ -19,22 +23,24 @@ class Node(Group):
     @operation("node.capacity", "GET /node/capacity", action="vm.read", answer="Capacity")
     async def capacity(self, caller: Caller, request: Nothing) -> JsonObject:
         """Get this host's capacity for VMs, its committed resources and its QEMU version."""
-        return await self._orchestration.capacity()
+        return await (await self._use(Vms)).capacity.view()
 
     @operation("node.cordon", "POST /node/cordon", answer="Capacity")
     async def cordon(self, caller: Caller, request: requests.Cordon) -> JsonObject:
         """Stop placing new VMs on this node. Existing VMs keep running and can be started."""
-        return await self._orchestration.cordon(request.reason, request.until)
+        return await (await self._use(Vms)).capacity.cordon(request.reason, request.until)
 
     @operation("node.uncordon", "POST /node/uncordon", action="node.cordon", answer="Capacity")
     async def uncordon(self, caller: Caller, request: Nothing) -> JsonObject:
         """Allow new VMs on this node again."""
-        return await self._orchestration.uncordon()
+        return await (await self._use(Vms)).capacity.uncordon()
 
     @operation("node.drain", "POST /node/drain")
     async def drain(self, caller: Caller, request: requests.DrainNode) -> JsonObject:
         """Cordon this node and migrate its VMs to other nodes. Running VMs migrate live."""
-        return self._task_response(await self._orchestration.drains.drain(request, str(caller)))
+        return self._task_response(
+            await (await self._use(Drains)).drainer.drain(request, str(caller))
+        )
 
     @operation(
         "node.drain.plan",
@@ -45,17 +51,17 @@ class Node(Group):
     )
     async def plan_drain(self, caller: Caller, request: requests.DrainNode) -> JsonObject:
         """Show where each VM would migrate if this node were drained. Migrates nothing."""
-        return await self._orchestration.drains.plan(request)
+        return await (await self._use(Drains)).drainer.plan(request)
 
     @operation("node.undrain", "POST /node/undrain", action="node.drain")
     async def undrain(self, caller: Caller, request: Nothing) -> JsonObject:
         """Uncordon this node and migrate back the VMs that the drain moved away."""
-        return self._task_response(await self._orchestration.drains.undrain(str(caller)))
+        return self._task_response(await (await self._use(Drains)).drainer.undrain(str(caller)))
 
     @operation("node.usage", "GET /node/usage", action="vm.read", answer="UsageHistory")
     async def usage(self, caller: Caller, request: requests.ReadUsage) -> JsonObject:
         """Get this host's CPU, memory, disk and network usage history."""
-        return self._orchestration.usage.view(request.span)
+        return (await self._use(VmMetrics)).usage.view(request.span)
 
     @operation("node.doctor", "POST /node/doctor", answer="DoctorReport", lasts="timeout_seconds")
     async def doctor(self, caller: Caller, request: requests.RunDoctor) -> JsonObject:
@@ -63,4 +69,4 @@ class Node(Group):
 
         Starts and removes a small test VM. Failed checks are reported as findings, not errors.
         """
-        return await self._orchestration.doctor.run_host_checks(request.timeout_seconds)
+        return await (await self._use(HostDoctor)).run_host_checks(request.timeout_seconds)

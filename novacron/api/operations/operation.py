@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from novacron.monitoring import Monitoring
     from novacron.network import Network
     from novacron.orchestration.component import Orchestration
+    from novacron.orchestration.feature import Feature, FeatureServices
+    from novacron.orchestration.host import Host
     from novacron.security import Security
     from novacron.tasks.queue import Task
 
@@ -36,10 +38,10 @@ already authorised, validated and, if it is a change, audited."""
 REQUEST_MODULES = (
     "novacron.api.operations.requests",
     "novacron.orchestration.requests",
-    "novacron.orchestration.import_requests",
-    "novacron.orchestration.network_requests",
-    "novacron.orchestration.backup_requests",
-    "novacron.orchestration.storage_requests",
+    "novacron.orchestration.scheduler.requests",
+    "novacron.orchestration.networks.requests",
+    "novacron.orchestration.backups.requests",
+    "novacron.orchestration.storage.requests",
 )
 RESPONSE_MODULE = "novacron.api.operations.responses"
 
@@ -65,7 +67,7 @@ class Operation(Record):
     forgiving: bool = False
     """Whether unknown parameters are ignored, for compatibility with the first release."""
     orchestrated: bool = False
-    """Whether it needs the VM, image and task records, which are loaded after READY."""
+    """Whether it needs the VM, image and task records, and can be forwarded to another node."""
     gathered: bool = False
     """Whether peers may call it for a cluster-wide view although it is not ``orchestrated``. Only
     for read-only operations that reveal no secret."""
@@ -110,6 +112,7 @@ class Operation(Record):
         return found
 
 
+Objects = TypeVar("Objects", bound="FeatureServices")
 _Method = TypeVar("_Method", bound=Callable[..., Awaitable[JsonObject]])
 
 
@@ -189,13 +192,21 @@ class Group:
             )
         return found
 
+    @property
+    def _host(self) -> Host:
+        return self._orchestration.host
+
+    async def _use(self, kind: type[Feature[Objects]]) -> Objects:
+        """Return the objects of a feature. Raises VmUnavailableError while its component is down."""
+        return await self._orchestration.feature(kind).use()
+
     def _task_response(self, task: Task) -> JsonObject:
         """Return the API response that describes the newly submitted *task*."""
-        return {"task": self._orchestration.tasks.view(task.id)}
+        return {"task": self._host.tasks.view(task.id)}
 
 
 async def wait_for_orchestration(services: Services) -> None:
-    """Wait until orchestration has loaded its records, which starts when the node is READY."""
+    """Wait until the node is READY; the API listens a moment earlier."""
     found = services.orchestration
     if found is not None and found.available:
         await found.wait_open()

@@ -6,6 +6,8 @@ from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
+from novacron.orchestration.drains.component import Drains
+from novacron.orchestration.scheduler.component import Scheduling
 
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
@@ -20,17 +22,17 @@ class Placement(Group):
     )
     async def plan_creation(self, caller: Caller, request: requests.CreateVm) -> JsonObject:
         """Show on which node a new VM would be created, and why. Creates nothing."""
-        return await self._orchestration.scheduler.plan_new(request, here=caller.here)
+        return await (await self._use(Scheduling)).scheduler.plan_new(request, here=caller.here)
 
     @operation("vm.place", "GET /vms/{vm}/place", action="vm.read", answer="Placement")
     async def plan(self, caller: Caller, request: requests.OfVm) -> JsonObject:
         """Show the best node for an existing VM, and why. Migrates nothing."""
-        return await self._orchestration.scheduler.plan(request)
+        return await (await self._use(Scheduling)).scheduler.plan(request)
 
     @operation("cluster.rebalance", "POST /cluster/rebalance")
     async def rebalance(self, caller: Caller, request: requests.Rebalance) -> JsonObject:
         """Migrate running VMs, one at a time, until no node exceeds its utilisation limit."""
-        rebalancer = self._orchestration.rebalancer
+        rebalancer = (await self._use(Drains)).rebalancer
         return self._task_response(
             await rebalancer.enqueue_rebalance(request, str(caller), caller.principal)
         )
@@ -44,4 +46,4 @@ class Placement(Group):
     )
     async def plan_rebalance(self, caller: Caller, request: requests.Rebalance) -> JsonObject:
         """Show the migrations that a rebalance would perform, with their costs and gains."""
-        return await self._orchestration.rebalancer.plan(request, caller.principal)
+        return await (await self._use(Drains)).rebalancer.plan(request, caller.principal)

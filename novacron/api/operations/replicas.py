@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
+from novacron.orchestration.replication.component import VmReplication
 
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
@@ -19,14 +20,16 @@ class Replicas(Group):
     @operation("replica.list", "GET /replicas", action="vm.read", answer="ReplicaList")
     async def list_replicas(self, caller: Caller, request: Nothing) -> JsonObject:
         """List the replicas that this node stores of other nodes' VMs."""
-        return await self._orchestration.replicas.list()
+        return await (await self._use(VmReplication)).replicas.list()
 
     @operation("replica.clone", "POST /replicas/{replica}/clone")
     async def clone(self, caller: Caller, request: requests.CloneReplica) -> JsonObject:
         """Create a new, stopped VM from a replica. The replica is unchanged."""
-        return self._task_response(await self._orchestration.replicas.clone(request, str(caller)))
+        return self._task_response(
+            await (await self._use(VmReplication)).replicas.clone(request, str(caller))
+        )
 
     @operation("replica.delete", "DELETE /replicas/{replica}", answer="Deleted")
     async def delete(self, caller: Caller, request: requests.OfReplica) -> JsonObject:
         """Delete a replica. If its VM is still replicated, the next round recreates it."""
-        return await self._orchestration.replicas.delete(request.replica)
+        return await (await self._use(VmReplication)).replicas.delete(request.replica)

@@ -24,6 +24,8 @@ from novacron.component import (
     NodeView,
     ObservableComponent,
 )
+from novacron.orchestration.fence.component import Fencing
+from novacron.orchestration.vms.component import Vms
 
 if TYPE_CHECKING:
     from novacron.api.operations import requests
@@ -41,7 +43,9 @@ class Status(Group):
         found = node_status_to_json(self._services.node, self._services.identity.node_id)
         orchestration = self._services.orchestration
         if orchestration is not None and orchestration.available:
-            found["vms"] = orchestration.overview()
+            vms, fencing = orchestration.feature(Vms).loaded, orchestration.feature(Fencing).loaded
+            limits = fencing.fencing_limits() if fencing else {}
+            found["vms"] = vms.vms.overview() | limits if vms and orchestration.is_open else None
         return found
 
     @operation("version", "GET /version", action="status.read", answer="Version")

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.component import JsonObject
+from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.requests import FollowEvents, WatchTask
 from novacron.tasks.events import Event
 from novacron.tasks.queue import ENDED
@@ -48,10 +49,11 @@ class TaskEvents:
         id, after = (request.name or "").lower(), request.after
         if request.kind != "task" or caller.here or not _TASK_ID.fullmatch(id):
             return None
-        if not orchestration.tasks.has(id):
-            owner = await orchestration.forwarder.owner_of_task(id, caller.principal)
+        if not orchestration.host.tasks.has(id):
+            nodes = await orchestration.feature(Nodes).use()
+            owner = await nodes.forwarder.owner_of_task(id, caller.principal)
             return None if owner is None else cls(orchestration, caller, id, owner)
-        feed = orchestration.events
+        feed = orchestration.host.events
         if after is not None and not feed.missed(after) and (after or feed.since(0, "task", id)):
             return None
         return cls(orchestration, caller, id, None)
@@ -75,8 +77,9 @@ class TaskEvents:
 
     async def _wait_for_task_update(self, version: int, wait_seconds: float) -> JsonObject:
         if self._owner is None:
-            return await self._orchestration.tasks.watch(self._id, version, wait_seconds)
+            return await self._orchestration.host.tasks.watch(self._id, version, wait_seconds)
         request = WatchTask(task=self._id, version=version, wait=wait_seconds)
-        return await self._orchestration.forwarder.forward(
+        nodes = await self._orchestration.feature(Nodes).use()
+        return await nodes.forwarder.forward(
             self._owner, "task.read", request, self._caller.principal, extra_seconds=wait_seconds
         )

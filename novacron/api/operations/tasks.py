@@ -18,17 +18,17 @@ class Tasks(Group):
     @operation("task.list", "GET /tasks", action="task.read", answer="TaskList")
     async def list_tasks(self, caller: Caller, request: requests.ListTasks) -> JsonObject:
         """List active and recently finished tasks, newest first."""
-        return {"tasks": list(self._orchestration.tasks.list(request.state))}
+        return {"tasks": list(self._host.tasks.list(request.state))}
 
     @operation("task.read", "GET /tasks/{task}", answer="Task", lasts="wait")
     async def watch(self, caller: Caller, request: requests.WatchTask) -> JsonObject:
         """Get one task. With `wait`, block until it ends or its `version` exceeds the given one."""
-        return await self._orchestration.tasks.watch(request.task, request.version, request.wait)
+        return await self._host.tasks.watch(request.task, request.version, request.wait)
 
     @operation("task.cancel", "POST /tasks/{task}/cancel", answer="Task")
     async def cancel(self, caller: Caller, request: requests.OfTask) -> JsonObject:
         """Cancel a task and roll back its changes."""
-        return await self._orchestration.tasks.cancel(request.task)
+        return await self._host.tasks.cancel(request.task)
 
     @operation("event.list", "GET /events", action="vm.read", answer="EventList", lasts="wait")
     async def list_events(self, caller: Caller, request: requests.ReadEvents) -> JsonObject:
@@ -40,6 +40,4 @@ class Tasks(Group):
 
         if task := await TaskEvents.find(self._orchestration, caller, request):
             return await task.read(request.after, request.wait)
-        return await self._orchestration.events.read(
-            request.after, request.wait, request.kind, request.name
-        )
+        return await self._host.events.read(request.after, request.wait, request.kind, request.name)

@@ -6,6 +6,8 @@ from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
+from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.storage.component import Storage
 
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
@@ -19,14 +21,13 @@ class Trash(Group):
     @operation("trash.list", "GET /trash", action="vm.read", answer="TrashList")
     async def list_entries(self, caller: Caller, request: Nothing) -> JsonObject:
         """List this node's trash: data from restores, rollbacks, fail-overs and disk removals."""
-        return await self._orchestration.trash.list()
+        return await (await self._use(Storage)).trash.list()
 
     @operation("cluster.trash.list", "GET /cluster/trash", action="vm.read", answer="ClusterTrash")
     async def list_in_cluster(self, caller: Caller, request: Nothing) -> JsonObject:
         """List the trash of all reachable nodes."""
-        orchestration = self._orchestration
-        entries = list((await orchestration.trash.list())["entries"])
-        others, missing = await orchestration.forwarder.gather(
+        entries = list((await (await self._use(Storage)).trash.list())["entries"])
+        others, missing = await (await self._use(Nodes)).forwarder.gather(
             "trash.list", request, caller.principal
         )
         entries += [entry for _, answer in others for entry in answer["entries"]]
@@ -39,9 +40,13 @@ class Trash(Group):
     async def restore(self, caller: Caller, request: requests.RestoreTrashEntry) -> JsonObject:
         """Restore a trash entry. The replaced state goes to the trash; see the result's `trash`. An
         entry whose VM no longer exists becomes a new, stopped VM."""
-        return self._task_response(await self._orchestration.trash.restore(request, str(caller)))
+        return self._task_response(
+            await (await self._use(Storage)).trash.restore(request, str(caller))
+        )
 
     @operation("trash.purge", "DELETE /trash/{entry}")
     async def purge(self, caller: Caller, request: requests.OfTrashEntry) -> JsonObject:
         """Permanently delete a trash entry and free its space."""
-        return self._task_response(await self._orchestration.trash.purge(request, str(caller)))
+        return self._task_response(
+            await (await self._use(Storage)).trash.purge(request, str(caller))
+        )

@@ -6,32 +6,43 @@ from typing import TYPE_CHECKING
 
 from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
+from novacron.orchestration.failover.component import VmFailover
+from novacron.orchestration.images.component import VmImages
+from novacron.orchestration.metrics.component import VmMetrics
+from novacron.orchestration.migration.component import Migration
+from novacron.orchestration.scheduler.component import Scheduling
+from novacron.orchestration.storage.component import Storage
+from novacron.orchestration.vms.component import Vms
 
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
-    from novacron.orchestration import import_requests, requests, storage_requests
+    from novacron.orchestration import requests
+    from novacron.orchestration.scheduler import requests as import_requests
+    from novacron.orchestration.storage import requests as storage_requests
 
 
-class Vms(Group):
+class VmOperations(Group):
     orchestrated = True
 
     @operation("vm.list", "GET /vms", action="vm.read", answer="VmList")
     async def list_vms(self, caller: Caller, request: Nothing) -> JsonObject:
         """List this node's VMs, without their disks, NICs and snapshots."""
-        return {"vms": list(self._orchestration.vms.list())}
+        return {"vms": list((await self._use(Vms)).vms.list())}
 
     @operation("vm.read", "GET /vms/{vm}", answer="Vm")
     async def view(self, caller: Caller, request: requests.OfVm) -> JsonObject:
         """Get one VM with its state, disks, NICs and snapshots."""
-        stranded = await self._orchestration.failover.stranded.view(request.vm)
-        return stranded or await self._orchestration.vms.view(request.vm)
+        vms = (await self._use(Vms)).vms
+        failover = self._orchestration.feature(VmFailover).loaded
+        stranded = await failover.stranded.view(request.vm) if failover else None
+        return stranded or await vms.view(request.vm)
 
     @operation("vm.create", "POST /vms")
     async def create(self, caller: Caller, request: requests.CreateVm) -> JsonObject:
         """Create and start a VM, on the best node unless one is given; the task's result is the VM.
         Refused at once if a name, image, port or size is unusable, or the host lacks memory."""
-        scheduler = self._orchestration.scheduler
+        scheduler = (await self._use(Scheduling)).scheduler
         return await scheduler.create(request, str(caller), caller.principal, here=caller.here)
 
     @operation(
@@ -43,71 +54,81 @@ class Vms(Group):
     )
     async def plan_import(self, caller: Caller, request: import_requests.PlanImport) -> JsonObject:
         """Show the VM that an import from another hypervisor would create, and what it would lose."""
-        return await self._orchestration.foreign_imports.plan(request)
+        return await (await self._use(Scheduling)).foreign_imports.plan(request)
 
     @operation("vm.edit", "PATCH /vms/{vm}", answer="Vm")
     async def edit(self, caller: Caller, request: requests.EditVm) -> JsonObject:
         """Update the given settings of a VM. `restart_needed` shows whether a restart is required."""
-        return await self._orchestration.scheduler.edit(request)
+        return await (await self._use(Scheduling)).scheduler.edit(request)
 
     @operation("vm.delete", "DELETE /vms/{vm}")
     async def delete(self, caller: Caller, request: requests.DeleteVm) -> JsonObject:
         """Delete a VM with its disks and snapshots. A running VM requires `force`."""
-        return self._task_response(await self._orchestration.vms.delete(request, str(caller)))
+        return self._task_response(await (await self._use(Vms)).vms.delete(request, str(caller)))
 
     @operation("vm.start", "POST /vms/{vm}/start")
     async def start(self, caller: Caller, request: requests.OfVm) -> JsonObject:
         """Start a VM."""
-        return self._task_response(await self._orchestration.vms.start(request, str(caller)))
+        return self._task_response(
+            await (await self._use(Vms)).commands.start(request, str(caller))
+        )
 
     @operation("vm.stop", "POST /vms/{vm}/stop")
     async def stop(self, caller: Caller, request: requests.StopVm) -> JsonObject:
         """Shut down the guest gracefully; with `force`, power off the VM immediately."""
-        return self._task_response(await self._orchestration.vms.stop(request, str(caller)))
+        return self._task_response(await (await self._use(Vms)).commands.stop(request, str(caller)))
 
     @operation("vm.restart", "POST /vms/{vm}/restart")
     async def restart(self, caller: Caller, request: requests.RestartVm) -> JsonObject:
         """Shut down a VM and start it again; with `force`, skip the graceful shutdown."""
-        return self._task_response(await self._orchestration.vms.restart(request, str(caller)))
+        return self._task_response(
+            await (await self._use(Vms)).commands.restart(request, str(caller))
+        )
 
     @operation("vm.pause", "POST /vms/{vm}/pause", answer="Vm")
     async def pause(self, caller: Caller, request: requests.OfVm) -> JsonObject:
         """Pause a VM's vCPUs. Its memory is preserved."""
-        return await self._orchestration.vms.pause(request)
+        return await (await self._use(Vms)).vms.pause(request)
 
     @operation("vm.resume", "POST /vms/{vm}/resume", answer="Vm")
     async def resume(self, caller: Caller, request: requests.OfVm) -> JsonObject:
         """Resume a paused VM."""
-        return await self._orchestration.vms.resume(request)
+        return await (await self._use(Vms)).vms.resume(request)
 
     @operation("vm.snapshot", "POST /vms/{vm}/snapshots")
     async def snapshot(self, caller: Caller, request: requests.TakeSnapshot) -> JsonObject:
         """Create a snapshot of a VM."""
-        return self._task_response(await self._orchestration.vms.snapshot(request, str(caller)))
+        return self._task_response(
+            await (await self._use(Storage)).snapshots.create(request, str(caller))
+        )
 
     @operation("vm.restore", "POST /vms/{vm}/restore")
     async def restore(self, caller: Caller, request: requests.RestoreSnapshot) -> JsonObject:
         """Restore a VM from a snapshot. Later writes go to the trash; see the result's `trash`."""
-        return self._task_response(await self._orchestration.vms.restore(request, str(caller)))
+        return self._task_response(
+            await (await self._use(Storage)).snapshots.restore(request, str(caller))
+        )
 
     @operation("vm.snapshot.delete", "DELETE /vms/{vm}/snapshots/{snapshot}")
     async def delete_snapshot(self, caller: Caller, request: requests.DeleteSnapshot) -> JsonObject:
         """Delete a snapshot. The VM's current state is unchanged."""
         return self._task_response(
-            await self._orchestration.vms.delete_snapshot(request, str(caller))
+            await (await self._use(Storage)).snapshots.delete(request, str(caller))
         )
 
     @operation("vm.clone", "POST /vms/{vm}/clone")
     async def clone(self, caller: Caller, request: requests.CloneVm) -> JsonObject:
         """Clone a VM or one of its snapshots. The task's result has the clone's `id` and `name`."""
-        return self._task_response(await self._orchestration.vms.clone(request, str(caller)))
+        return self._task_response(
+            await (await self._use(Storage)).clones.clone(request, str(caller))
+        )
 
     @operation("vm.migrate", "POST /vms/{vm}/migrate")
     async def migrate(self, caller: Caller, request: requests.MigrateVm) -> JsonObject:
         """Migrate a VM to another node of the cluster, live if it is running. The task's result has
         `seconds` and `downtime_seconds`."""
         return self._task_response(
-            await self._orchestration.migration.migrate(request, str(caller))
+            await (await self._use(Migration)).source.migrate(request, str(caller))
         )
 
     @operation(
@@ -119,57 +140,67 @@ class Vms(Group):
     )
     async def plan_migration(self, caller: Caller, request: requests.MigrateVm) -> JsonObject:
         """Check whether a VM can migrate to a node, and estimate size and duration (dry run)."""
-        return await self._orchestration.migration.dry_run(request)
+        return await (await self._use(Migration)).source.dry_run(request)
 
     @operation("vm.disk.add", "POST /vms/{vm}/disks")
     async def add_disk(self, caller: Caller, request: requests.AddDisk) -> JsonObject:
         """Add an empty disk to a VM."""
-        return self._task_response(await self._orchestration.vms.add_disk(request, str(caller)))
+        return self._task_response(await (await self._use(Storage)).disks.add(request, str(caller)))
 
     @operation("vm.disk.resize", "PATCH /vms/{vm}/disks/{disk}")
     async def resize_disk(self, caller: Caller, request: requests.ResizeDisk) -> JsonObject:
         """Grow a VM's disk."""
-        return self._task_response(await self._orchestration.vms.resize_disk(request, str(caller)))
+        return self._task_response(
+            await (await self._use(Storage)).disks.resize(request, str(caller))
+        )
 
     @operation("vm.disk.move", "POST /vms/{vm}/disks/{disk}/move")
     async def move_disk(self, caller: Caller, request: storage_requests.MoveDisk) -> JsonObject:
         """Move a VM's disk to another storage pool, also while the VM runs."""
-        return self._task_response(await self._orchestration.vms.move_disk(request, str(caller)))
+        return self._task_response(
+            await (await self._use(Storage)).disk_moves.move(request, str(caller))
+        )
 
     @operation("vm.disk.limit", "PATCH /vms/{vm}/disks/{disk}/limits")
     async def limit_disk(self, caller: Caller, request: storage_requests.LimitDisk) -> JsonObject:
         """Limit the IOPS and bandwidth of a VM's disk, at once if the VM runs."""
-        return self._task_response(await self._orchestration.vms.limit_disk(request, str(caller)))
+        return self._task_response(
+            await (await self._use(Storage)).disks.limit(request, str(caller))
+        )
 
     @operation("vm.disk.remove", "DELETE /vms/{vm}/disks/{disk}")
     async def remove_disk(self, caller: Caller, request: requests.RemoveDisk) -> JsonObject:
         """Remove a disk from a VM. Its content goes to the trash; see the result's `trash`."""
-        return self._task_response(await self._orchestration.vms.remove_disk(request, str(caller)))
+        return self._task_response(
+            await (await self._use(Storage)).disks.remove(request, str(caller))
+        )
 
     @operation("vm.cdrom.change", "POST /vms/{vm}/cdroms/{drive}")
     async def change_cdrom(
         self, caller: Caller, request: storage_requests.ChangeCdrom
     ) -> JsonObject:
         """Insert or eject an ISO, also while the VM runs. A stopped VM gets a drive that it lacks."""
-        return self._task_response(await self._orchestration.cdroms.change(request, str(caller)))
+        return self._task_response(
+            await (await self._use(VmImages)).cdroms.change(request, str(caller))
+        )
 
     @operation("vm.exec", "POST /vms/{vm}/exec", answer="Executed", lasts="timeout")
     async def execute(self, caller: Caller, request: requests.Execute) -> JsonObject:
         """Run a command in the guest through the guest agent and return its output."""
-        return await self._orchestration.vms.execute(request)
+        return await (await self._use(Vms)).access.execute(request)
 
     @operation("vm.log", "GET /vms/{vm}/log", answer="ConsoleLog")
     async def log(self, caller: Caller, request: requests.ReadLog) -> JsonObject:
         """Get the tail of a VM's serial console log."""
-        return await self._orchestration.vms.log(request)
+        return await (await self._use(Vms)).access.log(request)
 
     @operation("vm.cloud_init", "GET /vms/{vm}/cloud-init", answer="CloudInit")
     async def cloud_init(self, caller: Caller, request: requests.OfVm) -> JsonObject:
         """Get a VM's SSH keys and user data, which may hold secrets."""
-        return self._orchestration.vms.cloud_init(request)
+        return (await self._use(Vms)).vms.cloud_init(request)
 
     @operation("vm.usage", "GET /vms/{vm}/usage", action="vm.read", answer="UsageHistory")
     async def usage(self, caller: Caller, request: requests.ReadVmUsage) -> JsonObject:
         """Get a VM's CPU, memory, disk and network usage history on this node."""
-        vm = await self._orchestration.vms.view(request.vm)
-        return self._orchestration.usage.view(request.span, vm["id"])
+        vm = await (await self._use(Vms)).vms.view(request.vm)
+        return (await self._use(VmMetrics)).usage.view(request.span, vm["id"])

@@ -12,6 +12,7 @@ import trio
 from novacron.api.errors import MethodError, NotHereError, PolicyError, RouteNotFoundError
 from novacron.api.operations import Operation, build_table
 from novacron.api.operations.caller import Caller
+from novacron.api.operations.forwarding import forwarder_for
 from novacron.api.operations.operation import (
     Handler,
     Services,
@@ -24,10 +25,12 @@ from novacron.api.rest.problems import http_status_of, problem_of
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.http.asgi import Receive, Scope, Send, StopSignal, respond
+from novacron.orchestration.failover.component import VmFailover
 from novacron.security.access.policy import RULES
 
 if TYPE_CHECKING:
     from novacron.api.operations import requests
+    from novacron.orchestration.failover.stranded import StrandedVms
 
 REMOTE_READ_TIMEOUT_SECONDS = 4.0  # Then a VM is read from the cluster state instead of its node.
 _JSON = json.JSONEncoder(allow_nan=False, separators=(",", ":"))
@@ -135,10 +138,14 @@ class Router:
                     remedy="send the request directly to the target node",
                 )
             return operation.handler
-        forwarder = orchestration.forwarder
-        stranded, vm = orchestration.failover.stranded, getattr(request, "vm", "")
+        forwarder = await forwarder_for(orchestration, request, node)
+        if forwarder is None:
+            return operation.handler
+        vm = getattr(request, "vm", "")
+        failover = await orchestration.feature(VmFailover).use_if_up() if vm else None
+        stranded = failover.stranded if failover else None
 
-        def stranded_vm_handler(id: str) -> Handler:
+        def stranded_vm_handler(stranded: StrandedVms, id: str) -> Handler:
             """Return the handler for a VM whose node is down: it can be read, but other calls
             raise."""
             if operation.name != "vm.read":
@@ -147,9 +154,9 @@ class Router:
             return lambda caller, request: operation.handler(caller, by_id)
 
         # Only these calls can refer to a VM whose node is down; others skip the lookup.
-        may_be_stranded = vm and (node or not orchestration.vms.has(vm))
-        if may_be_stranded and (id := await stranded.find(vm, node)):
-            return stranded_vm_handler(id)
+        may_be_stranded = vm and (node or not orchestration.host.inventory.matching(vm))
+        if stranded and may_be_stranded and (id := await stranded.find(vm, node)):
+            return stranded_vm_handler(stranded, id)
         owner = await forwarder.find_owner(request, caller.principal, node)
         if owner is None:
             caller.here = bool(node)
@@ -167,8 +174,9 @@ class Router:
             # The session with a host that lost power stays open for a while.
             with trio.move_on_after(REMOTE_READ_TIMEOUT_SECONDS):
                 return await forward_to_owner(caller, request)
-            id = await stranded.find(vm, node, live_first=False)
-            return await (stranded_vm_handler(id) if id else forward_to_owner)(caller, request)
+            if stranded and (id := await stranded.find(vm, node, live_first=False)):
+                return await stranded_vm_handler(stranded, id)(caller, request)
+            return await forward_to_owner(caller, request)
 
         return forward_or_read_from_catalog if operation.name == "vm.read" else forward_to_owner
 

@@ -13,7 +13,7 @@ import trio
 from novacron import observe
 from novacron.api.errors import FeedFullError
 from novacron.http.websocket import WebSocket, text_frames
-from novacron.orchestration.hosts.restarts import read_with_retry
+from novacron.orchestration.nodes.restarts import read_with_retry
 from novacron.tasks.events import Event, Events
 
 if TYPE_CHECKING:

@@ -107,7 +107,7 @@ class ForwardedClientStream:
 
 async def relay(stream: WebSocket | HttpUpload, remote: trio.abc.HalfCloseableStream) -> None:
     """Relay messages between a client and the *remote* node until either ends; raise its errors."""
-    from novacron.orchestration.hosts.forwarder import PeerUnansweredError, error_from_problem
+    from novacron.orchestration.nodes.forwarder import PeerUnansweredError, error_from_problem
 
     frames = LengthPrefixedFrames(remote)
     failure: NovaCronError | None = None

@@ -17,6 +17,7 @@ from urllib.parse import parse_qsl
 import trio
 
 from novacron.api.errors import GuestUnreachableError, StreamInvalidError, UnauthenticatedError
+from novacron.api.operations.forwarding import forwarder_for
 from novacron.api.operations.operation import (
     Group,
     Services,
@@ -41,13 +42,18 @@ from novacron.http.websocket import (
     serve_websocket,
     unwrap_group,
 )
+from novacron.orchestration.images.component import VmImages
+from novacron.orchestration.scheduler.component import Scheduling
+from novacron.orchestration.storage.component import Storage
+from novacron.orchestration.vms.component import Vms
 from novacron.record import Record
 
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
     from novacron.api.operations.caller import Caller
-    from novacron.orchestration import import_requests, requests
+    from novacron.orchestration import requests
+    from novacron.orchestration.scheduler import requests as import_requests
     from novacron.vm.storage.images.file_streams import Upload
 
 STOPPED = "the node is shutting down; reconnect once it is back"
@@ -94,18 +100,18 @@ class Streams(Group):
         if task := await TaskEvents.find(self._orchestration, caller, request):
             await self._event_feed.serve_task(task, request.after, stream)
         else:
-            await self._event_feed.serve(self._orchestration.events, request, stream)
+            await self._event_feed.serve(self._host.events, request, stream)
 
     async def console(
         self, caller: Caller, request: requests.OpenConsole, stream: WebSocket
     ) -> None:
         """Attach to the serial console, shared by all clients. Recent output is replayed first."""
-        vms = self._orchestration.vms
-        vm = (await vms.view(request.vm))["id"]
-        guest = await self._consoles.attach(vm, partial(vms.console, vm))
+        vms = await self._use(Vms)
+        vm = (await vms.vms.view(request.vm))["id"]
+        guest = await self._consoles.attach(vm, partial(vms.access.console, vm))
         async with guest:
             shown = (
-                await vms.log(_console_log_replay_request(request))
+                await vms.access.log(_console_log_replay_request(request))
                 if request.replay
                 else {"text": ""}
             )
@@ -116,15 +122,14 @@ class Streams(Group):
 
     async def screen(self, caller: Caller, request: requests.OfVm, stream: WebSocket) -> None:
         """Connect to the VM's display using the VNC protocol."""
-        guest = await self._orchestration.vms.screen(request.vm)
+        guest = await (await self._use(Vms)).access.screen(request.vm)
         async with guest:
             await stream.accept()
             await _relay(stream, guest)
 
     async def port(self, caller: Caller, request: requests.OpenPort, stream: WebSocket) -> None:
         """Open a TCP connection to a port of the guest."""
-        vms: Any = self._orchestration.vms
-        guest = await vms.port(request.vm, request.port)
+        guest = await (await self._use(Vms)).access.port(request.vm, request.port)
         async with guest:
             await stream.accept()
             if not await _relay(stream, guest):
@@ -139,7 +144,7 @@ class Streams(Group):
     ) -> None:
         """Upload an image file in messages of up to 1 MiB, followed by `{"end": true}`. The
         response is the task that imports it."""
-        images = self._orchestration.images
+        images = (await self._use(VmImages)).images
         await stream.accept()
         task = await images.receive(
             request.name or "",
@@ -157,13 +162,15 @@ class Streams(Group):
         self, caller: Caller, request: import_requests.SendVm, stream: WebSocket | HttpUpload
     ) -> None:
         """Import a VM from an export or an OVA, uploaded in the same way as an image."""
-        vms: Any = self._orchestration.vms
+        imports = (await self._use(VmImages)).imports
         await stream.accept()
         file = _uploaded_file(stream, request.data_bytes)
         if request.foreign:
-            task = await self._orchestration.foreign_imports.receive(request, str(caller), file)
+            task = await (await self._use(Scheduling)).foreign_imports.receive(
+                request, str(caller), file
+            )
         else:
-            task = await vms.receive(
+            task = await imports.receive(
                 request.name or "", request.size, str(caller), file, request.pool
             )
         await stream.send_json(self._task_response(task))
@@ -173,9 +180,9 @@ class Streams(Group):
         the archive as its body."""
         import hashlib
 
-        vms: Any = self._orchestration.vms
+        exports = (await self._use(Storage)).exports
         found = hashlib.sha256()
-        async with contextlib.aclosing(vms.send(request.vm, str(caller))) as chunks:
+        async with contextlib.aclosing(exports.send(request.vm, str(caller))) as chunks:
             # Read a chunk before accepting, so a failed export gets a normal error response.
             chunk = await anext(chunks, b"")
             await stream.accept()
@@ -273,13 +280,13 @@ class Streams(Group):
     ) -> Callable[[Any], Awaitable[None]]:
         """Return a handler that runs the stream locally or relays it to its target node."""
         await wait_for_orchestration(self._services)
-        forwarder = self._orchestration.forwarder
-        owner = await forwarder.find_owner(request, caller.principal, node)
+        forwarder = await forwarder_for(self._orchestration, request, node)
+        owner = await forwarder.find_owner(request, caller.principal, node) if forwarder else None
         caller.here = bool(node)
 
         async def run_or_relay_stream(stream: WebSocket | HttpUpload) -> None:
             """Serve a client's stream on this node, or relay it to the node that it targets."""
-            if owner is None:
+            if forwarder is None or owner is None:
                 await self.run(row, caller, request, stream)
                 return
             from novacron.api.websocket.remote import relay

@@ -16,10 +16,10 @@ from novacron.cli.declarative.values import as_text, one, read_typed, same_names
 from novacron.cli.vm import arguments
 from novacron.cli.vm.disks import parse_bandwidth
 from novacron.cli.vm.setting_options import PARSERS
-from novacron.orchestration.backup_requests import SetBackupSchedule
-from novacron.orchestration.network_requests import CreateNetwork, EditFirewall
+from novacron.orchestration.backups.requests import SetBackupSchedule
+from novacron.orchestration.networks.requests import CreateNetwork, EditFirewall
 from novacron.orchestration.requests import AddDisk, CreateVm, NewNic
-from novacron.orchestration.storage_requests import LimitDisk
+from novacron.orchestration.storage.requests import LimitDisk
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.cloud_init.seed import check_user_data

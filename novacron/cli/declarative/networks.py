@@ -6,9 +6,9 @@ from novacron.cli.declarative.changes import Call, Change, Comparison
 from novacron.cli.declarative.cluster import Cluster
 from novacron.cli.declarative.keys import NETWORK
 from novacron.cli.declarative.site import Entry, Site
-from novacron.orchestration.network_requests import CreateNetwork, EditNetwork
 from novacron.orchestration.networks import definition
 from novacron.orchestration.networks.records import GuestNetwork
+from novacron.orchestration.networks.requests import CreateNetwork, EditNetwork
 
 
 def plan_networks(site: Site, cluster: Cluster) -> tuple[list[Change], dict[str, GuestNetwork]]:

@@ -25,7 +25,7 @@ from novacron.cli.declarative.vm_creation import (
 )
 from novacron.cli.declarative.vm_state import ROOT_DISK, as_declaration
 from novacron.orchestration.networks.records import GuestNetwork
-from novacron.orchestration.vms.disks import check_disk_name
+from novacron.orchestration.storage.disks import check_disk_name
 from novacron.vm.devices.cdrom import DRIVE_SLOTS
 from novacron.vm.storage.images.names import is_catalog_name
 

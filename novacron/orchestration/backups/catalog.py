@@ -17,8 +17,8 @@ from novacron.orchestration.backups.records import (
     Schedule,
     Target,
 )
-from novacron.orchestration.hosts.neighbours import Neighbours
-from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.tasks.queue import TaskContext
 from novacron.vm.backups.index import Backup, Index
 from novacron.vm.backups.reader import BackupReader

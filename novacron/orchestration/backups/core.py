@@ -8,8 +8,8 @@ from datetime import datetime, time, timedelta
 from typing import Final, get_args
 from zoneinfo import ZoneInfo
 
-from novacron.orchestration.backup_requests import Weekday
 from novacron.orchestration.backups.records import Schedule
+from novacron.orchestration.backups.requests import Weekday
 from novacron.vm.backups.index import Backup
 
 WEEKDAYS: Final = get_args(Weekday)

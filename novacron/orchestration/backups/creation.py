@@ -12,28 +12,27 @@ from weakref import WeakValueDictionary
 import trio
 
 from novacron.component import JsonObject
-from novacron.orchestration.backup_requests import CreateBackup
 from novacron.orchestration.backups.catalog import BackupCatalog, byte_progress
 from novacron.orchestration.backups.records import BackupStatus
+from novacron.orchestration.backups.requests import CreateBackup
 from novacron.orchestration.backups.targets import backup_view
-from novacron.orchestration.network_requests import CreateNetwork
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.networks.catalog import NetworkCatalog
-from novacron.orchestration.vms.fence import Fence
-from novacron.orchestration.vms.guest_networks import networks_of
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.temporary_snapshots import (
+from novacron.orchestration.networks.requests import CreateNetwork
+from novacron.orchestration.storage.temporary_snapshots import (
     BACKUP_PREFIX,
     BACKUP_TASK,
     ReleaseSnapshot,
     TemporarySnapshots,
 )
-from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.vm.backups.index import Backup, plausible
 from novacron.vm.backups.writer import BackupWriter, bitmap_name
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Vm
-from novacron.vm.storage.pools import Pools
 
 MAX_PARALLEL_BACKUPS: Final = 2  # per target, so that a dead one holds up no other
 
@@ -50,18 +49,16 @@ class BackupTask(TaskArguments):
 class BackupCreation:
     def __init__(
         self,
+        host: Host,
         catalog: BackupCatalog,
-        inventory: Inventory,
-        pools: Pools,
-        tasks: Tasks,
         snapshots: TemporarySnapshots,
         fence: Fence,
         networks: NetworkCatalog,
     ) -> None:
         self._catalog = catalog
-        self._inventory = inventory
-        self._pools = pools
-        self._tasks = tasks
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._tasks = host.tasks
         self._snapshots = snapshots
         self._fence = fence
         self._networks = networks
@@ -69,7 +66,7 @@ class BackupCreation:
             partial(trio.Semaphore, MAX_PARALLEL_BACKUPS)
         )
         self._locks: WeakValueDictionary[tuple[str, str], trio.Lock] = WeakValueDictionary()
-        tasks.register(BackupTask, self._run, idle=True)
+        host.tasks.register(BackupTask, self._run, idle=True)
 
     async def create(self, request: CreateBackup, caller: str) -> Task:
         vm = self._inventory.find_vm(request.vm)

@@ -9,14 +9,13 @@ import contextlib
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
-from novacron.orchestration.backup_requests import AttachBackup, ReplaceFromBackup
 from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.requests import AttachBackup, ReplaceFromBackup
 from novacron.orchestration.backups.restores import run_subtask
 from novacron.orchestration.backups.targets import backup_view
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import VmPower
+from novacron.orchestration.host import Host
+from novacron.orchestration.storage.restores import VmRestores
 from novacron.orchestration.vms.protection import check_unprotected
-from novacron.orchestration.vms.restores import VmRestores
 from novacron.orchestration.vms.trash.entries import (
     displaced_state,
     with_snapshot_added,
@@ -24,7 +23,7 @@ from novacron.orchestration.vms.trash.entries import (
 )
 from novacron.orchestration.vms.trash.store import TrashStore
 from novacron.stored import new_id
-from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.backups.reader import BackupReader, RestoredDisk
 from novacron.vm.devices import state_files
@@ -33,7 +32,6 @@ from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.live import attached_backup
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import volumes
-from novacron.vm.storage.pools import Pools
 
 Step = Callable[[TaskContext, Vm], Awaitable[None]]
 
@@ -72,28 +70,21 @@ class DiscardRestored(UndoStep):
 
 class BackupDisks:
     def __init__(
-        self,
-        catalog: BackupCatalog,
-        inventory: Inventory,
-        pools: Pools,
-        tasks: Tasks,
-        power: VmPower,
-        restores: VmRestores,
-        trash: TrashStore,
+        self, host: Host, catalog: BackupCatalog, restores: VmRestores, trash: TrashStore
     ) -> None:
         self._catalog = catalog
-        self._inventory = inventory
-        self._pools = pools
-        self._tasks = tasks
-        self._power = power
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._tasks = host.tasks
+        self._power = host.power
         self._restores = restores
         self._trash = trash
         self._steps: dict[str, Step] = {}
-        tasks.register(ReplaceTask, self._run_replace, idle=True)
-        tasks.register(AttachTask, self._run_attach, idle=True)
-        tasks.register(DetachTask, self._run_detach)
-        tasks.register(ApplyTask, self._run_step)
-        tasks.register_undo(DiscardRestored, self._discard)
+        host.tasks.register(ReplaceTask, self._run_replace, idle=True)
+        host.tasks.register(AttachTask, self._run_attach, idle=True)
+        host.tasks.register(DetachTask, self._run_detach)
+        host.tasks.register(ApplyTask, self._run_step)
+        host.tasks.register_undo(DiscardRestored, self._discard)
 
     async def replace(self, request: ReplaceFromBackup, caller: str) -> Task:
         vm = self._inventory.find_vm(request.vm)

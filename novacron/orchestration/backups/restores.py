@@ -9,15 +9,14 @@ from functools import partial
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.backup_requests import RestoreAllBackups, RestoreBackup
 from novacron.orchestration.backups import core
 from novacron.orchestration.backups.catalog import BackupCatalog, byte_progress
+from novacron.orchestration.backups.requests import RestoreAllBackups, RestoreBackup
 from novacron.orchestration.backups.targets import backup_view
-from novacron.orchestration.network_requests import CreateNetwork
+from novacron.orchestration.host import Host
+from novacron.orchestration.images.vm_imports import VmImports
 from novacron.orchestration.networks.catalog import NetworkCatalog
-from novacron.orchestration.vms.admission import VmAdmission
-from novacron.orchestration.vms.imports import VmImports
-from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.networks.requests import CreateNetwork
 from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, check_done
@@ -44,25 +43,22 @@ class BackupRestores:
 
     def __init__(
         self,
+        host: Host,
         catalog: BackupCatalog,
-        inventory: Inventory,
-        pools: Pools,
-        tasks: Tasks,
-        admission: VmAdmission,
         imports: VmImports,
         networks: NetworkCatalog,
         create_network: Callable[[CreateNetwork], Awaitable[object]],
     ) -> None:
         self._catalog = catalog
-        self._inventory = inventory
-        self._pools = pools
-        self._tasks = tasks
-        self._admission = admission
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._tasks = host.tasks
+        self._admission = host.admission
         self._imports = imports
         self._networks = networks
         self._create_network = create_network
-        tasks.register(RestoreTask, self._run_restore, idle=True)
-        tasks.register(RestoreAllTask, self._run_restore_all, idle=True)
+        host.tasks.register(RestoreTask, self._run_restore, idle=True)
+        host.tasks.register(RestoreAllTask, self._run_restore_all, idle=True)
 
     async def restore(self, request: RestoreBackup, caller: str) -> Task:
         await self._catalog.find_target(request.target)

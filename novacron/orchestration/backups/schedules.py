@@ -11,12 +11,12 @@ from functools import partial
 import trio
 
 from novacron.component import JsonObject
-from novacron.orchestration.backup_requests import SetBackupSchedule
 from novacron.orchestration.backups import core
 from novacron.orchestration.backups.catalog import BackupCatalog
 from novacron.orchestration.backups.records import SCHEDULES, Schedule
-from novacron.orchestration.hosts.neighbours import Neighbours
-from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.backups.requests import SetBackupSchedule
+from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.tasks.references import find
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 

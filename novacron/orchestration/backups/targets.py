@@ -9,10 +9,10 @@ from typing import Final
 import trio
 
 from novacron.component import JsonObject
-from novacron.orchestration.backup_requests import AddBackupTarget, ListBackups, OfBackup
 from novacron.orchestration.backups import core
 from novacron.orchestration.backups.catalog import BackupCatalog
 from novacron.orchestration.backups.records import SCHEDULES, TARGETS, Target
+from novacron.orchestration.backups.requests import AddBackupTarget, ListBackups, OfBackup
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
 from novacron.vm.backups.index import Backup

@@ -7,26 +7,24 @@ from typing import Final
 import trio
 
 from novacron.component import JsonObject
-from novacron.orchestration.backup_requests import VerifyBackup
 from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.requests import VerifyBackup
 from novacron.orchestration.backups.restores import choose_pool
 from novacron.orchestration.backups.targets import backup_view
-from novacron.orchestration.vms.admission import Purpose, VmAdmission
-from novacron.orchestration.vms.power import VmPower
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.stored import new_id
-from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.units import GIB
 from novacron.vm import archive
 from novacron.vm.backups.reader import BackupReader
 from novacron.vm.errors import VmInvalidError, VmUnresponsiveError
-from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import disk_setup
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.settings import PolicySettings
 from novacron.vm.spec import Vm
-from novacron.vm.storage.pools import Pools
 
 POLL_INTERVAL_SECONDS: Final = 0.25
 
@@ -46,25 +44,16 @@ class RemoveTrialVm(UndoStep):
 class BackupVerification:
     """The throw-away VM has no record, so nothing lists, restarts, replicates or backs it up."""
 
-    def __init__(
-        self,
-        catalog: BackupCatalog,
-        pools: Pools,
-        tasks: Tasks,
-        admission: VmAdmission,
-        hypervisor: Hypervisor,
-        power: VmPower,
-        provisioner: VmProvisioner,
-    ) -> None:
+    def __init__(self, host: Host, catalog: BackupCatalog, provisioner: VmProvisioner) -> None:
         self._catalog = catalog
-        self._pools = pools
-        self._tasks = tasks
-        self._admission = admission
-        self._hypervisor = hypervisor
-        self._power = power
+        self._pools = host.pools
+        self._tasks = host.tasks
+        self._admission = host.admission
+        self._hypervisor = host.hypervisor
+        self._power = host.power
         self._provisioner = provisioner
-        tasks.register(VerifyTask, self._run, idle=True)
-        tasks.register_undo(RemoveTrialVm, self._remove_vm, safe_later=True)
+        host.tasks.register(VerifyTask, self._run, idle=True)
+        host.tasks.register_undo(RemoveTrialVm, self._remove_vm, safe_later=True)
 
     async def verify(self, request: VerifyBackup, caller: str) -> Task:
         target = await self._catalog.find_target(request.target)

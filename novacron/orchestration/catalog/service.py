@@ -15,21 +15,17 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from novacron.database.host_records import HostRecords
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.pool_records import VmRecordsInPools
 from novacron.orchestration.catalog.records import VMS, VmRecord
 from novacron.orchestration.catalog.volume_sync import sync_with_volumes
 from novacron.orchestration.containment import contained, keep_running
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.failover_checks import failover_blocker
 from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.vms.failover_checks import failover_blocker
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.tasks.events import Events
-from novacron.tasks.queue import Tasks
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.transfer import owned_pools
 from novacron.vm.versions import SPEC_VERSION
 
@@ -51,26 +47,22 @@ class VmCatalog:
 
     def __init__(
         self,
+        host: Host,
         own: Node,
-        records: HostRecords,
-        events: Events,
-        inventory: Inventory,
-        pools: Pools,
-        tasks: Tasks,
         peers: Peers,
         holder: Callable[[str], str],
         state: StateComponent | None,
     ) -> None:
         self._own = own
-        self._records = records
-        self._events = events
-        self._inventory = inventory
-        self._pools = pools
-        self._tasks = tasks
+        self._records = host.records
+        self._events = host.events
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._tasks = host.tasks
         self._peers = peers
         self._holder = holder
         self._state = state
-        self.pool_records = VmRecordsInPools(own.id, records, pools)
+        self.pool_records = VmRecordsInPools(own.id, host.records, host.pools)
         self._service: ClusterStateService | None = None
         self.collections: Collections | None = None
         self.connected = trio.Event()
@@ -85,7 +77,7 @@ class VmCatalog:
         self._pending: set[str] = set()
         """VMs whose pool record needs reconciling, which must not delay the cluster state."""
         self._pool_write_requested = trio.Event()
-        inventory.subscribe_volumes(self._on_volumes_changed)
+        host.inventory.subscribe_volumes(self._on_volumes_changed)
 
     def view(self) -> Mapping[str, VmRecord]:
         """Return the catalog records of all VMs by id: a live view that may be stale."""

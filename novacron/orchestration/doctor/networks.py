@@ -22,18 +22,21 @@ from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.networks.survey import require_features
 from novacron.orchestration.networks.tunnel_probe import TunnelProbe
-from novacron.orchestration.peers import Peers
 from novacron.vm.errors import VmError
 
 
 class GuestNetworkChecks:
     def __init__(
-        self, catalog: NetworkCatalog, host: HostNetworks, gateways: GatewayOwnership, peers: Peers
+        self,
+        catalog: NetworkCatalog,
+        host: HostNetworks,
+        gateways: GatewayOwnership,
+        probe: TunnelProbe,
     ) -> None:
         self._catalog = catalog
         self._host = host
         self._gateways = gateways
-        self._probe = TunnelProbe(catalog, host, peers)
+        self._probe = probe
 
     def applicable(self) -> dict[str, Check]:
         """Return the checks by name; none without a guest network."""

@@ -15,9 +15,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from novacron import __version__
-from novacron.component import JsonObject, NodeView
-from novacron.config.schema import VmSettings
-from novacron.data_directory import DataDirectory
+from novacron.component import JsonObject
 from novacron.environment.host_files import HostFiles as Host
 from novacron.errors import NovaCronError
 from novacron.orchestration.doctor import bridges, etcd, host, kvm, launcher, pci, pools, versions
@@ -32,8 +30,8 @@ from novacron.orchestration.doctor.findings import (
 )
 from novacron.orchestration.doctor.runner import Check, run_checks
 from novacron.orchestration.doctor.trial_vm import CLEANUP_SECONDS, TrialVm
+from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.peer_calls import Empty
-from novacron.orchestration.peers import Node, Peers
 from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.networks.bridges import Bridges
@@ -42,7 +40,7 @@ from novacron.vm.qemu.launcher import Launcher
 from novacron.vm.storage.pools import Pools
 
 if TYPE_CHECKING:
-    from novacron.cluster.state.component import StateComponent
+    pass
 
 log = logging.getLogger("novacron.orchestration")
 
@@ -52,29 +50,24 @@ class Doctor:
 
     def __init__(
         self,
-        own: Node,
-        node: NodeView,
-        settings: VmSettings,
-        data: DataDirectory,
+        context: NodeContext,
         hypervisor: Hypervisor,
         storage: Pools,
-        peers: Peers,
-        state: StateComponent | None,
         network_checks: Callable[[], Mapping[str, Check]] = dict,
     ) -> None:
         self._network_checks = network_checks
-        self._own = own
-        self._node = node
-        self._settings = settings
-        self._data = data
+        self._own = context.own
+        self._node = context.view
+        self._settings = context.vm_settings
+        self._data = context.data
         self._hypervisor = hypervisor
         self._pools = storage
-        self._peers = peers
-        self._state = state
-        self._launcher = Launcher(settings, data)
-        self._trial_vm = TrialVm(own.id, hypervisor, self._launcher, storage)
+        self._peers = context.peers
+        self._state = context.state
+        self._launcher = Launcher(context.vm_settings, context.data)
+        self._trial_vm = TrialVm(context.own.id, hypervisor, self._launcher, storage)
         self._code_at_start = versions.code_fingerprint(versions.PACKAGE_DIRECTORY)
-        versions.HOST_VERSIONS.serve(peers, self._send_versions_to_peer)
+        versions.HOST_VERSIONS.serve(context.peers, self._send_versions_to_peer)
 
     async def remove_leftovers(self) -> None:
         """Remove the test VM that a crash of the node left behind."""

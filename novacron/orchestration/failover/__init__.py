@@ -1,1 +1,1 @@
-"""Fail-over: restarts the VMs of a lost node on other nodes, with fencing against double starts."""
+"""Fail-over: restarts the VMs of a lost node on other nodes, once the fence allows it."""

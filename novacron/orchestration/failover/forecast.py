@@ -15,28 +15,26 @@ import trio
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import VmRecord
-from novacron.orchestration.catalog.service import VmCatalog
-from novacron.orchestration.failover.fence import ClusterFence
-from novacron.orchestration.failover.hosted import STOPPED_REPLICA
-from novacron.orchestration.hosts.neighbours import QUERY_TIMEOUT_SECONDS, Neighbour, Neighbours
-from novacron.orchestration.hosts.own import OwnHost
-from novacron.orchestration.hosts.status import HostStatus
-from novacron.orchestration.hosts.vm_list import RUNNING_STATES
+from novacron.orchestration.failover.takeovers import STOPPED_REPLICA
+from novacron.orchestration.fence.wiring import FenceServices
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.failover_checks import failover_blocker
+from novacron.orchestration.nodes.neighbours import QUERY_TIMEOUT_SECONDS, Neighbour
+from novacron.orchestration.nodes.status import HostStatus
+from novacron.orchestration.nodes.vm_list import RUNNING_STATES
+from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
-from novacron.orchestration.peers import Peers, UnknownRequestError
-from novacron.orchestration.pools.proofs import PoolSharingProofs
+from novacron.orchestration.peers import UnknownRequestError
 from novacron.orchestration.scheduler.baseline import possible_features
 from novacron.orchestration.scheduler.candidates import build_fleet, host_of, need_of_listed
-from novacron.orchestration.vms.admission import VmAdmission
-from novacron.orchestration.vms.failover_checks import failover_blocker
-from novacron.orchestration.vms.service import VmService
+from novacron.orchestration.storage.pool_proofs import PoolSharingProofs
 from novacron.placement.hosts import Need
 from novacron.placement.processors import features
 from novacron.placement.rules import find_shortage
 from novacron.record import Record
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images.store import image_file
-from novacron.vm.storage.pools import Pools
 
 OBSTACLES_SECONDS: Final = 2 * QUERY_TIMEOUT_SECONDS
 
@@ -76,29 +74,24 @@ class FailoverForecast:
 
     def __init__(
         self,
-        catalog: VmCatalog,
-        pools: Pools,
-        admission: VmAdmission,
-        vms: VmService,
-        fence: ClusterFence,
-        host: OwnHost,
-        neighbours: Neighbours,
-        peers: Peers,
+        host: Host,
+        context: NodeContext,
+        fencing: FenceServices,
+        nodes: NodeServices,
         proofs: PoolSharingProofs,
         refusals: Callable[[], Mapping[str, str]],
-        fill_to: float,
     ) -> None:
-        self._catalog = catalog
-        self._pools = pools
-        self._admission = admission
-        self._vms = vms
-        self._fence = fence
-        self._host = host
-        self._neighbours = neighbours
-        self._peers = peers
+        self._catalog = fencing.catalog
+        self._pools = host.pools
+        self._admission = host.admission
+        self._vms = nodes.local_vms
+        self._fence = fencing.fence
+        self._host = nodes.own
+        self._neighbours = nodes.neighbours
+        self._peers = context.peers
         self._proofs = proofs
         self._refusals = refusals
-        self._fill_to = fill_to
+        self._fill_to = context.settings.fill_to
 
     def serve_obstacle_queries(self) -> None:
         OBSTACLES.serve(self._peers, self._list_takeover_obstacles)

@@ -20,27 +20,23 @@ from novacron.cluster.state.store import Delete, Entry, Expect, Put, Revision
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import TAKEOVERS, VMS, Takeover, VmRecord, takeover_key
-from novacron.orchestration.catalog.service import VmCatalog
 from novacron.orchestration.catalog.volume_sync import sync_with_volumes
-from novacron.orchestration.failover.core import RANK_DELAY_SECONDS, backoff_seconds
-from novacron.orchestration.failover.engine import OWNER_PREFIX, SPEC_PREFIX, TAKEN_PREFIX
-from novacron.orchestration.failover.fence import ClusterFence
-from novacron.orchestration.failover.hosted import Description, HostedVms
-from novacron.orchestration.failover.ownership import VmOwnership
-from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
-from novacron.orchestration.networks.reservations import NicReservations
-from novacron.orchestration.replication.replica_store import ReplicaStore
+from novacron.orchestration.failover.takeovers import Takeovers
+from novacron.orchestration.fence.core import RANK_DELAY_SECONDS, backoff_seconds
+from novacron.orchestration.fence.engine import OWNER_PREFIX, SPEC_PREFIX, TAKEN_PREFIX
+from novacron.orchestration.fence.hosted import Description
+from novacron.orchestration.fence.wiring import FenceServices
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.host.locks import locked_volume
+from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
 from novacron.orchestration.requests import RecoverVm
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.locks import locked_volume
 from novacron.orchestration.vms.overlays import Overlays
-from novacron.orchestration.vms.power import VmPower
 from novacron.record import Record
-from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Taken, Vm, next_generation
-from novacron.vm.storage.pools import Pools
 
 if TYPE_CHECKING:
     from novacron.cluster.collections.service import Collections
@@ -77,37 +73,31 @@ class _RecoveryPlan(Record):
 class VmRecovery:
     def __init__(
         self,
-        catalog: VmCatalog,
-        inventory: Inventory,
-        pools: Pools,
-        tasks: Tasks,
-        power: VmPower,
+        host: Host,
+        fencing: FenceServices,
+        takeovers: Takeovers,
         layers: Overlays,
-        fence: ClusterFence,
-        hosted: HostedVms,
-        ownership: VmOwnership,
         neighbours: Neighbours,
-        replica_store: ReplicaStore,
-        reservations: NicReservations,
+        reservations: Reservations,
     ) -> None:
         self._reservations = reservations
-        self._catalog = catalog
-        self._inventory = inventory
-        self._pools = pools
-        self._tasks = tasks
-        self._power = power
+        self._catalog = fencing.catalog
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._tasks = host.tasks
+        self._power = host.power
         self._layers = layers
-        self._fence = fence
-        self._hosted = hosted
-        self._ownership = ownership
+        self._fence = fencing.fence
+        self._takeovers = takeovers
+        self._ownership = fencing.ownership
         self._neighbours = neighbours
-        self._replica_store = replica_store
+        self._replica_store = takeovers.replica_store
         self._own = neighbours.own
         self.refusals: dict[str, str] = {}
         """By VM id: why this node has not recovered a fail-over VM of a removed node."""
         self._wakeup = trio.Event()
-        tasks.register(RecoverTask, self._run_recover_task)
-        tasks.register(ForgetTask, self._delete_vm_from_catalog)
+        host.tasks.register(RecoverTask, self._run_recover_task)
+        host.tasks.register(ForgetTask, self._delete_vm_from_catalog)
 
     async def submit(self, id: str, request: RecoverVm, caller: str) -> Task:
         """Validate a recovery request and queue its task. A refusal changes nothing."""
@@ -166,16 +156,16 @@ class VmRecovery:
             vm, notes = await self._spec_from_replica(id, record)
         else:
             vm, notes = await sync_with_volumes(self._pools, record.vm())
-            await self._hosted.check_storage(failover_spec(record, vm))
+            await self._takeovers.check_storage(failover_spec(record, vm))
             if not watched:
                 await self._check_disks_unlocked(vm, record)
         if not arguments.start:
             vm = vm.model_copy(update={"wanted": "stopped"})
         if record.replicated:
             async with self._replica_store.open_replica(vm) as (fitted, _):
-                await self._hosted.check_admission(fitted, runs=vm.wanted == "running")
+                await self._takeovers.check_admission(fitted, runs=vm.wanted == "running")
         else:
-            await self._hosted.check_admission(vm, runs=vm.wanted == "running")
+            await self._takeovers.check_admission(vm, runs=vm.wanted == "running")
         return _RecoveryPlan(record, revision, vm, notes, former_nodes, owner, watched)
 
     async def _newest_record(self, id: str, shared: VmRecord) -> VmRecord:
@@ -344,12 +334,12 @@ class VmRecovery:
 
     async def _register_vm(self, record: VmRecord, vm: Vm) -> None:
         if not record.replicated:
-            await self._hosted.register(failover_spec(record, vm), marked=False)
+            await self._takeovers.register(failover_spec(record, vm), marked=False)
             return
         async with self._replica_store.promote_replica(vm) as (vm, round):
             taken = vm.taken and vm.taken.model_copy(update={"replica_at": round.at})
             vm = vm.model_copy(update={"taken": taken})
-            await self._hosted.register(Description(machine=vm), marked=False)
+            await self._takeovers.register(Description(machine=vm), marked=False)
 
     async def _delete_vm_from_catalog(self, context: TaskContext, arguments: ForgetTask) -> None:
         id = arguments.id
@@ -440,7 +430,7 @@ class VmRecovery:
             else:
                 described[id] = failover_spec(plan.record, plan.vm).encode()
         if described:
-            ranks |= await self._hosted.rank_vms(described, ())
+            ranks |= await self._takeovers.rank_vms(described, ())
         began = trio.current_time()
         self.refusals |= {id: why for id, why in ranks.items() if isinstance(why, str)}
         for rank, id in sorted((rank, id) for id, rank in ranks.items() if isinstance(rank, int)):

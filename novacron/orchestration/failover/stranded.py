@@ -12,18 +12,17 @@ from novacron.cluster.state.errors import StateError
 from novacron.component import JsonObject
 from novacron.orchestration.catalog.records import VmRecord
 from novacron.orchestration.catalog.service import VmCatalog
-from novacron.orchestration.failover.fence import ClusterFence
 from novacron.orchestration.failover.forecast import FailoverForecast, FailoverOutcome
-from novacron.orchestration.failover.hosted import STOPPED_REPLICA
-from novacron.orchestration.hosts.neighbours import (
+from novacron.orchestration.failover.takeovers import STOPPED_REPLICA
+from novacron.orchestration.fence.cluster_fence import ClusterFence
+from novacron.orchestration.host import Host
+from novacron.orchestration.nodes.neighbours import (
     QUERY_TIMEOUT_SECONDS,
     Neighbour,
     Neighbours,
     matches_vm,
 )
 from novacron.orchestration.peers import Peers
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import VmPower
 from novacron.orchestration.vms.views import details, summary
 from novacron.tasks.references import find
 from novacron.vm.errors import VmError, VmInvalidError, VmUnresponsiveError
@@ -36,17 +35,16 @@ AWAITING_LEASE: Final = (
 class StrandedVms:
     def __init__(
         self,
+        host: Host,
         catalog: VmCatalog,
-        inventory: Inventory,
-        power: VmPower,
         fence: ClusterFence,
         neighbours: Neighbours,
         peers: Peers,
         forecast: FailoverForecast,
     ) -> None:
         self._catalog = catalog
-        self._inventory = inventory
-        self._power = power
+        self._inventory = host.inventory
+        self._power = host.power
         self._fence = fence
         self._neighbours = neighbours
         self._peers = peers

@@ -7,5 +7,7 @@
 ``uses``        publishes what uses an image on this node
 ``survey``      queries all nodes for their images
 ``deletion``    deletes an image unless some node uses it
-``service``     wires these together
+``service``     runs these
+``local``       imports, downloads and deletes the files on this node
+``fetcher``     copies an image from another node
 """

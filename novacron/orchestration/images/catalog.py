@@ -10,7 +10,7 @@ import trio
 from novacron.cluster.collections.collection import Collection, T
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.store import Delete, Put
-from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
+from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.images.records import (
     IMAGE_NAMES,
     IMAGES,
@@ -20,8 +20,8 @@ from novacron.orchestration.images.records import (
     ImageContent,
     ImageFile,
 )
+from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
 from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.vms.inventory import Inventory
 from novacron.record import Record
 from novacron.tasks.references import MIN_ID_PREFIX_LENGTH, find
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
@@ -59,23 +59,21 @@ class ImageCatalog:
       held_until: By image id, when a deletion's hold expires, on Trio's clock.
     """
 
-    def __init__(self, inventory: Inventory, pools: Pools, peers: Peers) -> None:
+    def __init__(
+        self, inventory: Inventory, pools: Pools, peers: Peers, neighbours: Neighbours
+    ) -> None:
         self._inventory = inventory
         self._pools = pools
         self._peers = peers
         self._state: StateComponent | None = None
-        self._neighbours: Neighbours | None = None
+        self._neighbours = neighbours
         self._connected = trio.Event()
         self.collections: Collections | None = None
-        self.own = Node("", "")
+        self.own = neighbours.own
         self.arriving: dict[str, Image] = {}
         self.held_until: dict[str, float] = {}
         self._outdated: set[str] = set()
         self._outdated_added = trio.Event()
-
-    def set_neighbours(self, neighbours: Neighbours) -> None:
-        """Store the object that tracks the other nodes, and take this node's identity from it."""
-        self._neighbours, self.own = neighbours, neighbours.own
 
     async def connect(self, state: StateComponent) -> Collections:
         """Wait until the cluster state has started, and return its collections."""
@@ -159,12 +157,10 @@ class ImageCatalog:
 
     def neighbours(self) -> Sequence[Neighbour]:
         """Return the other nodes as last seen, with their host reports."""
-        return self._neighbours.cached() if self._neighbours else ()
+        return self._neighbours.cached()
 
     async def query_hosts(self) -> Listed:
         """Query the reachable nodes for their images, including those not yet published."""
-        if self._neighbours is None:
-            return {}
         return _reported_images(
             one for one in await self._neighbours.query_all() if one.state == "answers"
         )

@@ -16,20 +16,18 @@ import trio
 from novacron.cluster.state.errors import StateError, StateUnavailableError
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
-from novacron.orchestration.hosts.forwarder import Forwarder
+from novacron.orchestration.host import Host
 from novacron.orchestration.images.catalog import Copy, ImageCatalog
+from novacron.orchestration.images.local import ImageInUseError, Images
 from novacron.orchestration.images.reconciler import ImageReconciler
 from novacron.orchestration.images.records import ImageFile
 from novacron.orchestration.images.survey import ImageSurvey, ImageSurveyResult, ImageUser
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import OfImage, OfVm
-from novacron.orchestration.vms.images import ImageInUseError, Images
-from novacron.orchestration.vms.inventory import Inventory
 from novacron.security import Principal
 from novacron.vm.errors import VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Image
-from novacron.vm.storage.pools import Pools
 
 HOLD_SECONDS: Final = 60.0
 """A hold expires, because the deleting node may fail."""
@@ -55,22 +53,20 @@ RELEASE: Final = PeerCall("image.release", ImagesRequest, UsersResponse)
 class ImageDeletion:
     def __init__(
         self,
-        inventory: Inventory,
-        pools: Pools,
+        host: Host,
         local: Images,
         catalog: ImageCatalog,
         reconciler: ImageReconciler,
         survey: ImageSurvey,
-        forwarder: Forwarder,
         peers: Peers,
     ) -> None:
-        self._inventory = inventory
-        self._pools = pools
+        self._inventory = host.inventory
+        self._pools = host.pools
         self._local = local
         self._catalog = catalog
         self._reconciler = reconciler
         self._survey = survey
-        self._forwarder = forwarder
+        self._forwarder = survey.forwarder
         self._peers = peers
         HOLD.serve(peers, self._hold_images_if_unused)
         RELEASE.serve(peers, self._release_hold_and_reconcile)

@@ -14,6 +14,7 @@ from itertools import count
 from typing import TYPE_CHECKING
 
 from novacron.cluster.state.errors import StateError
+from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.images.catalog import (
     COMMIT_ATTEMPTS,
     Copy,
@@ -28,7 +29,6 @@ from novacron.orchestration.images.records import (
     ImageContent,
     ImageName,
 )
-from novacron.orchestration.vms.inventory import Inventory
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Image
 
@@ -39,7 +39,7 @@ log = logging.getLogger("novacron.orchestration")
 
 
 class ClusterImageNames:
-    """Implements :class:`novacron.orchestration.vms.images.ImageNames`."""
+    """Implements :class:`novacron.orchestration.images.local.ImageNames`."""
 
     def __init__(self, inventory: Inventory, catalog: ImageCatalog) -> None:
         self._inventory = inventory

@@ -16,7 +16,9 @@ import trio
 
 from novacron.cluster.state.errors import StateError
 from novacron.errors import NovaCronError
+from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.images.catalog import ImageCatalog
+from novacron.orchestration.images.local import ImageInUseError, Images
 from novacron.orchestration.images.records import (
     IMAGES,
     POOLS,
@@ -26,8 +28,6 @@ from novacron.orchestration.images.records import (
     NodePools,
 )
 from novacron.orchestration.images.uses import ImageUses
-from novacron.orchestration.vms.images import ImageInUseError, Images
-from novacron.orchestration.vms.inventory import Inventory
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images import store
 from novacron.vm.storage.pool import Pool

@@ -6,18 +6,17 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from novacron.orchestration.hosts.forwarder import Forwarder
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.inventory import images_of
 from novacron.orchestration.images.catalog import ImageCatalog
 from novacron.orchestration.images.deletion import ImageDeletion
+from novacron.orchestration.images.local import Images
 from novacron.orchestration.images.reconciler import ImageReconciler
 from novacron.orchestration.images.records import IMAGES
 from novacron.orchestration.images.survey import ImageSurvey
 from novacron.orchestration.images.uses import VM, ImageUses
+from novacron.orchestration.nodes.forwarder import Forwarder
 from novacron.orchestration.peers import Peers
-from novacron.orchestration.vms.images import Images
-from novacron.orchestration.vms.inventory import Inventory, images_of
-from novacron.tasks.events import Events
-from novacron.vm.storage.pools import Pools
 
 if TYPE_CHECKING:
     from novacron.cluster.state.component import StateComponent
@@ -26,25 +25,21 @@ if TYPE_CHECKING:
 class ClusterImages:
     def __init__(
         self,
-        inventory: Inventory,
-        pools: Pools,
-        events: Events,
+        host: Host,
         local: Images,
         catalog: ImageCatalog,
         uses: ImageUses,
         forwarder: Forwarder,
         peers: Peers,
     ) -> None:
-        self._inventory = inventory
-        self._pools = pools
-        self._events = events
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._events = host.events
         self._uses = uses
         self.catalog = catalog
-        self.reconciler = ImageReconciler(inventory, pools, local, catalog, uses)
-        self.survey = ImageSurvey(inventory, catalog, uses, forwarder)
-        self.deletion = ImageDeletion(
-            inventory, pools, local, catalog, self.reconciler, self.survey, forwarder, peers
-        )
+        self.reconciler = ImageReconciler(host.inventory, host.pools, local, catalog, uses)
+        self.survey = ImageSurvey(host.inventory, catalog, uses, forwarder)
+        self.deletion = ImageDeletion(host, local, catalog, self.reconciler, self.survey, peers)
 
     async def run(self, state: StateComponent | None) -> None:
         """Keep this node's images and their uses synchronised with the cluster state."""

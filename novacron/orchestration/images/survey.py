@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from pydantic import ValidationError
 
 from novacron.component import JsonObject
-from novacron.orchestration.hosts.forwarder import Forwarder
+from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.images.catalog import (
     Copy,
     ImageCatalog,
@@ -16,9 +16,9 @@ from novacron.orchestration.images.catalog import (
     unique_reference,
 )
 from novacron.orchestration.images.uses import VM, ImageUses
+from novacron.orchestration.nodes.forwarder import Forwarder
 from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import ListImages
-from novacron.orchestration.vms.inventory import Inventory
 from novacron.record import Record
 from novacron.security import Principal
 from novacron.vm.errors import VmNotFoundError
@@ -55,16 +55,14 @@ class ImageSurvey:
         self._inventory = inventory
         self._catalog = catalog
         self._uses = uses
-        self._forwarder = forwarder
+        self.forwarder = forwarder
 
     async def collect(self, principal: Principal) -> ImageSurveyResult:
         """Query all nodes for their images and the images' users."""
         await self._catalog.connected()
         listed: dict[Node, list[Image]] = {}
         users: dict[str, set[ImageUser]] = {}
-        for node, response in await self._forwarder.broadcast(
-            "image.list", ListImages(), principal
-        ):
+        for node, response in await self.forwarder.broadcast("image.list", ListImages(), principal):
             try:
                 images = [Image.model_validate(one | {"file": ""}) for one in response["images"]]
             except ValidationError:

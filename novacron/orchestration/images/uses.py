@@ -13,9 +13,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 from novacron.orchestration.catalog.records import VMS, VmRecord
+from novacron.orchestration.host.inventory import Inventory, images_of
 from novacron.orchestration.images.catalog import ImageCatalog
 from novacron.orchestration.images.records import IMAGE_USES, ImageUse
-from novacron.orchestration.vms.inventory import Inventory, images_of
 from novacron.orchestration.vms.trash.entries import trash_entries_of_folder
 from novacron.orchestration.vms.trash.store import TrashStore
 

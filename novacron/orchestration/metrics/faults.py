@@ -8,14 +8,10 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.observe import Gauge
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.metrics.usage import SAMPLE_INTERVAL_SECONDS
-from novacron.orchestration.vms.fence import Fence
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import VmPower
-from novacron.tasks.events import Events
-from novacron.tasks.queue import Tasks
 from novacron.vm.storage.pool import Pool
-from novacron.vm.storage.pools import Pools
 
 MIN_UPDATE_INTERVAL_SECONDS = 1.0
 
@@ -47,20 +43,12 @@ _free = Gauge("novacron_pool_free_bytes", "Free space in a pool.", ("pool",))
 
 
 class FaultMetrics:
-    def __init__(
-        self,
-        events: Events,
-        pools: Pools,
-        inventory: Inventory,
-        tasks: Tasks,
-        power: VmPower,
-        fence: Fence,
-    ) -> None:
-        self._events = events
-        self._pools = pools
-        self._inventory = inventory
-        self._tasks = tasks
-        self._power = power
+    def __init__(self, host: Host, fence: Fence) -> None:
+        self._events = host.events
+        self._pools = host.pools
+        self._inventory = host.inventory
+        self._tasks = host.tasks
+        self._power = host.power
         self._fence = fence
 
     async def run(self) -> None:

@@ -16,8 +16,8 @@ from novacron import observe
 from novacron.component import JsonObject
 from novacron.durable import write_atomically
 from novacron.orchestration.containment import contained
+from novacron.orchestration.host.power import VmPower
 from novacron.orchestration.metrics.history import HOST_SUBJECT, UsageSampleHistory
-from novacron.orchestration.vms.power import VmPower
 from novacron.vm.errors import VmError
 from novacron.vm.networks.drivers import USER_ADDRESS
 from novacron.vm.qemu.guest import HEARTBEAT_TIMEOUT_SECONDS, Guest

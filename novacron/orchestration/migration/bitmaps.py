@@ -11,12 +11,11 @@ from functools import partial
 import trio
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.host import Host
 from novacron.orchestration.migration.messages import MigrationRef
 from novacron.orchestration.migration.mirrors import exports_of
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Peers
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import VmPower
 from novacron.units import MIB
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmNotFoundError
@@ -26,7 +25,6 @@ from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm
 from novacron.vm.storage import bitmaps
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.pools import Pools
 
 log = logging.getLogger("novacron.vm")
 
@@ -47,10 +45,10 @@ FETCH = PeerCall("vm.bitmaps.fetch", DiskRef, BitmapFile)
 
 
 class BitmapTransfer:
-    def __init__(self, inventory: Inventory, pools: Pools, power: VmPower, peers: Peers) -> None:
-        self._inventory = inventory
-        self._pools = pools
-        self._power = power
+    def __init__(self, host: Host, peers: Peers) -> None:
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._power = host.power
         self._peers = peers
         self._offered: dict[DiskRef, tuple[Guest, str, int]] = {}
         """The QEMU, block node and size of each disk whose bitmaps may be fetched now."""

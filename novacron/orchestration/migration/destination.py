@@ -9,9 +9,10 @@ from functools import partial
 
 import trio
 
-from novacron.database.host_records import HostRecords
 from novacron.dwcp import guest_memory
 from novacron.errors import NovaCronError
+from novacron.orchestration.host import Host
+from novacron.orchestration.images.local import Images
 from novacron.orchestration.migration import forecast
 from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.files import FileReceiver
@@ -40,18 +41,13 @@ from novacron.orchestration.migration.preflight import MigrationPreflight
 from novacron.orchestration.migration.receipts import MigrationReceipts
 from novacron.orchestration.migration.records import Arrive, EndArrival
 from novacron.orchestration.peers import Peers
-from novacron.orchestration.vms.admission import VmAdmission
-from novacron.orchestration.vms.images import Images
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import VmPower
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import VmProvisioner
-from novacron.tasks.queue import ENDED, Task, TaskContext, Tasks
+from novacron.tasks.queue import ENDED, Task, TaskContext
 from novacron.tasks.record import check_done
 from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import drive_of
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError, VmUnresponsiveError
-from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import migration, mirroring, overlays
 from novacron.vm.qemu.features import query_guest_cpu
 from novacron.vm.qemu.guest import Guest
@@ -60,7 +56,7 @@ from novacron.vm.storage import transfer
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pool import Pool
-from novacron.vm.storage.pools import LOCAL, Pools
+from novacron.vm.storage.pools import LOCAL
 
 log = logging.getLogger("novacron.vm")
 
@@ -97,31 +93,22 @@ class _IncomingMigration:
 
 class MigrationDestination:
     def __init__(
-        self,
-        inventory: Inventory,
-        pools: Pools,
-        hypervisor: Hypervisor,
-        power: VmPower,
-        admission: VmAdmission,
-        tasks: Tasks,
-        images: Images,
-        provisioner: VmProvisioner,
-        peers: Peers,
-        records: HostRecords,
+        self, host: Host, images: Images, provisioner: VmProvisioner, peers: Peers
     ) -> None:
-        self._inventory = inventory
-        self._pools = pools
-        self._hypervisor = hypervisor
-        self._power = power
-        self._tasks = tasks
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._hypervisor = host.hypervisor
+        self._power = host.power
+        self._tasks = host.tasks
         self._images = images
         self._provisioner = provisioner
         self._peers = peers
-        self._preflight = MigrationPreflight(inventory, pools, hypervisor, power, admission)
-        self._receipts = MigrationReceipts(records)
+        self._preflight = MigrationPreflight(host)
+        self._host = host
+        self._receipts = MigrationReceipts(host.records)
         self._arrivals: dict[str, _IncomingMigration] = {}
-        tasks.register(Arrive, self._receive_vm)
-        tasks.register_undo(EndArrival, self._end_arrival, safe_later=True)
+        host.tasks.register(Arrive, self._receive_vm)
+        host.tasks.register_undo(EndArrival, self._end_arrival, safe_later=True)
         OFFER.serve(peers, self._handle_migration_offer)
         PREPARE.serve(peers, self._handle_prepare_request)
         TAKE.serve(peers, self._handle_takeover_request)
@@ -149,10 +136,9 @@ class MigrationDestination:
             return response
         caller = f"node:{node}"
         files = FileReceiver(
+            self._host,
             self._peers,
-            self._pools,
             self._images,
-            self._tasks,
             offer,
             caller,
             partial(self._map_offer_to_local, offer),
@@ -314,8 +300,7 @@ class MigrationDestination:
                 self._peers,
                 self._hypervisor,
                 guest,
-                arrival.node,
-                move.id,
+                move,
                 arrival.images,
                 arrival.lanes,
             )

@@ -11,13 +11,14 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
+from novacron.orchestration.host import Host
+from novacron.orchestration.images.local import Images
 from novacron.orchestration.migration import metrics
 from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.messages import OfferResponse
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.peers import Node, Peers, call_handler, unwrap_response
-from novacron.orchestration.vms.images import Images
-from novacron.tasks.queue import TaskContext, Tasks
+from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import check_done
 from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Vm
@@ -125,18 +126,17 @@ class FileReceiver:
 
     def __init__(
         self,
+        host: Host,
         peers: Peers,
-        pools: Pools,
         images: Images,
-        tasks: Tasks,
         offer: Offer,
         caller: str,
         fit: Callable[[], StorageMapping],
     ) -> None:
         self._peers = peers
-        self._pools = pools
+        self._pools = host.pools
         self._images = images
-        self._tasks = tasks
+        self._tasks = host.tasks
         self._offer = offer
         self._caller = caller
         self._fit = fit

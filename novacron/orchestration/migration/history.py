@@ -13,7 +13,7 @@ import logging
 import zlib
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
-from typing import Annotated, Protocol
+from typing import Annotated
 
 import trio
 from pydantic import Field, FiniteFloat
@@ -21,15 +21,15 @@ from pydantic import Field, FiniteFloat
 from novacron.durable import write_atomically
 from novacron.errors import NetworkError
 from novacron.orchestration.containment import contained
+from novacron.orchestration.host import Host
 from novacron.orchestration.metrics.usage import Reading, UsageSampler
 from novacron.orchestration.migration.messages import MigrationRef
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Peers, UnknownRequestError
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import VmPower
+from novacron.orchestration.vms.replica_status import ReplicaState, ReplicationStatus
 from novacron.stored import Stored
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
-from novacron.vm.hypervisor import MIGRATED_HISTORY_FILE, Hypervisor
+from novacron.vm.hypervisor import MIGRATED_HISTORY_FILE
 from novacron.vm.qemu import console_log
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm
@@ -41,21 +41,6 @@ CONSOLE_SECONDS = 15.0
 """The source keeps its paused copy of the VM for this long at most."""
 ATTEMPTS = 3
 RETRY_SECONDS = 0.5
-
-
-class ReplicaState(PeerMessage):
-    """The last complete round of a VM's replication."""
-
-    holder: str
-    at: FiniteFloat
-    sent_bytes: int = 0
-
-
-class ReplicaStates(Protocol):
-    def last_complete_round(self, id: str) -> ReplicaState | None: ...
-
-    def inherit(self, id: str, state: ReplicaState | None) -> None:
-        """Remember the replica state that a migrated VM's source reported; None forgets it."""
 
 
 class VmHistory(PeerMessage):
@@ -101,17 +86,11 @@ class _StoredHistory(Stored):
 
 class VmHistoryTransfer:
     def __init__(
-        self,
-        inventory: Inventory,
-        hypervisor: Hypervisor,
-        power: VmPower,
-        usage: UsageSampler,
-        replicas: ReplicaStates,
-        peers: Peers,
+        self, host: Host, usage: UsageSampler, replicas: ReplicationStatus, peers: Peers
     ) -> None:
-        self._inventory = inventory
-        self._hypervisor = hypervisor
-        self._power = power
+        self._inventory = host.inventory
+        self._hypervisor = host.hypervisor
+        self._power = host.power
         self._usage = usage
         self._replicas = replicas
         self._peers = peers
@@ -119,7 +98,7 @@ class VmHistoryTransfer:
         """By node id, the last migration in which that node offered zstd."""
         HISTORY.serve(peers, self._receive_history)
         CONSOLE_LOG.serve(peers, self._receive_console_log)
-        inventory.observers.append(self._forget_departed_replica)
+        host.inventory.observers.append(self._forget_departed_replica)
 
     def _collect_history(
         self, id: str, guest: Guest | None, counters: dict[str, float]

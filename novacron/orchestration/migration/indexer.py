@@ -7,8 +7,8 @@ import logging
 import trio
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.peers import Peers
-from novacron.orchestration.vms.inventory import Inventory
 from novacron.vm.spec import Image
 from novacron.vm.storage.images import page_index
 from novacron.vm.storage.pool import Pool

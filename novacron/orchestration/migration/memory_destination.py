@@ -22,6 +22,7 @@ from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import migration, mirroring
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Move
 
 SOURCE_TIMEOUT_SECONDS = 20.0
 POLL_SECONDS = 0.5
@@ -29,7 +30,7 @@ POLL_SECONDS = 0.5
 
 
 class IncomingMemory:
-    """Serves the memory streams of migration *move* from *node* until it is closed.
+    """Serves the memory streams of migration *move* until it is closed.
 
     *images* are the source's ids of the images that *guest* exports, in that order.
     """
@@ -39,16 +40,15 @@ class IncomingMemory:
         peers: Peers,
         hypervisor: Hypervisor,
         guest: Guest,
-        node: str,
-        move: str,
+        move: Move,
         images: Sequence[str],
         lanes: int,
     ) -> None:
         self._peers = peers
         self._hypervisor = hypervisor
         self._guest = guest
-        self._node = node
-        self._move = move
+        self._node = move.node
+        self._move = move.id
         self._images = images
         self._lane_count = lanes
         self._lanes: dict[int, ByteStream] = {}
@@ -56,11 +56,11 @@ class IncomingMemory:
         self._started = False
         self._transfer: guest_memory.MemoryTransfer | None = None
         if lanes:
-            peers.serve_streams(f"{PAGE_LANES}.{move}", self._hold_lane, buffers=True)
-            peers.serve_streams(f"{STATE_LANE}.{move}", self._serve, buffers=True)
+            peers.serve_streams(f"{PAGE_LANES}.{move.id}", self._hold_lane, buffers=True)
+            peers.serve_streams(f"{STATE_LANE}.{move.id}", self._serve, buffers=True)
         else:
             self._lanes_settled.set()
-            peers.serve_streams(f"{SINGLE_STREAM}.{move}", self._serve)
+            peers.serve_streams(f"{SINGLE_STREAM}.{move.id}", self._serve)
 
     def pages_from_images(self) -> int:
         """Return how many pages were read from local images instead of being sent."""

@@ -15,6 +15,8 @@ from novacron.dwcp.pba.flows import MigrationFlow
 from novacron.environment.host_files import HostFiles as Host
 from novacron.environment.probes.hardware import probe_memory as ask_memory
 from novacron.errors import NovaCronError
+from novacron.orchestration.host.admission import VmAdmission
+from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.migration import metrics
 from novacron.orchestration.migration.messages import (
     FOUND,
@@ -24,8 +26,6 @@ from novacron.orchestration.migration.messages import (
     FoundRequest,
 )
 from novacron.orchestration.peers import Node, Peers, memory_window_bytes
-from novacron.orchestration.vms.admission import VmAdmission
-from novacron.orchestration.vms.inventory import Inventory
 from novacron.tasks.progress import PrecopyEstimator
 from novacron.tasks.queue import TaskContext
 from novacron.vm.live import migration, mirroring

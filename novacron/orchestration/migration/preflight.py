@@ -8,25 +8,22 @@ from functools import partial
 
 from novacron.address import join_address
 from novacron.errors import NovaCronError
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.admission import Part, Purpose
 from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.messages import CheckResult, Refusal
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.migration.shared_storage import pool_mismatch_error
 from novacron.orchestration.peers import encode_error
-from novacron.orchestration.vms.admission import Part, Purpose, VmAdmission
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import VmPower
 from novacron.record import Record
 from novacron.text import format_size
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
-from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu import command_line
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.cpu_probe import CpuProbeError
 from novacron.vm.qemu.machine_types import bootable_machine_type
 from novacron.vm.spec import Vm
 from novacron.vm.storage import transfer
-from novacron.vm.storage.pools import Pools
 
 log = logging.getLogger("novacron.vm")
 
@@ -45,19 +42,12 @@ class Check(Record):
 
 
 class MigrationPreflight:
-    def __init__(
-        self,
-        inventory: Inventory,
-        pools: Pools,
-        hypervisor: Hypervisor,
-        power: VmPower,
-        admission: VmAdmission,
-    ) -> None:
-        self._inventory = inventory
-        self._pools = pools
-        self._hypervisor = hypervisor
-        self._power = power
-        self._admission = admission
+    def __init__(self, host: Host) -> None:
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._hypervisor = host.hypervisor
+        self._power = host.power
+        self._admission = host.admission
 
     async def run(
         self, offer: Offer, adaptation: StorageMapping, *, files_received: bool = False

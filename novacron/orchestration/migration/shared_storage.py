@@ -8,6 +8,7 @@ import secrets
 import trio
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.host.pool_sharing import PoolSharing
 from novacron.orchestration.migration.files import send_file_content
 from novacron.orchestration.migration.messages import (
     FOUND,
@@ -18,7 +19,6 @@ from novacron.orchestration.migration.messages import (
 )
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.peers import Node, Peers, UnknownRequestError
-from novacron.orchestration.pools.sharing import PoolSharing
 from novacron.stored import new_id
 from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmUnavailableError

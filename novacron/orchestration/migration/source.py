@@ -18,6 +18,11 @@ from novacron.database.host_records import Remove
 from novacron.dwcp.pba.flows import MigrationFlow
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.pool_records import read_pool_records
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.inventory import images_of
+from novacron.orchestration.host.pool_sharing import PoolSharing
+from novacron.orchestration.host.power import check_not_handed_over
 from novacron.orchestration.migration import metrics, promises
 from novacron.orchestration.migration.bitmaps import BitmapTransfer
 from novacron.orchestration.migration.destination_watch import DestinationWatch, watch_destination
@@ -43,19 +48,15 @@ from novacron.orchestration.migration.mirrors import carry_disk, mirrors_of
 from novacron.orchestration.migration.offer import Offer, OfferedCpu
 from novacron.orchestration.migration.records import Migrate, Settle, Stay
 from novacron.orchestration.migration.shared_storage import SharedStorage
-from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.pools.sharing import PoolSharing
+from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import MigrateVm
 from novacron.orchestration.spec_versions import check_spec_supported
-from novacron.orchestration.vms.admission import VmAdmission
-from novacron.orchestration.vms.inventory import Inventory, images_of
-from novacron.orchestration.vms.power import VmPower, check_not_handed_over
+from novacron.orchestration.storage.restores import VmRestores
+from novacron.orchestration.storage.temporary_snapshots import check_not_being_read
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import VmProvisioner
-from novacron.orchestration.vms.restores import VmRestores
-from novacron.orchestration.vms.temporary_snapshots import check_not_being_read
 from novacron.stored import new_id
-from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.queue import Task, TaskContext
 from novacron.vm.devices.registry import (
     check_state_can_be_saved,
     drive_of,
@@ -63,7 +64,7 @@ from novacron.vm.devices.registry import (
     writable_disks,
 )
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
-from novacron.vm.hypervisor import START_TIMEOUT_SECONDS, Hypervisor
+from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import attached_backup, migration, mirroring, overlays
 from novacron.vm.live.migration import MigrationLimits
 from novacron.vm.qemu import command_line
@@ -72,7 +73,7 @@ from novacron.vm.qemu.features import query_guest_cpu
 from novacron.vm.spec import Move, Vm, next_generation
 from novacron.vm.storage import transfer
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.pools import Pools, pools_of
+from novacron.vm.storage.pools import pools_of
 from novacron.vm.storage.transfer import SnapshotFile
 
 log = logging.getLogger("novacron.vm")
@@ -87,38 +88,32 @@ RETRY_SECONDS = 2.0
 class MigrationSource:
     def __init__(
         self,
-        inventory: Inventory,
-        pools: Pools,
-        hypervisor: Hypervisor,
-        power: VmPower,
-        tasks: Tasks,
+        host: Host,
+        context: NodeContext,
         provisioner: VmProvisioner,
         restores: VmRestores,
-        admission: VmAdmission,
-        peers: Peers,
         pool_sharing: PoolSharing,
         history: VmHistoryTransfer,
-        node_name: str,
     ) -> None:
-        self._inventory = inventory
-        self._pools = pools
-        self._hypervisor = hypervisor
-        self._power = power
-        self._tasks = tasks
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._hypervisor = host.hypervisor
+        self._power = host.power
+        self._tasks = host.tasks
         self._provisioner = provisioner
         self._restores = restores
-        self._memory = MemorySource(inventory, admission, peers)
-        self._bitmaps = BitmapTransfer(inventory, pools, power, peers)
-        self._peers = peers
+        self._memory = MemorySource(host.inventory, host.admission, context.peers)
+        self._bitmaps = BitmapTransfer(host, context.peers)
+        self._peers = context.peers
         self._history = history
-        self._node_name = node_name
-        self._storage = SharedStorage(pools, peers, pool_sharing)
-        tasks.register(Migrate, self._run_migration_task)
-        tasks.register(Settle, self._resolve_handover, despite_rollback=True)
-        tasks.register_undo(Stay, self._roll_back_migration)
+        self._node_name = context.own.name
+        self._storage = SharedStorage(host.pools, context.peers, pool_sharing)
+        host.tasks.register(Migrate, self._run_migration_task)
+        host.tasks.register(Settle, self._resolve_handover, despite_rollback=True)
+        host.tasks.register_undo(Stay, self._roll_back_migration)
         self._migrations: dict[str, VmError | None] = {}
         """Active migrations by id, each with the error that its destination reported, if any."""
-        LEAVING.serve(peers, self._handle_status_query)
+        LEAVING.serve(context.peers, self._handle_status_query)
 
     async def migrate(self, params: MigrateVm, caller: str, *, drained: bool = False) -> Task:
         """Validate a migration request and queue its task. A refusal changes nothing."""

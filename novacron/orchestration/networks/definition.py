@@ -21,7 +21,7 @@ from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.networks.drivers import USER_NETWORK
 
 if TYPE_CHECKING:
-    from novacron.orchestration.network_requests import CreateNetwork, EditNetwork
+    from novacron.orchestration.networks.requests import CreateNetwork, EditNetwork
 
 IDS: Final = range(5_000_000, 16_000_000)
 """Far from the VNIs that flannel, Calico, Docker and EVPN fabrics count up from 1 or 4096. Drawn at

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from novacron.component import JsonObject
+from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.firewall_rules import (
     format_traffic,
@@ -15,13 +16,12 @@ from novacron.orchestration.networks.firewall_rules import (
 )
 from novacron.orchestration.networks.port_settings import PortSettings
 from novacron.orchestration.requests import OfVm
-from novacron.orchestration.vms.inventory import Inventory
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.networks.drivers import driver_of, managed_nics
 from novacron.vm.spec import Firewall, FirewallRule, Vm
 
 if TYPE_CHECKING:
-    from novacron.orchestration.network_requests import (
+    from novacron.orchestration.networks.requests import (
         AddFirewallRule,
         EditFirewall,
         NewFirewallRule,

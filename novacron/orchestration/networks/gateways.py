@@ -31,7 +31,6 @@ from novacron.orchestration.networks.gateway_lease import (
 from novacron.orchestration.networks.handover import GatewayHandover
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.records import GATEWAYS, NETWORKS, NODES, GuestNetwork
-from novacron.orchestration.peers import Peers
 from novacron.tasks.events import Events
 
 if TYPE_CHECKING:
@@ -67,7 +66,6 @@ class GatewayOwnership:
         self,
         catalog: NetworkCatalog,
         host: HostNetworks,
-        peers: Peers,
         events: Events,
         is_cordoned: Callable[[], bool],
         why_no_failover: Callable[[ClusterStateService], str],
@@ -76,12 +74,12 @@ class GatewayOwnership:
         self._own = host.own
         self._catalog = catalog
         self._host = host
-        self._peers = peers
+        self._peers = host.peers
         self._events = events
         self._is_cordoned = is_cordoned
         self._why_no_failover = why_no_failover
         self._now = now
-        self.handover = GatewayHandover(catalog, host, peers, self._wake)
+        self.handover = GatewayHandover(catalog, host, host.peers, self._wake)
         self._lease: GatewayLease | None = None
         self._is_stopping = False
         self._has_left = False
@@ -110,6 +108,7 @@ class GatewayOwnership:
 
     async def run(self) -> None:
         """Hold this node's gateways and claim vacant ones, from the first guest network on."""
+        self._is_stopping = self._has_left = False  # Its component may have been restarted.
         state = await self._host.wait_in_use()
         lease = GatewayLease(
             state, self._catalog, self._host, lambda: self._lease_seconds(state), self._now

@@ -11,6 +11,7 @@ import trio
 
 from novacron.cluster.state.errors import StateError
 from novacron.observe import Gauge
+from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import NicLedger
 from novacron.orchestration.networks.local_nics import LocalNic, LocalNics
@@ -24,7 +25,6 @@ from novacron.orchestration.networks.records import (
 )
 from novacron.orchestration.networks.survey import NodeSurvey, Surveyor
 from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.vms.inventory import Inventory
 from novacron.vm.errors import VmError, VmUnavailableError
 from novacron.vm.networks.host_service import NetworkService
 from novacron.vm.networks.messages import PortDescriptors, Status
@@ -70,7 +70,7 @@ class HostNetworks:
         self.nics = nics
         self._catalog = catalog
         self._inventory = inventory
-        self._peers = peers
+        self.peers = peers
         self._surveyor = Surveyor(own, service, peers, self._find_underlay)
         self.ready: frozenset[str] = frozenset()
         """The names of the networks to which this node can attach a NIC."""

@@ -15,7 +15,7 @@ from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableErr
 from novacron.vm.networks.description import BRIDGE_PREFIX, WIREGUARD_DEVICE, overlay_mtu
 
 if TYPE_CHECKING:
-    from novacron.orchestration.network_requests import CreateNetwork
+    from novacron.orchestration.networks.requests import CreateNetwork
 
 MTUS: Final = range(576, 65001)
 

@@ -6,8 +6,8 @@ from typing import Final
 
 import trio
 
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import VmPower
+from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.power import VmPower
 from novacron.record import Record
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.guest import Guest

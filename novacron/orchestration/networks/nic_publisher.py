@@ -19,6 +19,7 @@ import trio
 from novacron.cluster.members import MEMBERS
 from novacron.cluster.state.errors import StateError
 from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.addresses import why_misfit
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import (
@@ -28,7 +29,6 @@ from novacron.orchestration.networks.ledger import (
     taken_error,
 )
 from novacron.orchestration.networks.records import NETWORKS, NICS, NicRecord
-from novacron.orchestration.vms.inventory import Inventory
 from novacron.tasks.queue import Tasks
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Nic, Vm
@@ -66,6 +66,8 @@ class NicPublisher:
         self._removed_nodes: set[str] = set()
         self._wakeup = trio.Event()
         self._running = False
+        for vm in inventory.vms.values():
+            self._on_vm_change(None, vm)
         inventory.observers.append(self._on_vm_change)
 
     def lock(self, mac: str) -> trio.Lock:

@@ -11,30 +11,28 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.networks.addresses import static_addressing
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import has_default_route
 from novacron.orchestration.networks.port_settings import PortSettings
 from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.requests import NewNic
-from novacron.orchestration.vms.admission import Purpose, VmAdmission
-from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.views import nic_view
-from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.cloud_init.network_config import network_config
 from novacron.vm.cloud_init.seed import overwrite_open_seed
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
-from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import nic_hot_plug
 from novacron.vm.networks.drivers import driver_of
 from novacron.vm.qemu import loopback_guard
 from novacron.vm.spec import Nic, Vm
-from novacron.vm.storage.pools import Pools
 
 if TYPE_CHECKING:
-    from novacron.orchestration.network_requests import AddNic, EditNic, OfNic
+    from novacron.orchestration.networks.requests import AddNic, EditNic, OfNic
 
 
 class AddNicTask(TaskArguments):
@@ -67,31 +65,27 @@ class Nics:
 
     def __init__(
         self,
-        inventory: Inventory,
-        pools: Pools,
-        hypervisor: Hypervisor,
-        admission: VmAdmission,
-        tasks: Tasks,
+        host: Host,
         overlays: Overlays,
         catalog: NetworkCatalog,
         reservations: NicReservations,
         settings: PortSettings,
         view: Callable[[str], Awaitable[JsonObject]],
     ) -> None:
-        self._inventory = inventory
-        self._pools = pools
-        self._hypervisor = hypervisor
-        self._admission = admission
-        self._tasks = tasks
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._hypervisor = host.hypervisor
+        self._admission = host.admission
+        self._tasks = host.tasks
         self._overlays = overlays
         self._catalog = catalog
         self._reservations = reservations
         self._settings = settings
         self._view = view
-        tasks.register(AddNicTask, self._run_add_task)
-        tasks.register(RemoveNicTask, self._run_remove_task)
-        tasks.register_undo(UndoAddNic, self._undo_add)
-        tasks.register_undo(UndoUnplugNic, self._replug)
+        host.tasks.register(AddNicTask, self._run_add_task)
+        host.tasks.register(RemoveNicTask, self._run_remove_task)
+        host.tasks.register_undo(UndoAddNic, self._undo_add)
+        host.tasks.register_undo(UndoUnplugNic, self._replug)
 
     async def add(self, request: AddNic, caller: str) -> Task:
         """Queue a task that adds a NIC, hot-plugged if the VM runs. Raises VmError."""

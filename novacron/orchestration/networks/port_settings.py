@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
-from novacron.orchestration.vms.fence import Fence
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import check_not_handed_over
+from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.power import check_not_handed_over
 from novacron.tasks.queue import Tasks
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.spec import Vm

@@ -17,6 +17,7 @@ import trio
 
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.store import Revision
+from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.addresses import (
     addresses_of,
     first_free,
@@ -41,7 +42,6 @@ from novacron.orchestration.networks.published_ports import checked_ports
 from novacron.orchestration.networks.records import NETWORKS, NICS, GuestNetwork, NicRecord
 from novacron.orchestration.requests import CreateVm, NewNic
 from novacron.orchestration.vms.blueprint import new_mac, with_published_ports
-from novacron.orchestration.vms.inventory import Inventory
 from novacron.record import Record
 from novacron.tasks.queue import Tasks
 from novacron.vm.devices.pci import NIC_SLOTS

@@ -15,10 +15,10 @@ import trio
 
 from novacron.cluster.state.errors import StateError
 from novacron.database.host_records import HostRecords, Put, Remove
+from novacron.orchestration.host.guest_networks import networks_of
+from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.records import NETWORKS, GuestNetwork, NicRecord
-from novacron.orchestration.vms.guest_networks import networks_of
-from novacron.orchestration.vms.inventory import Inventory
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Vm
 

@@ -13,6 +13,8 @@ from novacron.address import host_of
 from novacron.cluster.members import MEMBERS
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.component import JsonObject
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks import definition, host_fit
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import address_key
@@ -20,13 +22,12 @@ from novacron.orchestration.networks.network_store import change_network
 from novacron.orchestration.networks.records import NETWORKS, GuestNetwork, NicRecord
 from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.networks.survey import NodeSurvey
-from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.peers import Node
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.networks.description import DNS_SUFFIX
 
 if TYPE_CHECKING:
-    from novacron.orchestration.network_requests import CreateNetwork, EditNetwork
+    from novacron.orchestration.networks.requests import CreateNetwork, EditNetwork
 
 MAX_NAMED_VMS: Final = 10
 READ_SECONDS: Final = 2.0
@@ -49,19 +50,18 @@ class NetworkAdministration:
 
     def __init__(
         self,
-        own: Node,
+        context: NodeContext,
         catalog: NetworkCatalog,
         inventory: Inventory,
         reservations: NicReservations,
-        peers: Peers,
         hosts: Hosts,
         gateways: Gateways,
     ) -> None:
-        self._own = own
+        self._own = context.own
         self._catalog = catalog
         self._inventory = inventory
         self._reservations = reservations
-        self._peers = peers
+        self._peers = context.peers
         self._hosts = hosts
         self._gateways = gateways
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
-from novacron.orchestration.replication.replica_index import Round
+from novacron.orchestration.vms.replica_index import Round
 
 
 class BeginResponse(PeerMessage):

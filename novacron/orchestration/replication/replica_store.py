@@ -13,10 +13,12 @@ from typing import Any
 
 import trio
 
-from novacron.database.host_records import HostRecords, Put, Remove
+from novacron.database.host_records import Put, Remove
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.errors import NovaCronError
-from novacron.orchestration.hosts.status import HeldImage
+from novacron.orchestration.host import Host
+from novacron.orchestration.images.fetcher import ImageFetcher, Source
+from novacron.orchestration.nodes.status import HeldImage
 from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.replication import blocks
@@ -28,10 +30,8 @@ from novacron.orchestration.replication.messages import (
     FindResponse,
     ReplicaRef,
 )
-from novacron.orchestration.replication.replica_index import KIND, Replica, ReplicaIndex, Round
-from novacron.orchestration.scheduler.image_fetcher import ImageFetcher, Source
-from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.provisioner import VmProvisioner
+from novacron.orchestration.vms.replica_index import KIND, Replica, ReplicaIndex, Round
 from novacron.vm.devices.registry import state_files
 from novacron.vm.devices.state_files import write as write_state_file
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
@@ -40,7 +40,7 @@ from novacron.vm.spec import NAME_PATTERN, Disk, Vm
 from novacron.vm.storage import replica_files, transfer, volumes
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images.store import image_file
-from novacron.vm.storage.pools import LOCAL, Pools
+from novacron.vm.storage.pools import LOCAL
 from novacron.vm.versions import SPEC_VERSION, check_receiver
 
 log = logging.getLogger("novacron.replication")
@@ -49,18 +49,16 @@ log = logging.getLogger("novacron.replication")
 class ReplicaStore:
     def __init__(
         self,
-        records: HostRecords,
-        pools: Pools,
-        inventory: Inventory,
+        host: Host,
         provisioner: VmProvisioner,
         peers: Peers,
         fetcher: ImageFetcher,
         index: ReplicaIndex,
     ) -> None:
-        self._records = records
-        self._inventory = inventory
+        self._records = host.records
+        self._inventory = host.inventory
         self._provisioner = provisioner
-        self._pools = pools
+        self._pools = host.pools
         self._peers = peers
         self._fetcher = fetcher
         self._index = index

@@ -5,24 +5,23 @@ from __future__ import annotations
 from pydantic import Field
 
 from novacron.component import JsonObject
-from novacron.orchestration.replication.replica_index import Round
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.replication.replica_store import ReplicaStore
 from novacron.orchestration.requests import CloneReplica
-from novacron.orchestration.vms.admission import Purpose, VmAdmission
-from novacron.orchestration.vms.clones import clone_record, notes_on_tpm
-from novacron.orchestration.vms.guest_networks import Reservations
-from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.storage.clones import clone_record, notes_on_tpm
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_clone
 from novacron.orchestration.vms.provisioner import VmProvisioner
+from novacron.orchestration.vms.replica_index import Round
 from novacron.stored import new_id
-from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import find
 from novacron.vm.live.point_in_time import data_disks
 from novacron.vm.spec import Vm
 from novacron.vm.storage import replica_files
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.volumes import Volume
 
 
@@ -41,23 +40,20 @@ class RemoveCloneFiles(UndoStep):
 class Replicas:
     def __init__(
         self,
-        pools: Pools,
-        inventory: Inventory,
-        tasks: Tasks,
+        host: Host,
         provisioner: VmProvisioner,
-        admission: VmAdmission,
         replica_store: ReplicaStore,
         reservations: Reservations,
     ) -> None:
         self._reservations = reservations
-        self._pools = pools
-        self._inventory = inventory
-        self._tasks = tasks
-        self._admission = admission
+        self._pools = host.pools
+        self._inventory = host.inventory
+        self._tasks = host.tasks
+        self._admission = host.admission
         self._provisioner = provisioner
         self._replica_store = replica_store
-        tasks.register(CloneReplicaTask, self._run_clone_task)
-        tasks.register_undo(RemoveCloneFiles, self._remove_clone_files, safe_later=True)
+        host.tasks.register(CloneReplicaTask, self._run_clone_task)
+        host.tasks.register_undo(RemoveCloneFiles, self._remove_clone_files, safe_later=True)
 
     async def list(self) -> JsonObject:
         found = []

@@ -11,13 +11,13 @@ from typing import Final
 import trio
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.power import VmPower
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.replication.blocks import ReplicaSender
 from novacron.orchestration.replication.messages import BEGIN, FIND, ReplicaRef
-from novacron.orchestration.replication.replica_index import Round
-from novacron.orchestration.vms.fence import Fence
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import VmPower
+from novacron.orchestration.vms.replica_index import Round
 from novacron.vm.devices.registry import required_images, state_files
 from novacron.vm.devices.state_files import read as read_state_file
 from novacron.vm.errors import VmConflictError, VmUnavailableError

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import AsyncIterator, Collection
 from functools import partial
 from math import inf
 from typing import Final
@@ -14,29 +14,25 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.containment import keep_running
-from novacron.orchestration.hosts.neighbours import Neighbours
-from novacron.orchestration.hosts.own import OwnHost
-from novacron.orchestration.peers import Node, Peers
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.failover_checks import check_replicable
+from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.host.guest_networks import networks_of
+from novacron.orchestration.nodes.wiring import NodeServices
+from novacron.orchestration.peers import Node
 from novacron.orchestration.replication.blocks import ROUND_ERRORS, describe_failure
 from novacron.orchestration.replication.messages import DROP, FIND, ReplicaRef
 from novacron.orchestration.replication.replica_store import ReplicaStore
 from novacron.orchestration.replication.rounds import REPLY_TIMEOUT_SECONDS, send_round
-from novacron.orchestration.replication.status import Replicated, ReplicationStatus
 from novacron.orchestration.scheduler.candidates import build_fleet, host_of_neighbour, need_of
 from novacron.orchestration.spec_versions import check_spec_supported
-from novacron.orchestration.vms.failover_checks import check_replicable
-from novacron.orchestration.vms.fence import Fence
-from novacron.orchestration.vms.guest_networks import networks_of
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import VmPower
-from novacron.orchestration.vms.trash.store import TrashStore
-from novacron.tasks.events import Events
-from novacron.tasks.queue import Tasks
+from novacron.orchestration.vms.replica_status import Replicated, ReplicationStatus
 from novacron.vm.errors import VmUnavailableError
-from novacron.vm.hypervisor import START_TIMEOUT_SECONDS, Hypervisor
+from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import point_in_time
 from novacron.vm.spec import Vm
-from novacron.vm.storage.pools import Pools, pools_of
+from novacron.vm.storage.pools import pools_of
 
 log = logging.getLogger("novacron.replication")
 
@@ -68,34 +64,25 @@ class _RoundState:
 class Replication:
     def __init__(
         self,
-        events: Events,
-        pools: Pools,
-        inventory: Inventory,
-        tasks: Tasks,
-        hypervisor: Hypervisor,
-        power: VmPower,
-        fence: Fence,
-        own: OwnHost,
-        neighbours: Neighbours,
-        peers: Peers,
+        host: Host,
+        context: NodeContext,
+        nodes: NodeServices,
         replica_store: ReplicaStore,
         status: ReplicationStatus,
-        trash: TrashStore,
     ) -> None:
-        self._events = events
-        self._pools = pools
-        self._inventory = inventory
-        self._tasks = tasks
-        self._hypervisor = hypervisor
-        self._power = power
-        self._fence = fence
-        self._vms = inventory.vms
-        self._own = own
-        self._neighbours = neighbours
-        self._peers = peers
+        self._events = host.events
+        self._pools = host.pools
+        self._inventory = host.inventory
+        self._tasks = host.tasks
+        self._hypervisor = host.hypervisor
+        self._power = host.power
+        self._fence = Fence(context.hooks)
+        self._vms = host.inventory.vms
+        self._own = nodes.own
+        self._neighbours = nodes.neighbours
+        self._peers = context.peers
         self.replica_store = replica_store
         self._status = status
-        self._trash = trash
         self._rounds: dict[str, _RoundState] = {}
         self._slots = trio.CapacityLimiter(MAX_PARALLEL_ROUNDS)
         self._first_slots = trio.CapacityLimiter(MAX_PARALLEL_ROUNDS)
@@ -127,10 +114,6 @@ class Replication:
                 await trio.sleep(POLL_INTERVAL_SECONDS / 5)
                 changed = self._events.subjects_since(position, "vm") or self._vms
 
-    def holder(self, id: str) -> str:
-        """Return the id of the node with the VM's current replica, or an empty string."""
-        return self._status.record_of_vm(id).holder
-
     async def pause_for_task(self, id: str) -> None:
         """Abort the VM's replication round for a task, and run the next as soon as it ends."""
         rounds = self._rounds.get(id)
@@ -142,19 +125,13 @@ class Replication:
                 with trio.move_on_after(START_TIMEOUT_SECONDS), contextlib.suppress(*ROUND_ERRORS):
                     await self._release_disk_snapshot(id, rounds)
 
-    async def trash_superseded(self, vm: Vm) -> None:
-        """Move a killed VM's disks to the trash after another node took over from its replica."""
-        rounds = self._rounds.get(vm.id, _RoundState())
+    @contextlib.asynccontextmanager
+    async def interrupted(self, id: str) -> AsyncIterator[None]:
+        """Abort the VM's replication round, and begin no other during the block."""
+        rounds = self._rounds.get(id, _RoundState())
         rounds.scope.cancel()
         async with rounds.lock:
-            if record := self._status.by_vm.get(vm.id):
-                # That node may not have promoted the replica yet, so never ask it to remove it.
-                await self._status.save(Replicated(id=vm.id, nodes=record.nodes - {record.holder}))
-            try:
-                await self._trash.add_vm(vm, "fail-over")
-            except ROUND_ERRORS as exc:
-                text = "cannot move the VM's old disks to the trash; run `novacron pool check`: %s"
-                log.error(text, exc, extra={"vm": vm.name})
+            yield
 
     def _vm_if_replicated(self, id: str) -> Vm | None:
         vm = self._vms.get(id)
@@ -175,7 +152,10 @@ class Replication:
                     await self._stop_replicating(id)
                 await trio.sleep(BACKOFF_SECONDS if id in self._status.by_vm else 0)
             elif trio.current_time() >= rounds.not_before and self._vm_if_round_due(id, rounds):
-                async with self._slots if self.holder(id) else self._first_slots, rounds.lock:
+                async with (
+                    self._slots if self._status.holder(id) else self._first_slots,
+                    rounds.lock,
+                ):
                     await self._try_replication_round(id, rounds)
                 if id not in self._status.errors:
                     with contextlib.suppress(*ROUND_ERRORS):
@@ -236,7 +216,7 @@ class Replication:
         try:
             await check_spec_supported(self._peers, node, replica, f"cannot replicate {vm.name}")
         except VmUnavailableError:
-            if self.holder(vm.id) == node.id:
+            if self._status.holder(vm.id) == node.id:
                 # Its replica protects nothing now, so the next round tries another node.
                 await self._status.save(
                     Replicated(id=vm.id, nodes=self._status.record_of_vm(vm.id).nodes)
@@ -283,7 +263,7 @@ class Replication:
     async def _choose_holder(self, vm: Vm, rounds: _RoundState) -> Node:
         """Return the replica's node, or the best node for a new one. Raises VmUnavailableError."""
         nodes = {node.id: node for node in self._peers.all_nodes()}
-        holder = nodes.get(self.holder(vm.id))
+        holder = nodes.get(self._status.holder(vm.id))
         is_working = trio.current_time() < rounds.failing_since + REASSIGN_SECONDS
         if holder is not None and is_working and holder.id not in self._nodes_lacking_networks(vm):
             return holder
@@ -350,9 +330,9 @@ class Replication:
     async def _remove_stale_replicas(self, id: str) -> None:
         """Remove the replica from all nodes but its holder; unreachable ones are retried later."""
         known, seen = {node.id for node in self._peers.all_nodes()}, self._peers.round_trips()
-        if self.holder(id):
+        if self._status.holder(id):
             await self.replica_store.remove(id)
-        for node in self._status.record_of_vm(id).nodes - {self.holder(id)}:
+        for node in self._status.record_of_vm(id).nodes - {self._status.holder(id)}:
             if node in seen:
                 await DROP.call(self._peers, node, ReplicaRef(id=id))
             elif node in known or not seen:

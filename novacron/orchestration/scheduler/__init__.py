@@ -1,1 +1,1 @@
-"""Carries out :mod:`novacron.placement` decisions: places new VMs and rebalances running ones."""
+"""Carries out :mod:`novacron.placement` decisions for new and imported VMs."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from novacron.orchestration.hosts.status import HostStatus
+from novacron.orchestration.nodes.status import HostStatus
 from novacron.placement.processors import AUTO, LEVELS, MITIGATIONS, expand_model
 from novacron.vm.qemu.installation import Qemu
 from novacron.vm.qemu.machine_types import BASELINE, common_machine_type

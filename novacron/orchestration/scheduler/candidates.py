@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 import trio
 
 from novacron.component import JsonObject
-from novacron.orchestration.hosts.neighbours import Neighbour
-from novacron.orchestration.hosts.status import HostStatus
-from novacron.orchestration.hosts.vm_list import RUNNING_STATES
+from novacron.orchestration.host.guest_networks import networks_of
+from novacron.orchestration.nodes.neighbours import Neighbour
+from novacron.orchestration.nodes.status import HostStatus
+from novacron.orchestration.nodes.vm_list import RUNNING_STATES
 from novacron.orchestration.scheduler.baseline import possible_features
-from novacron.orchestration.vms.guest_networks import networks_of
 from novacron.placement.hosts import (
     CPUS,
     MEMORY,

@@ -8,15 +8,16 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from novacron.component import JsonObject
-from novacron.orchestration.import_requests import ImportOptions, PlanImport, SendVm
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.images.vm_imports import Adapt, VmImports
 from novacron.orchestration.networks.addresses import parse_mac
 from novacron.orchestration.requests import CreateVm, NewNic
-from novacron.orchestration.vms.admission import Purpose, VmAdmission
-from novacron.orchestration.vms.guest_networks import Reservations
-from novacron.orchestration.vms.imports import Adapt, VmImports
+from novacron.orchestration.scheduler.requests import ImportOptions, PlanImport, SendVm
 from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.stored import new_id
-from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.text import format_size
 from novacron.units import MIB
@@ -32,7 +33,6 @@ from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.qemu.machine_types import for_chipset
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.images.file_streams import FileSource
-from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.volumes import new_name
 
 MAX_NOTES = 100
@@ -51,20 +51,18 @@ class ForeignImports:
 
     def __init__(
         self,
-        pools: Pools,
-        admission: VmAdmission,
+        host: Host,
         reservations: Reservations,
         imports: VmImports,
-        tasks: Tasks,
         platform: Callable[[], Awaitable[tuple[str, str]]],
     ) -> None:
-        self._pools = pools
-        self._admission = admission
+        self._pools = host.pools
+        self._admission = host.admission
         self._reservations = reservations
         self._imports = imports
-        self._tasks = tasks
+        self._tasks = host.tasks
         self._platform = platform
-        tasks.register(ImportForeign, self._create_vm)
+        host.tasks.register(ImportForeign, self._create_vm)
 
     async def plan(self, request: PlanImport) -> JsonObject:
         """Describe the VM that an import would create. Raises VmError if it would be refused."""

@@ -12,11 +12,13 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError, RemoteProtocolError
-from novacron.orchestration.hosts.forwarder import Forwarder
-from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
-from novacron.orchestration.hosts.own import OwnHost
-from novacron.orchestration.hosts.status import HeldImage
-from novacron.orchestration.peers import Node, Peers
+from novacron.orchestration.host import Host as LocalHost
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.images.fetcher import ImageFetcher, Source, with_references
+from novacron.orchestration.nodes.neighbours import Neighbour
+from novacron.orchestration.nodes.status import HeldImage
+from novacron.orchestration.nodes.wiring import NodeServices
+from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import CreateVm, EditVm, OfVm
 from novacron.orchestration.scheduler.baseline import common_model, common_type
 from novacron.orchestration.scheduler.candidates import (
@@ -26,15 +28,11 @@ from novacron.orchestration.scheduler.candidates import (
     host_of_neighbour,
     need_of,
 )
-from novacron.orchestration.scheduler.image_fetcher import ImageFetcher, Source, with_references
-from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.lifetimes import LifetimePredictor, VmLifetime
-from novacron.orchestration.vms.power import VmPower
-from novacron.orchestration.vms.service import VmService
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk, pci_amounts
 from novacron.placement.processors import features
 from novacron.stored import Stored
-from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.vm.errors import (
     VmCapacityError,
@@ -44,7 +42,6 @@ from novacron.vm.errors import (
     VmUnavailableError,
     VmUnresponsiveError,
 )
-from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.qemu.cpu_models import invalid_cpu_model_error, normalize_model
 from novacron.vm.qemu.installation import required_packages
@@ -97,32 +94,25 @@ class FetchAndCreate(TaskArguments):
 class Scheduler:
     def __init__(
         self,
-        inventory: Inventory,
-        tasks: Tasks,
+        host: LocalHost,
+        context: NodeContext,
+        nodes: NodeServices,
         learner: LifetimePredictor,
-        hypervisor: Hypervisor,
-        power: VmPower,
-        vms: VmService,
-        own: OwnHost,
-        neighbours: Neighbours,
-        forwarder: Forwarder,
-        peers: Peers,
         fetcher: ImageFetcher,
-        fill_to: float,
     ) -> None:
-        self._vms = vms
-        self._inventory = inventory
-        self._hypervisor = hypervisor
+        self._vms = nodes.local_vms
+        self._inventory = host.inventory
+        self._hypervisor = host.hypervisor
         self._learner = learner
-        self._power = power
-        self._tasks = tasks
-        self._own = own
-        self._neighbours = neighbours
-        self._forwarder = forwarder
-        self._peers = peers
-        self._fill_to = fill_to
+        self._power = host.power
+        self._tasks = host.tasks
+        self._own = nodes.own
+        self._neighbours = nodes.neighbours
+        self._forwarder = nodes.forwarder
+        self._peers = context.peers
+        self._fill_to = context.settings.fill_to
         self._fetcher = fetcher
-        tasks.register(FetchAndCreate, self._fetch_images_and_create_vm, idle=True)
+        host.tasks.register(FetchAndCreate, self._fetch_images_and_create_vm, idle=True)
 
     async def create(
         self, request: CreateVm, caller: str, principal: Principal, *, here: bool

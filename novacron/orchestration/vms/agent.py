@@ -4,27 +4,23 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from functools import partial
 from itertools import takewhile
 
 import trio
 
 from novacron.config.schema import OrchestrationSettings
-from novacron.database.host_records import HostRecords
 from novacron.orchestration.containment import contained
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.vms.autostart import Autostart
-from novacron.orchestration.vms.fence import Fence
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import VmPower
-from novacron.tasks.queue import BeforeTask, Task, Tasks
+from novacron.tasks.queue import Task
 from novacron.units import MIB
 from novacron.vm.errors import VmError
-from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu import console_log, error_log
 from novacron.vm.qemu.command_line import CONSOLE_LOG
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
-from novacron.vm.storage.pools import Pools, pools_of
+from novacron.vm.storage.pools import pools_of
 
 log = logging.getLogger("novacron.agent")
 
@@ -40,39 +36,28 @@ WITHOUT_POOL = frozenset({"vm.stop", "vm.settle"})
 
 
 class Agent:
-    def __init__(
-        self,
-        pools: Pools,
-        inventory: Inventory,
-        hypervisor: Hypervisor,
-        power: VmPower,
-        tasks: Tasks,
-        records: HostRecords,
-        settings: OrchestrationSettings,
-        fence: Fence,
-    ) -> None:
-        self._pools = pools
-        self._inventory = inventory
-        self._hypervisor = hypervisor
-        self._power = power
-        self._tasks = tasks
+    def __init__(self, host: Host, settings: OrchestrationSettings, fence: Fence) -> None:
+        self._pools = host.pools
+        self._inventory = host.inventory
+        self._hypervisor = host.hypervisor
+        self._power = host.power
+        self._tasks = host.tasks
         self._fence = fence
-        self._autostart = Autostart(inventory, hypervisor, power, tasks, records, settings, fence)
+        self._autostart = Autostart(host, settings, fence)
+        self.started = trio.Event()
+        """Set once the interrupted tasks are rolled back, and new ones run."""
         self._out_of_space: dict[str, tuple[float, int]] = {}
         """By VM id: when the VM last ran out of space, and how many times."""
 
-    async def run(self, nursery: trio.Nursery, before_task: BeforeTask) -> None:
-        """Start the task queue, autostart and the background loops that maintain running VMs."""
+    async def start(self, nursery: trio.Nursery) -> None:
+        """Roll back interrupted tasks, then run tasks and automatic starts in *nursery*."""
         # Plan before tasks run: an interrupted task may need a VM that is about to be started.
         missing = await self._autostart.plan()
-        await self._tasks.run(
-            nursery, partial(self._before_task, before_task), self._confirm_vm_ownership
-        )
+        await self._tasks.run(nursery, self._before_task, self._confirm_vm_ownership)
         nursery.start_soon(self._autostart.start_all, missing)
-        nursery.start_soon(self._resume_out_of_space_vms)
-        nursery.start_soon(self._trim_logs)
+        self.started.set()
 
-    async def _before_task(self, then: BeforeTask, task: Task) -> None:
+    async def _before_task(self, task: Task) -> None:
         """Delay *task* until overtaking tasks and automatic starts of its VMs have finished."""
         if task.overtakes:
             return
@@ -85,13 +70,13 @@ class Agent:
             if (vm := self._inventory.vms.get(id)) and task.kind not in WITHOUT_POOL:
                 await self._pools.require_present(pools_of(vm, self._inventory.images))
         await self._confirm_vm_ownership(task)
-        await then(task)
+        await self._fence.before_task(task)
 
     async def _confirm_vm_ownership(self, task: Task) -> None:
         for id in task.holds:
             await self._fence.confirm_owner(id)
 
-    async def _resume_out_of_space_vms(self) -> None:
+    async def resume_out_of_space_vms(self) -> None:
         """Resume VMs that were paused by a full pool once it has free space."""
         while True:
             await trio.sleep(SPACE_POLL_SECONDS)
@@ -128,7 +113,7 @@ class Agent:
                 await guest.resume()
                 log.info("VM resumed: the storage pool has free space again", extra={"vm": vm.name})
 
-    async def _trim_logs(self) -> None:
+    async def trim_logs(self) -> None:
         """Periodically trim console and QEMU logs, which a guest can grow without limit."""
         while True:
             await trio.sleep(TRIM_INTERVAL_SECONDS)

@@ -10,17 +10,15 @@ from pathlib import Path
 import trio
 
 from novacron.config.schema import OrchestrationSettings
-from novacron.database.host_records import HostRecords, Put
+from novacron.database.host_records import Put
 from novacron.errors import NovaCronError
 from novacron.orchestration.containment import contained
-from novacron.orchestration.vms.fence import Fence
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import VmPower, restarts_after
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.host.power import VmPower, restarts_after
 from novacron.stored import Stored
-from novacron.tasks.queue import Tasks
 from novacron.tasks.stored_records import load_records
 from novacron.vm.errors import VmError
-from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
 
@@ -40,21 +38,12 @@ class _HostBoot(Stored):
 class Autostart:
     """Starts VMs with the node: by ``autostart`` after a host reboot, else by ``restart``."""
 
-    def __init__(
-        self,
-        inventory: Inventory,
-        hypervisor: Hypervisor,
-        power: VmPower,
-        tasks: Tasks,
-        records: HostRecords,
-        settings: OrchestrationSettings,
-        fence: Fence,
-    ) -> None:
-        self._inventory = inventory
-        self._hypervisor = hypervisor
-        self._power = power
-        self._tasks = tasks
-        self._records = records
+    def __init__(self, host: Host, settings: OrchestrationSettings, fence: Fence) -> None:
+        self._inventory = host.inventory
+        self._hypervisor = host.hypervisor
+        self._power = host.power
+        self._tasks = host.tasks
+        self._records = host.records
         self._settings = settings
         self._fence = fence
         self._boot_id = ""

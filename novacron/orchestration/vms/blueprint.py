@@ -6,13 +6,13 @@ import secrets
 from collections.abc import Sequence
 from typing import Any
 
+from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.requests import CreateVm, EditVm
 from novacron.orchestration.vms.device_models import (
     check_boot_disk,
     with_checked_boot_order,
     with_device_models,
 )
-from novacron.orchestration.vms.inventory import Inventory
 from novacron.stored import new_id
 from novacron.text import format_size
 from novacron.units import MIB

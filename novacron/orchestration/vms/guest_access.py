@@ -7,13 +7,11 @@ from base64 import b64decode, b64encode
 import trio
 
 from novacron.component import JsonObject
+from novacron.orchestration.host import Host
 from novacron.orchestration.requests import Execute, ReadLog
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import VmPower
 from novacron.units import MIB
 from novacron.unix_sockets import connect
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
-from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu import console_log
 from novacron.vm.qemu.command_line import CONSOLE, SCREEN
 from novacron.vm.qemu.guest import Guest
@@ -22,10 +20,10 @@ from novacron.vm.spec import Vm
 
 
 class GuestAccess:
-    def __init__(self, inventory: Inventory, hypervisor: Hypervisor, power: VmPower) -> None:
-        self._inventory = inventory
-        self._hypervisor = hypervisor
-        self._power = power
+    def __init__(self, host: Host) -> None:
+        self._inventory = host.inventory
+        self._hypervisor = host.hypervisor
+        self._power = host.power
 
     async def execute(self, request: Execute) -> JsonObject:
         """Run a program in the guest and return its exit code and complete output."""

@@ -18,7 +18,7 @@ from novacron.data_directory import DataDirectory
 from novacron.database.host_records import HostRecords, Remove
 from novacron.errors import DatabaseError
 from novacron.orchestration.containment import contained
-from novacron.orchestration.vms.power import PRESS_INTERVAL_SECONDS
+from novacron.orchestration.host.power import PRESS_INTERVAL_SECONDS
 from novacron.record import Record
 from novacron.tasks.stored_records import load_records
 from novacron.vm.errors import VmError

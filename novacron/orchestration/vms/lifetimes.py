@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.component import JsonObject
-from novacron.database.host_records import HostRecords, Put
+from novacron.database.host_records import Put
 from novacron.ml.errors import ModelUnavailableError
-from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.host import Host
 from novacron.record import Record
-from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.vm.spec import Vm
 
@@ -94,20 +94,13 @@ class Train(TaskArguments):
 class LifetimePredictor:
     """Predicts VM lifetimes for placement and runs model training tasks."""
 
-    def __init__(
-        self,
-        records: HostRecords,
-        inventory: Inventory,
-        tasks: Tasks,
-        use_in_placement: bool,
-        ml: Ml | None,
-    ) -> None:
-        self._records = records
-        self._inventory = inventory
-        self._tasks = tasks
+    def __init__(self, host: Host, use_in_placement: bool, ml: Ml | None) -> None:
+        self._records = host.records
+        self._inventory = host.inventory
+        self._tasks = host.tasks
         self._use_in_placement = use_in_placement
         self.ml = ml
-        tasks.register(Train, self._run_training_task, idle=True)
+        host.tasks.register(Train, self._run_training_task, idle=True)
 
     async def engine(self) -> MlEngine:
         """Return the ML engine. Raises ModelUnavailableError."""

@@ -9,20 +9,21 @@ from typing import Final, TypeVar
 
 import trio
 
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import VmPower, check_not_handed_over
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.power import check_not_handed_over
 from novacron.record import Record
-from novacron.tasks.queue import TaskContext, Tasks
+from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.devices.registry import drive_of, writable_disks
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmUnresponsiveError
-from novacron.vm.hypervisor import START_TIMEOUT_SECONDS, Hypervisor
+from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import overlays
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Disk, Hardware, Vm
 from novacron.vm.storage.driver import OverlaySwitch
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.pools import Pools, PoolUnavailableError
+from novacron.vm.storage.pools import PoolUnavailableError
 from novacron.vm.storage.transfer import owned_pools
 from novacron.vm.storage.volumes import Volume, new_name, volumes_of
 
@@ -60,22 +61,15 @@ class _Retry(Record):
 class Overlays:
     """Creates and merges the disk overlays of this node's VMs. Callers hold the VM in a task."""
 
-    def __init__(
-        self,
-        inventory: Inventory,
-        pools: Pools,
-        hypervisor: Hypervisor,
-        power: VmPower,
-        tasks: Tasks,
-    ) -> None:
-        self._inventory = inventory
-        self._pools = pools
-        self._hypervisor = hypervisor
-        self._power = power
-        self._tasks = tasks
+    def __init__(self, host: Host) -> None:
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._hypervisor = host.hypervisor
+        self._power = host.power
+        self._tasks = host.tasks
         self._retries: dict[str, _Retry] = {}
-        tasks.register(MergeOverlays, self._run_merge_task, despite_rollback=True)
-        tasks.register_undo(DiscardOverlays, self._discard)
+        host.tasks.register(MergeOverlays, self._run_merge_task, despite_rollback=True)
+        host.tasks.register_undo(DiscardOverlays, self._discard)
 
     async def reconciled_guest(self, id: str) -> Guest | None:
         """Return the VM's guest after cleaning up any interrupted task, or None if not running."""

@@ -9,12 +9,12 @@ from itertools import takewhile
 
 import trio
 
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.host.power import check_not_handed_over
 from novacron.orchestration.requests import OfVm, RestartVm, StopVm
-from novacron.orchestration.vms.fence import Fence
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import VmPower, check_not_handed_over
 from novacron.stored import Stored
-from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.qemu.allowances import scaled_seconds
@@ -59,14 +59,14 @@ _MIGRATING = ("vm.migrate", "vm.settle")
 class VmPowerCommands:
     """Sets a VM's desired power state and brings the VM into it."""
 
-    def __init__(self, inventory: Inventory, power: VmPower, tasks: Tasks, fence: Fence) -> None:
-        self._inventory = inventory
-        self._power = power
-        self._tasks = tasks
+    def __init__(self, host: Host, fence: Fence) -> None:
+        self._inventory = host.inventory
+        self._power = host.power
+        self._tasks = host.tasks
         self._fence = fence
-        tasks.register(StartTask, self._run_start_task)
-        tasks.register(StopTask, self._run_stop_task, despite_rollback=True)
-        tasks.register(RestartTask, self._run_restart_task)
+        host.tasks.register(StartTask, self._run_start_task)
+        host.tasks.register(StopTask, self._run_stop_task, despite_rollback=True)
+        host.tasks.register(RestartTask, self._run_restart_task)
 
     async def start(self, request: OfVm, caller: str) -> Task:
         vm = self._inventory.find_vm(request.vm)

@@ -9,27 +9,24 @@ from functools import partial
 
 import trio
 
-from novacron.orchestration.vms.admission import Purpose, VmAdmission
-from novacron.orchestration.vms.guest_networks import Reservations
-from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.vms.lifetimes import lifetime_record
 from novacron.orchestration.vms.nic_warnings import as_warning
-from novacron.orchestration.vms.power import VmPower
 from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.trash.entries import trash_entries_of_vm
 from novacron.orchestration.vms.trash.store import TrashStore, pools_of_vm
 from novacron.orchestration.vms.views import summary
-from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.rollback import Trashed
 from novacron.vm.cloud_init.conflicts import notes_on_user_data
 from novacron.vm.devices.registry import create_files, writable_disks
 from novacron.vm.errors import VmConflictError, VmError
-from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.pools import Pools
 
 CREATE_DEADLINE_SECONDS = 600.0
 
@@ -54,28 +51,18 @@ class UndoCreate(UndoStep):
 
 
 class VmProvisioner:
-    def __init__(
-        self,
-        inventory: Inventory,
-        pools: Pools,
-        hypervisor: Hypervisor,
-        power: VmPower,
-        tasks: Tasks,
-        admission: VmAdmission,
-        trash_store: TrashStore,
-        reservations: Reservations,
-    ) -> None:
+    def __init__(self, host: Host, trash_store: TrashStore, reservations: Reservations) -> None:
         self._reservations = reservations
         self._trash = trash_store
-        self._admission = admission
-        self._inventory = inventory
-        self._pools = pools
-        self._hypervisor = hypervisor
-        self._power = power
-        self._tasks = tasks
-        tasks.register(CreateTask, self._run_create_task)
-        tasks.register(DeleteTask, self._run_delete_task, despite_rollback=True)
-        tasks.register_undo(UndoCreate, self._undo_create)
+        self._admission = host.admission
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._hypervisor = host.hypervisor
+        self._power = host.power
+        self._tasks = host.tasks
+        host.tasks.register(CreateTask, self._run_create_task)
+        host.tasks.register(DeleteTask, self._run_delete_task, despite_rollback=True)
+        host.tasks.register_undo(UndoCreate, self._undo_create)
 
     async def create(self, vm: Vm, *, start: bool, caller: str) -> Task:
         return await self._tasks.enqueue(

@@ -4,42 +4,35 @@ from __future__ import annotations
 
 import contextlib
 import time
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from functools import partial
 
 from novacron.component import JsonObject
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, OfVm
-from novacron.orchestration.vms.admission import Purpose, VmAdmission
 from novacron.orchestration.vms.blueprint import apply_edit, build_vm, needs_restart
-from novacron.orchestration.vms.clones import Clones
 from novacron.orchestration.vms.cpu_model import checked_cpu_model
 from novacron.orchestration.vms.device_models import (
     check_boot_disk,
     check_same_models,
     with_checked_boot_order,
 )
-from novacron.orchestration.vms.disk_moves import DiskMoves
-from novacron.orchestration.vms.disks import Disks
-from novacron.orchestration.vms.exports import VmExports
-from novacron.orchestration.vms.fence import Fence
-from novacron.orchestration.vms.guest_access import GuestAccess
-from novacron.orchestration.vms.guest_networks import Reservations
-from novacron.orchestration.vms.imports import VmImports
-from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import VmPower
 from novacron.orchestration.vms.power_commands import VmPowerCommands
 from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.provisioner import VmProvisioner
-from novacron.orchestration.vms.snapshots import Snapshots
 from novacron.orchestration.vms.views import details, summary
-from novacron.tasks.queue import Task, Tasks
+from novacron.tasks.queue import Task
 from novacron.tasks.rollback import describe_pending
 from novacron.vm.errors import VmConflictError
-from novacron.vm.hypervisor import START_TIMEOUT_SECONDS, Hypervisor
+from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import hot_plug
 from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.pools import Pools
 
 
 class _ConcurrentEditError(Exception):
@@ -51,56 +44,22 @@ class VmService:
 
     def __init__(
         self,
-        inventory: Inventory,
-        pools: Pools,
-        hypervisor: Hypervisor,
-        power: VmPower,
-        admission: VmAdmission,
-        tasks: Tasks,
+        host: Host,
+        context: NodeContext,
         provisioner: VmProvisioner,
-        snapshots: Snapshots,
-        disks: Disks,
-        disk_moves: DiskMoves,
-        clones: Clones,
-        exports: VmExports,
-        imports: VmImports,
         commands: VmPowerCommands,
-        access: GuestAccess,
-        node_name: str,
-        fence: Fence,
-        reservations: Reservations,
     ) -> None:
-        self._reservations = reservations
-        self._node = {"node": node_name}
-        self._fence = fence
-        self._inventory = inventory
-        self._pools = pools
-        self._hypervisor = hypervisor
-        self._power = power
-        self._admission = admission
-        self._tasks = tasks
+        self._reservations = Reservations(context.hooks)
+        self._node = {"node": context.own.name}
+        self._fence = Fence(context.hooks)
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._hypervisor = host.hypervisor
+        self._power = host.power
+        self._admission = host.admission
+        self._tasks = host.tasks
         self._provisioner = provisioner
-        # Each takes a request and its caller, and returns the task.
-        self.snapshot = snapshots.create
-        self.restore = snapshots.restore
-        self.delete_snapshot = snapshots.delete
-        self.clone = clones.clone
-        self.add_disk = disks.add
-        self.resize_disk = disks.resize
-        self.move_disk = disk_moves.move
-        self.limit_disk = disks.limit
-        self.remove_disk = disks.remove
-        self.send = exports.send
-        self.receive = imports.receive
         self._commands = commands
-        self.start = commands.start
-        self.stop = commands.stop
-        self.restart = commands.restart
-        self.execute = access.execute
-        self.log = access.log
-        self.console = access.console
-        self.screen = access.screen
-        self.port = access.port
 
     def list(self) -> Sequence[JsonObject]:
         """List all VMs by name. Queries no QEMU, so a hung VM does not block the list."""
@@ -115,6 +74,17 @@ class VmService:
             | self._node_and_failover_fields(vm)
             for vm in sorted(vms, key=lambda vm: vm.name.lower())
         ]
+
+    def overview(self) -> JsonObject:
+        """Return the numbers of VMs by state, and the accelerator in use."""
+        accelerator = self._hypervisor.accelerator
+        states = Counter(vm["state"] for vm in self.list())
+        return {
+            **{state: states[state] for state in ("running", "stopped")},
+            **states,
+            "accelerator": accelerator.name if accelerator else None,
+            "accelerator_why": accelerator.why if accelerator else "no VM has been started yet",
+        }
 
     def has(self, reference: str) -> bool:
         """Return whether *reference* matches a VM on this node."""

@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 
 from novacron.component import JsonObject
-from novacron.orchestration.vms.power import VmPower
+from novacron.orchestration.host.power import VmPower
 from novacron.vm.devices.boot_order import boot_name
 from novacron.vm.qemu import loopback_guard
 from novacron.vm.qemu.command_line import CONSOLE_LOG, OPERATORS_MONITOR, SCREEN

@@ -153,10 +153,13 @@ class Pools:
                 key="vm.pools",
             ) from None
 
-    async def prepare(self) -> list[VmError]:
+    async def prepare(
+        self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> list[VmError]:
         """Identify the pools, create the pool ``local``, and remove the last run's unfinished files.
 
-        Returns the problems. An absent pool is left as it is, and disturbs no other.
+        Returns the problems. An absent pool is left as it is, and disturbs no other. It has
+        started once the pools may be used; a hung mount delays only the rest.
         """
         node = await trio.to_thread.run_sync(_read_node_id, self._node_identity)
         await trio.to_thread.run_sync(kill_orphans)
@@ -166,6 +169,7 @@ class Pools:
         self._with_leftovers.update(directories)
         for pool in map(self.get, directories):
             self._pools[pool.name] = pool._replace(node=node) if pool.shared else pool
+        task_status.started()
 
         async def check_pool_at_startup(pool: Pool) -> None:
             try:

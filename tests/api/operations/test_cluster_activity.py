@@ -18,7 +18,7 @@ from novacron.api.rest.router import Router
 from novacron.api.websocket.streams import Streams
 from novacron.cli.node import events as events_command
 from novacron.monitoring.alerts.service import Alerting
-from novacron.orchestration.hosts.calls import CALL
+from novacron.orchestration.nodes.calls import CALL
 from novacron.security import Role
 from novacron.security.audit import pages
 from novacron.tasks.events import Events

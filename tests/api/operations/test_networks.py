@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from novacron.api.operations import responses
-from novacron.orchestration.network_requests import CreateNetwork, EditNetwork
+from novacron.orchestration.networks.requests import CreateNetwork, EditNetwork
 from novacron.security import Role
 from tests.api.calling import calling, records
 from tests.api.conftest import Node

@@ -1,7 +1,6 @@
 import pytest
 
-from novacron.orchestration.backup_requests import AddBackupTarget
-from tests.orchestration.backups.nodes import attach_backups
+from novacron.orchestration.backups.requests import AddBackupTarget
 from tests.orchestration.networks.reserving import nodes
 from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
 
@@ -13,7 +12,7 @@ async def members(new_data_directory, tmp_path, monkeypatch):
     vault = str(quick_repository(tmp_path / "vault"))
     async with nodes("ab", new_data_directory, tmp_path) as found:
         for member in found:
-            attach_backups(member)
+            member.parts.stop_work("run backup schedules")  # The tests decide when it runs.
         await found[0].parts.backups.targets.add(
             AddBackupTarget(name="Vault", location=vault, password=PASSWORD)
         )

@@ -1,19 +1,10 @@
 """Backups of the VM db in the target vault."""
 
-from novacron.data_directory import DataDirectory
-from novacron.orchestration.backup_requests import CreateBackup, ListBackups, RestoreBackup
-from novacron.orchestration.backup_services import BackupServices
+from novacron.orchestration.backups.requests import CreateBackup, ListBackups, RestoreBackup
 from novacron.orchestration.requests import DeleteVm, MigrateVm
 from novacron.vm.devices.registry import writable_disks
 from tests.orchestration.qemu_host import disk_path, ended, until
 from tests.orchestration.replicas import content
-
-
-def attach_backups(member):
-    parts, data = member.parts, DataDirectory(member.host.root)
-    parts.backups = BackupServices(
-        parts, data, member.records.state, parts.swarm.neighbours, member.networks.create
-    )
 
 
 async def do(parts, action, request):

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from bench.harness import ROOT
-from novacron.orchestration.backup_requests import CreateBackup, OfBackup
+from novacron.orchestration.backups.requests import CreateBackup, OfBackup
 from novacron.orchestration.replication import blocks
 from novacron.orchestration.requests import (
     AddDisk,
@@ -56,11 +56,11 @@ async def change(parts):
 
 
 async def stop(parts):
-    await do(parts, parts.vms.stop, StopVm(vm="db", force=True))
+    await do(parts, parts.commands.stop, StopVm(vm="db", force=True))
 
 
 async def start(parts):
-    await do(parts, parts.vms.start, OfVm(vm="db"))
+    await do(parts, parts.commands.start, OfVm(vm="db"))
 
 
 async def assert_reads(parts, blocks):
@@ -88,8 +88,8 @@ async def test_backups_stay_incremental_across_stops_and_snapshots(a):
     await back_up(a)
     for memory, stopped in ((False, False), (True, False), (False, True)):
         for action, request in (
-            (a.vms.snapshot, TakeSnapshot(vm="db", name="before", memory=memory)),
-            (a.vms.delete_snapshot, DeleteSnapshot(vm="db", snapshot="before")),
+            (a.snapshots.create, TakeSnapshot(vm="db", name="before", memory=memory)),
+            (a.snapshots.delete, DeleteSnapshot(vm="db", snapshot="before")),
         ):
             await change(a)
             if stopped:
@@ -100,9 +100,9 @@ async def test_backups_stay_incremental_across_stops_and_snapshots(a):
             await assert_reads(a, 1 if stopped else 2)
             if stopped:
                 await start(a)
-    await do(a, a.vms.resize_disk, ResizeDisk(vm="db", disk="root", size_bytes=12 * MIB))
+    await do(a, a.disks.resize, ResizeDisk(vm="db", disk="root", size_bytes=12 * MIB))
     await write(a, "write -P 9 11M 64k")
-    await do(a, a.vms.add_disk, AddDisk(vm="db", name="data", size_bytes=MIB))
+    await do(a, a.disks.add, AddDisk(vm="db", name="data", size_bytes=MIB))
     result = await back_up(a)
     assert (list(result["full_reads"]), result["read_bytes"]) == (["data"], BLOCK)
     assert await restored(a) == disks(a)
@@ -128,7 +128,7 @@ async def test_backups_stay_incremental_across_migrations(a, b, pool, monkeypatc
     await filled(a, pool=pool)
     await back_up(a)
     await change(a)
-    await do(a, a.vms.snapshot, TakeSnapshot(vm="db", name="before", memory=False))
+    await do(a, a.snapshots.create, TakeSnapshot(vm="db", name="before", memory=False))
     with monkeypatch.context() as patch:
         patch.setattr(bitmap_files, "save", save_between_writes)
         await migrate(a, "b")
@@ -145,7 +145,7 @@ async def test_backups_stay_incremental_across_migrations(a, b, pool, monkeypatc
 @pytest.mark.parametrize("doubt", ["crash", "crash and start", "restore", "older node", "deletion"])
 async def test_a_bitmap_in_doubt_means_a_full_read(members, a, b, doubt):
     vm = await filled(a)
-    await do(a, a.vms.snapshot, TakeSnapshot(vm="db", name="before", memory=False))
+    await do(a, a.snapshots.create, TakeSnapshot(vm="db", name="before", memory=False))
     await change(a)
     first = (await back_up(a))["backup"]
     await stop(a)
@@ -156,9 +156,9 @@ async def test_a_bitmap_in_doubt_means_a_full_read(members, a, b, doubt):
         await until(lambda: a.inventory.find_vm("db").wanted == "stopped")
         if doubt.endswith("start"):
             await start(a)
-        await do(a, a.vms.resize_disk, ResizeDisk(vm="db", disk="root", size_bytes=9 * MIB))
+        await do(a, a.disks.resize, ResizeDisk(vm="db", disk="root", size_bytes=9 * MIB))
     elif doubt == "restore":
-        await do(a, a.vms.restore, RestoreSnapshot(vm="db", snapshot="before"))
+        await do(a, a.snapshots.restore, RestoreSnapshot(vm="db", snapshot="before"))
     elif doubt == "deletion":
         await do(
             a, a.backups.targets.delete_backup, OfBackup(target="vault", backup=first["id"][:8])
@@ -213,7 +213,7 @@ async def test_a_stalled_target_holds_up_neither_guest_nor_replica(a, b, cancell
     assert len(await listed(a)) == 2 - cancelled
     await assert_reads(a, 1 + cancelled)
     assert await restored(a) == disks(a)
-    await do(a, a.vms.stop, StopVm(vm="db", force=True))
+    await do(a, a.commands.stop, StopVm(vm="db", force=True))
     await assert_no_leftovers(a)
 
 
@@ -234,7 +234,7 @@ async def test_a_replica_is_not_compared_again_after_stops_snapshots_and_backups
     assert await replica(b) == disks(a)
     await start(a)
     await change(a)
-    await do(a, a.vms.snapshot, TakeSnapshot(vm="db", name="before", memory=False))
+    await do(a, a.snapshots.create, TakeSnapshot(vm="db", name="before", memory=False))
     await change(a)
     await back_up(a)
     await next_round(a)

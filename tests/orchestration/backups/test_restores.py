@@ -5,7 +5,7 @@ import os
 import pytest
 
 from novacron.api.operations import responses
-from novacron.orchestration.backup_requests import (
+from novacron.orchestration.backups.requests import (
     AttachBackup,
     ReplaceFromBackup,
     RestoreAllBackups,
@@ -13,7 +13,7 @@ from novacron.orchestration.backup_requests import (
     VerifyBackup,
 )
 from novacron.orchestration.requests import AddDisk, RestoreTrashEntry, TakeSnapshot
-from novacron.orchestration.storage_requests import LimitDisk
+from novacron.orchestration.storage.requests import LimitDisk
 from novacron.vm.devices import state_files
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Firewall, FirewallRule
@@ -44,7 +44,7 @@ async def test_a_vm_is_overwritten_only_on_request_and_that_can_be_undone(a, b, 
     await state_files.write_all(
         a.pools, vm, {name: bytes(len(one)) for name, one in variables.items()}
     )
-    await do(a, a.vms.add_disk, AddDisk(vm="db", name="data", size_bytes=MIB))
+    await do(a, a.disks.add, AddDisk(vm="db", name="data", size_bytes=MIB))
     now = disks(a)
     with pytest.raises(VmConflictError, match="--replace"):
         await a.backups.restores.restore(RestoreBackup(source="DB", **VAULT), "test")
@@ -136,7 +136,7 @@ async def test_damage_is_reported_and_leaves_nothing_behind(a, tmp_path):
 async def test_a_frozen_guest_is_booted_from_its_backup_and_reads_a_file_from_it(a, b):
     await boot_with_disk(a, "db")
     # QEMU then starts paused, as for disks in Ceph.
-    await do(a, a.vms.limit_disk, LimitDisk(vm="db", disk="root", limit_iops=100_000))
+    await do(a, a.disks.limit, LimitDisk(vm="db", disk="root", limit_iops=100_000))
     await shell(a, "echo unsynced >/mnt/file", "db")
     assert (await back_up(a))["backup"]["frozen"]
     await shell(a, "rm /mnt/file", "db")
@@ -157,7 +157,9 @@ async def test_a_frozen_guest_is_booted_from_its_backup_and_reads_a_file_from_it
     assert (await shell(a, mount, "db")).split() == ["1", "unsynced"]
     with pytest.raises(VmConflictError, match="backup detach"):
         await migrate(a, "b")
-    snapshot = await a.vms.snapshot(TakeSnapshot(vm="db", name="with-memory", memory=True), "test")
+    snapshot = await a.snapshots.create(
+        TakeSnapshot(vm="db", name="with-memory", memory=True), "test"
+    )
     assert "backup detach" in (await failure(a, snapshot))["remedy"]
     assert (await back_up(a))["backup"]["incremental"]
     await do(a, a.backups.disks.detach, "db")

@@ -7,9 +7,9 @@ import pytest
 import trio
 
 from novacron.api.operations import responses
-from novacron.orchestration.backup_requests import SetBackupSchedule
 from novacron.orchestration.backups import creation, runner
 from novacron.orchestration.backups.records import SCHEDULES, STATUS
+from novacron.orchestration.backups.requests import SetBackupSchedule
 from novacron.orchestration.requests import DrainNode
 from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError

@@ -9,7 +9,8 @@ import trio
 from novacron.cluster.collections.service import Collections
 from novacron.cluster.state.client import StateClient
 from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.hosts.names import VM_NAMES
+from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.nodes.names import VM_NAMES
 from novacron.orchestration.requests import (
     CloneVm,
     CreateVm,
@@ -19,7 +20,6 @@ from novacron.orchestration.requests import (
     OfVm,
     RestoreTrashEntry,
 )
-from novacron.orchestration.vms.admission import Purpose
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Vm
 from tests.cluster.collections.test_service import state_in
@@ -55,7 +55,7 @@ class Cluster:
             parts.collections = collections
             nursery.start_soon(collections.run)
             if shares:
-                nursery.start_soon(parts.swarm.names.run, service)
+                nursery.start_soon(parts.names.run, service)
             await collections.synchronized.wait()
             yield parts
             nursery.cancel_scope.cancel()
@@ -128,10 +128,10 @@ async def test_every_way_to_give_a_name_is_refused_and_a_freed_name_is_usable_at
         await recorded(b, web="a", db="b")
         [entry] = b.trash_store.entries()
         for attempt in (
-            lambda: b.swarm.scheduler.create(stopped("Web"), "ann", ANN, here=True),
-            lambda: b.vms.clone(CloneVm(vm="db", name="web"), "test"),
+            lambda: b.scheduler.create(stopped("Web"), "ann", ANN, here=True),
+            lambda: b.clones.clone(CloneVm(vm="db", name="web"), "test"),
             lambda: b.vms.edit(EditVm(vm="db", name="web")),
-            lambda: b.vms.receive("web", 0, "test", None),
+            lambda: b.imports.receive("web", 0, "test", None),
             lambda: b.trash.restore(RestoreTrashEntry(entry=entry.id, name="web"), "test"),
         ):
             with pytest.raises(VmConflictError, match=r"is on a[.,]"):
@@ -142,7 +142,7 @@ async def test_every_way_to_give_a_name_is_refused_and_a_freed_name_is_usable_at
         await a.vms.edit(EditVm(vm="web", name="shop"))
         await ended(b, await b.trash.restore(RestoreTrashEntry(entry=entry.id, name="web"), "test"))
         await ended(a, await a.vms.delete(DeleteVm(vm="shop"), "test"))
-        await ended(b, await b.vms.clone(CloneVm(vm="db", name="shop"), "test"))
+        await ended(b, await b.clones.clone(CloneVm(vm="db", name="shop"), "test"))
         await recorded(a, web="b", db="b", shop="b")
 
 
@@ -159,7 +159,7 @@ async def test_a_create_that_fails_is_cancelled_or_killed_releases_its_name(clus
             await a.vms.create(stopped("killed"), "test")
             await recorded(b, cancelled="a", killed="a")
             await a.tasks.cancel(task.id)
-            await a.swarm.names.reserve("reserved", "a VM that is not on record yet")
+            await a.names.reserve("reserved", "a VM that is not on record yet")
             a.collections.publish = lambda *_: None
         async with cluster.node("a"):
             await recorded(b)
@@ -171,20 +171,20 @@ async def test_a_lost_nodes_vm_keeps_its_name_until_that_is_released(cluster):
             lost, moved = await put(a, "web"), await put(a, "db")
             forgotten = await put(a, "mail")
             for vm in (lost, moved, forgotten):
-                await b.collections.commit((), [VMS.put(vm.id, a.swarm.catalog.build_record(vm))])
+                await b.collections.commit((), [VMS.put(vm.id, a.vm_catalog.build_record(vm))])
             await recorded(c, web="a", db="a", mail="a")
-            await b.swarm.neighbours.query_all()
-            await c.swarm.neighbours.query_all()
+            await b.neighbours.query_all()
+            await c.neighbours.query_all()
             with pytest.raises(VmConflictError, match="node is up"):
-                await b.swarm.names.release("web")
+                await b.names.release("web")
         with pytest.raises(VmConflictError, match=r"on a, .*unreachable") as caught:
             await b.vms.create(stopped("web"), "test")
         assert "novacron vm release-name web" in caught.value.remedy
         with pytest.raises(VmNotFoundError):
-            await c.swarm.names.release("shop")
+            await c.names.release("shop")
         await b.collections.commit((), [VMS.delete(forgotten.id)])
         await b.vms.edit(EditVm(vm=(await put(b, "new")).id, name="mail"))
-        assert (await c.swarm.names.release("WEB"))["vms"] == [{"id": lost.id, "node": "a"}]
+        assert (await c.names.release("WEB"))["vms"] == [{"id": lost.id, "node": "a"}]
 
         # A VM that has failed over and is deleted keeps no name, whatever its first node reported.
         c.inventory.cache(moved)
@@ -193,11 +193,11 @@ async def test_a_lost_nodes_vm_keeps_its_name_until_that_is_released(cluster):
         await recorded(b, mail="b")
         for name in ("web", "db"):
             await create(b, name, start=False)
-        assert (await c.swarm.forwarder.find_owner(OfVm(vm="web"), ANN)).name == "b"
+        assert (await c.forwarder.find_owner(OfVm(vm="web"), ANN)).name == "b"
         async with cluster.node("a") as a:
             await recorded(b, web="ab", db="ab", mail="ab")
             # As after its data directory was restored from a backup.
-            record = a.swarm.catalog.build_record(lost).model_copy(
+            record = a.vm_catalog.build_record(lost).model_copy(
                 update={"name": "shop", "missing": True}
             )
             await b.collections.commit((), [VMS.put("unknown", record)])
@@ -209,14 +209,14 @@ async def test_duplicates_move_in_are_named_with_their_node_and_block_nothing(cl
     async with cluster.node("a", shares=False) as a, cluster.node("b", shares=False) as b:
         first = await create(a, "web", start=False)
         with pytest.raises(VmConflictError, match=r"is on a[.,]"):
-            await b.swarm.scheduler.create(stopped("web"), "ann", ANN, here=True)
+            await b.scheduler.create(stopped("web"), "ann", ANN, here=True)
         second = await put(b, "Web")
     async with cluster.node("a") as a, cluster.node("b") as b:
         await recorded(a, web="ab")
         with pytest.raises(VmInvalidError, match="web@a, web@b"):
-            await a.swarm.forwarder.find_owner(OfVm(vm="web"), ANN)
-        assert await a.swarm.forwarder.find_owner(OfVm(vm="web"), ANN, "a") is None
-        assert await a.swarm.forwarder.find_owner(OfVm(vm=first.id[:8]), ANN) is None
+            await a.forwarder.find_owner(OfVm(vm="web"), ANN)
+        assert await a.forwarder.find_owner(OfVm(vm="web"), ANN, "a") is None
+        assert await a.forwarder.find_owner(OfVm(vm=first.id[:8]), ANN) is None
         await a.vms.edit(EditVm(vm="web", cpus=2))
         assert "node" not in await b.admission.dry_run(first, Purpose.FAIL_OVER)
         await ended(a, await a.migration.migrate(MigrateVm(vm="web", to="b"), "test"))

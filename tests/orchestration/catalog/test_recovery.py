@@ -10,10 +10,11 @@ import pytest
 
 from novacron.orchestration.catalog.records import TAKEOVERS, VMS, VmRecord
 from novacron.orchestration.catalog.volume_sync import sync_with_volumes
-from novacron.orchestration.failover.hosted import STOPPED_REPLICA, Description
+from novacron.orchestration.failover.takeovers import STOPPED_REPLICA
+from novacron.orchestration.fence.hosted import Description
+from novacron.orchestration.host.locks import locked_volume
 from novacron.orchestration.migration.source import Settle
 from novacron.orchestration.requests import AddDisk, DeleteVm, MigrateVm, OfVm, TakeSnapshot
-from novacron.orchestration.vms.locks import locked_volume
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import Move, Taken
 from novacron.vm.storage.drivers import driver_for
@@ -29,7 +30,7 @@ def cluster(new_data_directory, tmp_path):
 
 async def snapshot(parts, name, vm="db"):
     request = TakeSnapshot(vm=vm, name=name, memory=False)
-    await ended(parts, await parts.vms.snapshot(request, "test"))
+    await ended(parts, await parts.snapshots.create(request, "test"))
 
 
 def first_byte(parts):
@@ -80,7 +81,7 @@ async def test_records_follow_their_vms_and_outlive_the_node(cluster):
         a.parts.inventory.cache(db.model_copy(update={"id": web.id, "pool": "local", "disks": ()}))
         assert await a.failover.stranded.find("db", "a") is None
         assert await a.failover.stranded.resolve_id("db@a") == db.id
-        await a.failover._hosted.adopt(db.id, Description(machine=db).encode(), "")
+        await a.parts.takeovers.adopt(db.id, Description(machine=db).encode(), "")
         assert a.parts.inventory.vms[db.id].generation > 2**50
 
 
@@ -93,7 +94,7 @@ async def test_a_recovered_vm_has_all_changes_and_one_writer(cluster):
         a.has_quorum = False
         await snapshot(a.parts, "monday")
         request = AddDisk(vm="db", name="data", size_bytes=MIB)
-        await ended(a.parts, await a.parts.vms.add_disk(request, "test"))
+        await ended(a.parts, await a.parts.disks.add(request, "test"))
         await write(a.parts, "write -P 7 0 64k")
         await a.catalog.save_in_pool(db.id)
 
@@ -146,8 +147,8 @@ async def test_a_restored_data_directory_neither_loses_nor_starts_nor_rewinds_a_
         moved = a.parts.inventory.find_vm("moved")
         a.parts.fence.marked.add(moved.id)
         await until(a.catalog.is_synchronized)
-        assert await a.failover._ownership.has_left(moved.id)
-        assert not await a.failover._ownership.has_left(db.id)
+        assert await a.parts.ownership.has_left(moved.id)
+        assert not await a.parts.ownership.has_left(db.id)
         a.parts.fence.marked.clear()
         task = await a.parts.vms.delete(DeleteVm(vm="moved"), "test")
         error = await failure(a.parts, task)
@@ -157,7 +158,7 @@ async def test_a_restored_data_directory_neither_loses_nor_starts_nor_rewinds_a_
         await b.boot()
         await b.is_indexed(later, lambda record: record.missing)
         assert (await b.recover("later"))["node"] == "b"
-        a.failover._ownership._wakeup.set()
+        a.parts.ownership._wakeup.set()
         await until(lambda: not a.parts.vms.has("moved"), "giving it up")
         assert disk_path(b.parts, b.parts.inventory.find_vm("moved").disks[0]).exists()
 
@@ -168,7 +169,7 @@ async def test_a_vm_whose_host_died_during_a_task_fails_over_once_its_node_is_re
         db = await create(a.parts, "db", pool="team", on_node_loss="restart", start=False)
         await until(lambda: not a.parts.fence.exposed(db), "sharing it")
         await b.is_indexed(db)
-        hosted = a.failover._hosted
+        hosted = a.parts.hosted
         hosted.is_busy = lambda id: True
         await a.parts.fence.engine.release_vm(db.id, "db")
         await a.stop()
@@ -202,9 +203,9 @@ async def test_a_stopped_vm_waits_for_its_node_and_is_recovered_from_its_replica
         await snapshot(a.parts, "monday")
         await next_round(a.parts)
         await b.is_indexed(db, lambda record: record.holder and record.spec["snapshots"])
-        described = {db.id: a.failover._hosted.encode_spec(db.id)}
+        described = {db.id: a.parts.hosted.encode_spec(db.id)}
         await a.stop()
-        assert await b.failover._hosted.rank_vms(described, ["a"]) == {db.id: STOPPED_REPLICA}
+        assert await b.parts.takeovers.rank_vms(described, ["a"]) == {db.id: STOPPED_REPLICA}
 
         record = b.catalog.view()[db.id]
         moved_on = record.model_copy(update={"holder": "c", "changed_at": time.time()})
@@ -216,7 +217,7 @@ async def test_a_stopped_vm_waits_for_its_node_and_is_recovered_from_its_replica
         assert "no snapshots" in result["warning"]
         a.has_quorum = False
         await a.boot()
-        a.failover._ownership._state_deadline = 0.0
+        a.parts.ownership._state_deadline = 0.0
         with pytest.raises(VmConflictError, match=r"on b .*replica"):
             await a.parts.fence.confirm_owner(db.id, starting=True)
         a.has_quorum = True
@@ -263,7 +264,7 @@ async def test_a_migration_that_is_settled_late_does_not_undo_a_recovery(cluster
         a.has_quorum = False
         await a.boot()
         await a.parts.migration._reclaim_vm(Settle(id=db.id, stopped=False), overrule=cancelled)
-        assert await a.failover._ownership.new_owner_name(db.id) == "b"
+        assert await a.parts.ownership.new_owner_name(db.id) == "b"
 
 
 @pytest.mark.parametrize(
@@ -295,5 +296,5 @@ async def test_image_locks_return_once_the_old_qemu_has_released_them(host):
     async with host.running() as parts:
         db = await create(parts, "db", start=False)
         await parts.inventory.update(db.id, taken=Taken(node="a", node_name="a", at=1.0))
-        await ended(parts, await parts.vms.start(OfVm(vm="db"), "test"))
+        await ended(parts, await parts.commands.start(OfVm(vm="db"), "test"))
         assert await locked_volume(parts.pools, db)

@@ -10,6 +10,7 @@ import trio
 from novacron import __version__
 from novacron.orchestration.doctor.networks import GuestNetworkChecks
 from novacron.orchestration.networks.records import NETWORKS
+from novacron.orchestration.networks.tunnel_probe import TunnelProbe
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.networks.messages import PortDescriptors, Status
 from tests.orchestration.networks.simulation import private_network, simulate
@@ -27,7 +28,9 @@ class Doctors:
         for node in world.nodes:
             node.service.open_port = lambda mac, queues, node=node: self._open_port(node)
             node.service.status = self._read_status
-            self.checks[node] = GuestNetworkChecks(node.catalog, node.host, node.gateways, node)
+            self.checks[node] = GuestNetworkChecks(
+                node.catalog, node.host, node.gateways, TunnelProbe(node.catalog, node.host, node)
+            )
 
     async def _read_status(self):
         if isinstance(self.status, Exception):

@@ -6,6 +6,8 @@ from novacron.api.operations.responses import DoctorReport
 from novacron.config.vm import VmSettings
 from novacron.orchestration.doctor import versions
 from novacron.orchestration.doctor.service import Doctor
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.peers import Node
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.storage.pools import Pools
@@ -21,7 +23,10 @@ def broken_doctor(data, degraded=(), bridges=("absent0",)):
     board.node("b")
     hypervisor = Hypervisor(settings, data, pools, lambda guest: None)
     node = SimpleNamespace(degraded=lambda: degraded)
-    return Doctor(Node("a", "a"), node, settings, data, hypervisor, pools, board.node("a"), None)
+    context = NodeContext(
+        Node("a", "a"), None, settings, data, node, board.node("a"), None, Hooks()
+    )
+    return Doctor(context, hypervisor, pools)
 
 
 async def codes(doctor):

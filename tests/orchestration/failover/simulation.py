@@ -11,7 +11,7 @@ import trio.testing
 
 from novacron.cluster.state.errors import StateUnavailableError, StateUnknownError
 from novacron.cluster.state.store import Delete, Entry, Listing, Put, Revision
-from novacron.orchestration.failover.engine import Failover
+from novacron.orchestration.fence.engine import Failover
 from novacron.vm.errors import VmUnavailableError
 
 
@@ -171,6 +171,9 @@ class SimulatedNode:
 
     def encode_spec(self, id):
         return None if id in self.world.waits else self.records.get(id)
+
+    async def has_left(self, id):
+        return False
 
     def is_running(self, id):
         return id in self.deadlines

@@ -10,9 +10,9 @@ import trio
 from novacron.boot.stop import drain
 from novacron.cluster.fence.core import SHUTDOWN_LEASE_SECONDS
 from novacron.cluster.fence.heartbeat import HEARTBEAT_PREFIX
-from novacron.config.schema import OrchestrationSettings, VmSettings
-from novacron.orchestration.component import Orchestration
-from novacron.orchestration.failover.engine import Failover
+from novacron.orchestration.fence.component import Fencing
+from novacron.orchestration.fence.engine import Failover
+from novacron.orchestration.host.hooks import Hooks
 from tests.cluster.state.nodes import state_nodes
 from tests.network.conftest import until
 from tests.orchestration.failover.simulation import World
@@ -26,14 +26,11 @@ async def test_the_farewell_of_a_node_that_is_no_voter_arrives(tmp_path):
         [host] = World(0, nodes=1, machines=1).nodes
         engine = Failover(node.service.store, node.id, host, lambda: "", host.now)
         network = node.trust.network
-        orchestration = Orchestration(
-            OrchestrationSettings(), VmSettings(), None, None, None, network, None
-        )
-        orchestration._parts, orchestration.failover = object(), engine
-        orchestration.gateways = SimpleNamespace(leave=trio.lowlevel.checkpoint)
+        fencing = Fencing(SimpleNamespace(features={}, hooks=Hooks()), None)
+        fencing.loaded = engine
         units = {
             one.name: SimpleNamespace(name=one.name, phase=one.phase, serving=True, component=one)
-            for one in (network, orchestration)
+            for one in (network, fencing)
         }
         async with trio.open_nursery() as nursery:
             nursery.start_soon(engine.run)

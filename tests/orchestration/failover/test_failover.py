@@ -17,14 +17,14 @@ from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.etcd.connection import Address
 from novacron.cluster.state.etcd.engine import EtcdEngine, init_state
 from novacron.cluster.state.etcd.member import Member
-from novacron.orchestration.failover.engine import SPEC_PREFIX
+from novacron.orchestration.fence.engine import SPEC_PREFIX
+from novacron.orchestration.host.locks import locked_volume
 from novacron.orchestration.requests import DeleteVm, EditVm
-from novacron.orchestration.vms.locks import locked_volume
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.storage import pool_identity
 from tests.orchestration.qemu_host import Host, create, disk_path, state, until
 from tests.orchestration.replicas import content, next_round, write
-from tests.orchestration.sharing import following, state_of
+from tests.orchestration.sharing import NEEDS_WHOLE_STATE, following, state_of
 from tests.orchestration.twins import Switchboard
 
 
@@ -40,13 +40,17 @@ class SharingNode:
         self.members = [Member(Address(member.client)) for member in etcd.members]
         engines = [EtcdEngine(member) for member in self.members]
         store = StateClient(name, lambda: [] if self.cut else engines)
-        service = SimpleNamespace(store=store, external=engines, in_cluster=trio.Event())
+        service = SimpleNamespace(
+            node_id=name, store=store, external=engines, in_cluster=trio.Event()
+        )
         service.in_cluster.set()
+        service.mode = SimpleNamespace(gossip_reason="")
         service.network = SimpleNamespace(
             members=SimpleNamespace(removed={}, removed_by_operator=(), name_of=str)
         )
         self.service = service
         self.host.state = state_of(service)
+        self.host.without_work |= NEEDS_WHOLE_STATE
 
     async def run(self, task_status=trio.TASK_STATUS_IGNORED):
         with trio.CancelScope() as self.scope:
@@ -184,7 +188,7 @@ async def test_only_what_lies_in_shared_pools_can_restart_elsewhere(host):
 
 async def test_machines_that_are_lost_together_still_keep_away_from_each_other(host, tmp_path):
     async with host.running(pools={"team": str(tmp_path)}, shared_pools=("team",)) as parts:
-        hosted, described = parts.swarm.failover._hosted, {}
+        hosted, described = parts.hosted, {}
         for name, other in (("web", "db"), ("db", "web")):
             machine = await create(parts, name, pool="team", on_node_loss="restart", start=False)
             await parts.inventory.save(machine.model_copy(update={"away_from": (other,)}))
@@ -200,14 +204,14 @@ async def test_no_vm_is_taken_over_from_a_different_pool_of_the_same_name(hosts,
         host.vm |= {"pools": {"team": str(tmp_path / host.peers.name)}, "shared_pools": ("team",)}
     async with hosts[0].running() as a:
         vm = await create(a, "web", pool="team", on_node_loss="restart", start=False)
-        described = a.swarm.failover._hosted.encode_spec(vm.id)
+        described = a.hosted.encode_spec(vm.id)
     del hosts[0].peers.board.nodes["a"]
     async with hosts[1].running() as b:
         await b.pools.accept(b.pools.get("team"))
         # An old copy of the VM's files, which would start.
         shutil.copytree(tmp_path / "a/machines", tmp_path / "b/machines", dirs_exist_ok=True)
         with pytest.raises(VmUnavailableError, match="different identity"):
-            await b.swarm.failover._hosted.adopt(vm.id, described, "a")
+            await b.takeovers.adopt(vm.id, described, "a")
         assert not b.inventory.vms
 
 
@@ -226,14 +230,14 @@ async def test_a_vm_fails_over_onto_its_pool_and_not_onto_a_copy(
         monkeypatch.setattr(pool_identity, "read_stamp", stamp)
     async with hosts[0].running() as a:
         vm = await create(a, "web", pool="team", on_node_loss="restart", start=False)
-        described = a.swarm.failover._hosted.encode_spec(vm.id)
+        described = a.hosted.encode_spec(vm.id)
         if storage == "copy":
             shutil.copytree(original, mount)
         else:
             mount.symlink_to(original)
         if probed:
             async with hosts[1].running() as b:
-                shared = await b.sharing_proofs.prove(b.pools.get("team"), "a")
+                shared = await b.proofs.prove(b.pools.get("team"), "a")
                 assert shared == (storage != "copy")
     del hosts[0].peers.board.nodes["a"]
     if storage == "copy mounted later":
@@ -242,7 +246,7 @@ async def test_a_vm_fails_over_onto_its_pool_and_not_onto_a_copy(
     async with hosts[1].running() as b:
         if storage != "same":
             with pytest.raises(VmUnavailableError, match="pool accept team"):
-                await b.swarm.failover._hosted.adopt(vm.id, described, "a")
+                await b.takeovers.adopt(vm.id, described, "a")
             await b.pool_service.accept("team")
-        await b.swarm.failover._hosted.adopt(vm.id, described, "a")
+        await b.takeovers.adopt(vm.id, described, "a")
         assert vm.id in b.inventory.vms

@@ -7,8 +7,8 @@ from functools import partial
 import pytest
 import trio
 
-from novacron.orchestration.failover.core import VmView, backoff_seconds, may_take_over
-from novacron.orchestration.failover.core import next_step as step
+from novacron.orchestration.fence.core import VmView, backoff_seconds, may_take_over
+from novacron.orchestration.fence.core import next_step as step
 from tests.orchestration.failover.simulation import World
 from tests.sampling import share
 

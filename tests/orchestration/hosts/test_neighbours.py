@@ -7,11 +7,11 @@ import pytest
 import trio
 
 from novacron.cluster.state.gossip.store import GossipStore
-from novacron.orchestration.hosts import neighbours
-from novacron.orchestration.hosts.calls import HostQuery, HostReport
-from novacron.orchestration.hosts.neighbours import Neighbours, matches_vm
-from novacron.orchestration.hosts.reports import HostGossip
-from novacron.orchestration.hosts.status import HostStatus, parse_cpuinfo, read_host
+from novacron.orchestration.nodes import neighbours
+from novacron.orchestration.nodes.calls import HostQuery, HostReport
+from novacron.orchestration.nodes.neighbours import Neighbours, matches_vm
+from novacron.orchestration.nodes.reports import HostGossip
+from novacron.orchestration.nodes.status import HostStatus, parse_cpuinfo, read_host
 from novacron.orchestration.peers import Node
 from novacron.tasks.events import Events
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError

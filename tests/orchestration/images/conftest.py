@@ -17,9 +17,15 @@ from novacron.orchestration.requests import CreateVm, ListImages
 from novacron.security import Principal, Role
 from tests.cluster.collections.test_service import node, state_in
 from tests.orchestration.qemu_host import MIB, Host, ended, until
+from tests.orchestration.sharing import NEEDS_WHOLE_STATE, state_of
 from tests.orchestration.twins import Switchboard
 
 ANN = Principal("token", "ann", Role.OPERATOR)
+NEEDS_MEMBERS = {
+    "publish VM names to the cluster",
+    "renew the lease",
+    "recover VMs of removed nodes",
+}
 
 
 class Site:
@@ -54,25 +60,21 @@ class Site:
     async def _run(self, name, older, task_status):
         host = self._hosts[name]
         stop, stopped = self._running[name] = trio.Event(), trio.Event()
-        async with (
-            node(self.root, name, self.engines[name]) as collections,
-            host.running() as parts,
-            trio.open_nursery() as nursery,
-        ):
+        async with node(self.root, name, self.engines[name]) as collections:
             collections.read = partial(self._read, name, collections.read)
-            known = vars(parts) | vars(parts.swarm)
-            services = SimpleNamespace(orchestration=SimpleNamespace(available=True, **known))
-            ForwardedCalls(Router(services).operations, Streams(services), AsyncMock(), host.peers)
-            if older:
-                del host.peers.methods["image.hold"], host.peers.methods["image.release"]
-            else:
-                started = AsyncMock(return_value=SimpleNamespace(collections=collections))
-                state = SimpleNamespace(wait_started=started, is_standalone=False)
-                nursery.start_soon(parts.swarm.cluster_images.run, state)
-                await until(lambda: parts.image_catalog.collections)
-            task_status.started(parts)
-            await stop.wait()
-            nursery.cancel_scope.cancel()
+            service = SimpleNamespace(node_id=name, collections=collections)
+            host.state = None if older else state_of(service)
+            host.without_work |= NEEDS_WHOLE_STATE | NEEDS_MEMBERS
+            async with host.running() as parts:
+                services = SimpleNamespace(orchestration=parts.node["orchestration"])
+                operations = Router(services).operations
+                ForwardedCalls(operations, Streams(services), AsyncMock(), host.peers)
+                if older:
+                    del host.peers.methods["image.hold"], host.peers.methods["image.release"]
+                else:
+                    await until(lambda: parts.image_catalog.collections)
+                task_status.started(parts)
+                await stop.wait()
         stopped.set()
 
     async def _read(self, name, read, *arguments, **options):
@@ -90,7 +92,7 @@ class Site:
 @pytest.fixture
 def open_site(tmp_path, new_data_directory, monkeypatch):
     # Some tests create a VM while a peer's answer is awaited, which a busy machine makes slow.
-    monkeypatch.setattr("novacron.orchestration.hosts.forwarder.QUERY_TIMEOUT_SECONDS", 120.0)
+    monkeypatch.setattr("novacron.orchestration.nodes.forwarder.QUERY_TIMEOUT_SECONDS", 120.0)
     monkeypatch.setattr("novacron.orchestration.images.deletion.RESPONSE_TIMEOUT_SECONDS", 120.0)
 
     @contextlib.asynccontextmanager
@@ -120,19 +122,19 @@ async def imported(parts, name, content=b"1", **more):
 
 async def created(parts, name, **more):
     wanted = CreateVm(name=name, memory_bytes=64 * MIB, disk_bytes=MIB, start=False, **more)
-    task = (await parts.swarm.scheduler.create(wanted, "ann", ANN, here=True))["task"]
+    task = (await parts.scheduler.create(wanted, "ann", ANN, here=True))["task"]
     await ended(parts, SimpleNamespace(id=task["id"]))
     return parts.inventory.find_vm(name)
 
 
 async def listed(parts):
     """By reference."""
-    answer = await parts.swarm.cluster_images.survey.list_cluster_images(ListImages(), ANN)
+    answer = await parts.cluster_images.survey.list_cluster_images(ListImages(), ANN)
     return {image["reference"]: image for image in answer["images"]}
 
 
 async def deleted(parts, reference):
-    return await parts.swarm.cluster_images.deletion.delete_everywhere(reference, ANN)
+    return await parts.cluster_images.deletion.delete_everywhere(reference, ANN)
 
 
 def files(parts, pool="local"):

@@ -47,14 +47,14 @@ async def test_a_shared_image_is_used_in_place_and_outlives_its_importer(open_si
         assert iso["id"] in {disk.image for disk in box.disks}
         assert await imported(b, "setup", kind="iso", pool="team") == iso
         with pytest.raises(VmConflictError, match=r"setup .*in use .*box \(b\)"):
-            await a.swarm.cluster_images.deletion.delete_local("setup", ANN)
+            await a.cluster_images.deletion.delete_local("setup", ANN)
         await site.stop("a")
         del site.board.nodes["a"]
         c = await site.start("c")
         await created(c, "box-2", iso="setup", pool="team")
         assert (files(b), files(c), len(files(c, "team"))) == ([], [], 1)
         pool_id = c.pools.status(c.pools.get("team")).id
-        await until(lambda: c.swarm.cluster_images.pool_nodes(pool_id) == ["b", "c"])
+        await until(lambda: c.cluster_images.pool_nodes(pool_id) == ["b", "c"])
         view = ClusterImage.model_validate((await listed(c))["setup"])
         assert (view.nodes, view.uses) == (["b", "c"], ["box (b)", "box-2 (c)"])
         await delete_vm(b, "box")
@@ -291,7 +291,7 @@ async def test_a_shared_image_is_not_deleted_before_the_state_runs(open_site, mo
         with trio.move_on_after(0):
             await a.image_catalog.connect(state)
         with pytest.raises(StateUnavailableError, match="needs a quorum"):
-            await a.swarm.cluster_images.deletion.delete_local("setup", ANN)
+            await a.cluster_images.deletion.delete_local("setup", ANN)
         assert len(files(a, "team")) == 1
 
 

@@ -19,7 +19,7 @@ async def test_a_new_vm_gets_a_type_with_which_it_migrates_live(hosts):
     async with hosts[0].running() as a, hosts[1].running(qemu=older_qemu(hosts[1].root)) as b:
         await b.hypervisor.capabilities()
         wanted = CreateVm(name="web", memory_bytes=64 * MIB, disk_bytes=MIB)
-        task = (await a.swarm.scheduler.create(wanted, "ann", ANN, here=True))["task"]
+        task = (await a.scheduler.create(wanted, "ann", ANN, here=True))["task"]
         await a.tasks.wait_ended(task["id"])
         assert a.inventory.find_vm("web").machine_type == newest_types()[1]
         await move(a, "b")
@@ -32,10 +32,10 @@ async def test_a_newer_type_is_refused_live_and_changes_offline(hosts):
         await create(a, "web")
         with pytest.raises(VmUnavailableError, match=new):
             await move(a, "b")
-        await ended(a, await a.vms.stop(StopVm(vm="web", force=True), "test"))
+        await ended(a, await a.commands.stop(StopVm(vm="web", force=True), "test"))
         await move(a, "b", offline=True)
         await until(lambda: not b.tasks.list("active"), "the arrival")
-        await ended(b, await b.vms.start(OfVm(vm="web"), "test"))
+        await ended(b, await b.commands.start(OfVm(vm="web"), "test"))
         assert b.inventory.find_vm("web").machine_type == old
         assert await runs(b)
 

@@ -64,16 +64,16 @@ async def test_a_vm_with_the_most_snapshots_can_do_everything(hosts, running):
         done("snapshots")
         written = list(range(1, count + 1))
         with pytest.raises(VmConflictError):
-            await a.vms.snapshot(TakeSnapshot(vm="web", name="more"), "test")
-        await ended(a, await a.vms.clone(CloneVm(vm="web", name="copy"), "test"))
+            await a.snapshots.create(TakeSnapshot(vm="web", name="more"), "test")
+        await ended(a, await a.clones.clone(CloneVm(vm="web", name="copy"), "test"))
         assert first_bytes(a, "copy", count) == written
         done("clone")
-        assert sum([len(chunk) async for chunk in a.vms.send("web", "test")])
+        assert sum([len(chunk) async for chunk in a.exports.send("web", "test")])
         await until(lambda: not a.tasks.list("active"), "the end of all tasks")
         done("export")
         for name in ("day-0", f"day-{count // 2}", f"day-{count - 1}"):
             deletion = DeleteSnapshot(vm="web", snapshot=name)
-            await ended(a, await a.vms.delete_snapshot(deletion, "test"))
+            await ended(a, await a.snapshots.delete(deletion, "test"))
         done("three deletions")
         await ended(a, await a.migration.migrate(MigrateVm(vm="web", to="b"), "test"))
         assert first_bytes(b, "web", count) == written
@@ -90,13 +90,13 @@ async def test_a_vm_with_the_most_snapshots_is_replicated(hosts):
         await create(a, "db", disk_bytes=4 * MIB)
         for number in range(overlays.MAX_SNAPSHOTS):
             snapshot = TakeSnapshot(vm="db", name=f"day-{number}", memory=False)
-            await ended(a, await a.vms.snapshot(snapshot, "test"))
+            await ended(a, await a.snapshots.create(snapshot, "test"))
         await a.vms.edit(EditVm(vm="db", replicate_seconds=3600))
         for byte in range(1, 5):
             if byte < 4:
                 await write_as_guest(a, f"write -P {byte} 0 4k")
             else:
-                await ended(a, await a.vms.stop(StopVm(vm="db", force=True), "test"))
+                await ended(a, await a.commands.stop(StopVm(vm="db", force=True), "test"))
             began = trio.current_time()
             await next_round(a)
             print(f"{trio.current_time() - began:6.1f} s  round {byte}")

@@ -148,9 +148,11 @@ async def test_one_that_is_cancelled_stays_and_can_move_afterwards(hosts, monkey
         await until(lambda: nothing_is_left(b), "the end of what was prepared")
         for parts in (a, b):
             # What the move switched on in QEMU is in nobody's way.
-            await ended(parts, await parts.vms.snapshot(TakeSnapshot(vm="web", name="x"), "test"))
+            await ended(
+                parts, await parts.snapshots.create(TakeSnapshot(vm="web", name="x"), "test")
+            )
             gone = DeleteSnapshot(vm="web", snapshot="x")
-            await ended(parts, await parts.vms.delete_snapshot(gone, "test"))
+            await ended(parts, await parts.snapshots.delete(gone, "test"))
             assert await runs(parts)
             if parts is a:
                 await move(a, "b")

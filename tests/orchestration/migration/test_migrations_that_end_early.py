@@ -140,7 +140,7 @@ async def test_a_migration_is_queued_behind_a_task_that_ends_qemu(hosts, monkeyp
                 await move(a, "b")
             return
         # It has no operating system, so the task waits for a shutdown that never comes.
-        stop = await a.vms.stop(StopVm(vm="web"), "test")
+        stop = await a.commands.stop(StopVm(vm="web"), "test")
         await until(lambda: a.tasks.view(stop.id)["state"] == "running", "the stop's start")
         await move(a, "b")
         assert (state(b, "web")["state"], list(a.inventory.vms)) == ("stopped", [])

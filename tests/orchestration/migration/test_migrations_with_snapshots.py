@@ -68,7 +68,7 @@ async def test_a_running_machine_returns_to_its_snapshots_at_the_other_node(host
         assert await read(b) == ["one", "one"]
         await until(lambda: not b.tasks.list("active"), "the end of all tasks")
         gone = DeleteSnapshot(vm="web", snapshot="first")
-        await ended(b, await b.vms.delete_snapshot(gone, "test"))
+        await ended(b, await b.snapshots.delete(gone, "test"))
         await restore(b, "second")
         await answering(b)
         await shell(b, "mkdir -p /mnt && mount /dev/vda /mnt")
@@ -96,7 +96,7 @@ async def test_what_stands_on_an_image_brings_it_or_finds_it(hosts, tmp_path, kn
         await create(a, "web", image="debian", disk_bytes=8 * MIB, pool="fast", start=False)
         await take(a, "first")
         larger = ResizeDisk(vm="web", disk="root", size_bytes=12 * MIB)
-        await ended(a, await a.vms.resize_disk(larger, "test"))
+        await ended(a, await a.disks.resize(larger, "test"))
         await take(a, "second")
         plan = await a.migration.dry_run(MigrateVm(vm="web", to="b"))
         assert (plan["image_bytes"] == 0) == known
@@ -124,7 +124,7 @@ async def test_an_older_node_is_not_given_what_it_would_lose(hosts, monkeypatch)
         async def older(node, body):
             return {"missing": (await answer(node, body))["missing"]}
 
-        b.arrivals._peers.register_handler("vm.offer", older)
+        hosts[1].peers.methods["vm.offer"] = older
         with pytest.raises(VmUnavailableError, match="lose the snapshots"):
             await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
 
@@ -165,7 +165,7 @@ async def test_a_migration_queued_behind_a_restore_leaves_no_orphan(hosts, tmp_p
         vm = await create(a, "web", pool="team", start=False)
         await take(a, "one")
         release = await hold(a, vm)
-        await a.vms.restore(RestoreSnapshot(vm="web", snapshot="one"), "test")
+        await a.snapshots.restore(RestoreSnapshot(vm="web", snapshot="one"), "test")
         migration = await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
         release.set()
         await ended(a, migration)
@@ -183,10 +183,10 @@ async def test_a_paused_vm_stays_paused_and_usable_after_a_memory_snapshot(hosts
         line = 'qemu-io -d device-root/virtio-backend "write -P 7 0 4k"'
         assert not await guest.execute("human-monitor-command", {"command-line": line})
         resize = ResizeDisk(vm="web", disk="root", size_bytes=2 * MIB)
-        await ended(a, await a.vms.resize_disk(resize, "test"))
+        await ended(a, await a.disks.resize(resize, "test"))
         await take(a, "second")
         deletion = DeleteSnapshot(vm="web", snapshot="first")
-        await ended(a, await a.vms.delete_snapshot(deletion, "test"))
+        await ended(a, await a.snapshots.delete(deletion, "test"))
         assert (guest.state, guest.resumed_at) == ("paused", resumed_at)
         await move(a, "b")
         [arrived] = b.power.guests.values()

@@ -74,7 +74,7 @@ async def record(parts):
         "metrics": await metrics(parts),
         "show": await parts.vms.view("db"),
         "list": state(parts, "db"),
-        "log": await parts.vms.log(ReadLog(vm="db")),
+        "log": await parts.access.log(ReadLog(vm="db")),
         "stored": parts.inventory.find_vm("db").model_dump(),
     }
     return {
@@ -112,7 +112,7 @@ async def write_counted(parts, size):
 
 
 async def console(parts):
-    return (await parts.vms.log(ReadLog(vm="db")))["text"]
+    return (await parts.access.log(ReadLog(vm="db")))["text"]
 
 
 async def migrate(parts, to):
@@ -128,7 +128,7 @@ async def with_a_past(parts, **more):
     await until(lambda: parts.power.guests.get(vm.id, first) is not first, "its restart")
     await until(lambda: state(parts, "db")["state"] == "running", "its restart")
     snapshot = TakeSnapshot(vm="db", name="one", memory=False)
-    await ended(parts, await parts.vms.snapshot(snapshot, "test"))
+    await ended(parts, await parts.snapshots.create(snapshot, "test"))
     await write_counted(parts, "64k")
     await show_on_console(parts, "login:")
     # Paused, its firmware reads no more.
@@ -168,7 +168,7 @@ async def test_the_whole_record_moves_there_and_back_and_outlasts_a_restart(host
             assert not differences(before, await record(a))
             assert old_samples(b, vm) == old_samples(a, vm) == [7]
 
-            await ended(a, await a.vms.stop(StopVm(vm="db", force=True), "test"))
+            await ended(a, await a.commands.stop(StopVm(vm="db", force=True), "test"))
             stopped = await record(a)
             await migrate(a, "b")
             await until(lambda: not b.tasks.list("active"), "the end of its arrival")

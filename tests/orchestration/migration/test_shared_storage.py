@@ -80,12 +80,12 @@ async def test_a_disk_that_is_removed_during_the_check_does_not_refuse_the_migra
         mount(host, "team", tmp_path, declared=True)
     async with hosts[0].running() as a, hosts[1].running() as b:
         vm = await create(a, "web", pool="team", start=False)
-        await ended(a, await a.vms.add_disk(AddDisk(vm="web", name="data", size_bytes=MIB), "test"))
+        await ended(a, await a.disks.add(AddDisk(vm="web", name="data", size_bytes=MIB), "test"))
         serve = hosts[1].peers.methods["vm.offer"]
 
         async def remove_first(node, body):
             hosts[1].peers.register_handler("vm.offer", serve)
-            await ended(a, await a.vms.remove_disk(RemoveDisk(vm="web", disk="data"), "test"))
+            await ended(a, await a.disks.remove(RemoveDisk(vm="web", disk="data"), "test"))
             await until(lambda: not a.tasks.busy(vm.id))
             return await serve(node, body)
 
@@ -149,7 +149,7 @@ async def test_a_forced_stop_during_a_migration_leaves_one_stopped_vm(hosts):
         await create(a, "web")
         task = await a.migration.migrate(MigrateVm(vm="web", to="b", limit_bps=1000), "test")
         await until(lambda: b.power.guests, "the receiving QEMU")
-        await ended(a, await a.vms.stop(StopVm(vm="web", force=True), "test"))
+        await ended(a, await a.commands.stop(StopVm(vm="web", force=True), "test"))
         await a.tasks.wait_ended(task.id)
         await until(lambda: nothing_is_left(b), "the rollback")
         vm = a.inventory.find_vm("web")

@@ -1,15 +1,13 @@
 """Nodes with real records, tasks and disks whose hosts are said to have every network."""
 
 from contextlib import asynccontextmanager
-from types import SimpleNamespace
 from unittest import mock
 
 import trio
 
-from novacron.orchestration.network_requests import CreateNetwork
 from novacron.orchestration.networks import nic_publisher, reservations
 from novacron.orchestration.networks.records import NETWORKS, NODES, NodeRecord
-from novacron.orchestration.networks.service import NetworkAdministration
+from novacron.orchestration.networks.requests import CreateNetwork
 from novacron.orchestration.networks.survey import NodeSurvey
 from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import DeleteVm
@@ -49,63 +47,28 @@ class Hosts:
                 await one.service.collections.read(NODES, other.name)
 
 
-def attach(member, hosts, nursery):
-    """Give a member that has just booted its guest networks, until ``member.loops`` is cancelled."""
-    parts, service = member.parts, member.service
-    service.node_id = member.name
-
-    async def started():
-        return service
-
-    async def collections():
-        return service.collections
-
+def attach(member, hosts):
+    """Let a member that has just booted administer networks on *hosts*, which have no kernel."""
+    parts = member.parts
     member.records = parts.network_catalog
-    member.records.state = SimpleNamespace(
-        service=started,
-        wait_started=started,
-        collections=collections,
-        started_service=service,
-        is_standalone=False,
-    )
-    member.networks = NetworkAdministration(
-        Node(member.name, member.name),
-        member.records,
-        parts.inventory,
-        parts.reservations,
-        member.host.peers,
-        hosts,
-        None,
-    )
-    member.loops = scope = trio.CancelScope()
-
-    async def run():
-        with scope:
-            async with trio.open_nursery() as loops:
-                loops.start_soon(parts.reservations.publisher.run)
-                loops.start_soon(parts.saved_networks.run)
-
-    nursery.start_soon(run)
+    member.networks = parts.networks
+    parts.networks._hosts, parts.networks._gateways = hosts, None
 
 
 @asynccontextmanager
 async def nodes(names, new_data_directory, tmp_path):
-    async with (
-        cluster_of(names, new_data_directory, tmp_path) as members,
-        trio.open_nursery() as nursery,
-    ):
+    async with cluster_of(names, new_data_directory, tmp_path) as members:
         hosts = Hosts(members)
         for member in members:
-            member.hosts, member.nursery = hosts, nursery
+            member.hosts = hosts
             await member.service.collections.synchronized.wait()
-            attach(member, hosts, nursery)
+            attach(member, hosts)
         # On a slow machine these would leave a release to the background.
         with (
             mock.patch.object(nic_publisher, "SETTLE_SECONDS", 120),
             mock.patch.object(reservations, "PROMISE_SECONDS", 3600),
         ):
             yield members
-        nursery.cancel_scope.cancel()
 
 
 async def add_network(member, name="backend", subnet="10.20.0.0/24", **more):

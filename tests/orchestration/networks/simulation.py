@@ -269,7 +269,6 @@ class SimulatedNode:
         self.gateways = GatewayOwnership(
             self.catalog,
             self.host,
-            self,
             self.events,
             lambda: self.cordoned,
             lambda _: self.world.why_no_failover,

@@ -4,10 +4,10 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
-from novacron.orchestration.network_requests import CreateNetwork, EditNetwork
 from novacron.orchestration.networks.addresses import first_free, parse_mac
 from novacron.orchestration.networks.definition import check_new, define, edited
 from novacron.orchestration.networks.host_fit import check_outside_address, fitted
+from novacron.orchestration.networks.requests import CreateNetwork, EditNetwork
 from novacron.orchestration.networks.survey import NodeSurvey
 from novacron.orchestration.peers import Node
 from novacron.vm.errors import VmError

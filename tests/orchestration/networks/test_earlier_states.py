@@ -4,11 +4,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from novacron.orchestration.network_requests import AddNic, EditFirewall
 from novacron.orchestration.networks import availability, published_ports
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.records import NICS
+from novacron.orchestration.networks.requests import AddNic, EditFirewall
 from novacron.orchestration.requests import CloneVm, EditVm, OfVm
 from novacron.vm.cloud_init.seed import instance_id
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnavailableError
@@ -46,8 +46,8 @@ async def test_a_copy_says_what_it_did_not_get(new_data_directory, tmp_path):
             {"network": "office", "ips": ["10.9.0.5"]},
         ]
         web = await add_vm(a, "web", nics=nics, publish=[HTTPS])
-        archive = b"".join([chunk async for chunk in a.parts.vms.send("web", "test")])
-        clone = await ended(a.parts, await a.parts.vms.clone(CloneVm(vm="web", name="twin"), ""))
+        archive = b"".join([chunk async for chunk in a.parts.exports.send("web", "test")])
+        clone = await ended(a.parts, await a.parts.clones.clone(CloneVm(vm="web", name="twin"), ""))
         assert "office uses the LAN's DHCP" in clone["warning"]
         assert "backend" not in clone["warning"]
         await delete_vm(a, "twin")
@@ -56,7 +56,7 @@ async def test_a_copy_says_what_it_did_not_get(new_data_directory, tmp_path):
         async def chunks():
             yield archive
 
-        result = await ended(b.parts, await b.parts.vms.receive("", len(archive), "", chunks()))
+        result = await ended(b.parts, await b.parts.imports.receive("", len(archive), "", chunks()))
         for lost in ("10.20.0.9", "10.9.0.5", "DHCP", "0.0.0.0:443/tcp"):
             assert lost in result["warning"]
         # It has other MACs, which cloud-init configures only in a new instance.
@@ -97,7 +97,7 @@ async def test_an_imported_user_nic_does_not_get_a_port_of_a_gateway(new_data_di
     async with nodes("a", new_data_directory, tmp_path) as (a,):
         await add_network(a)
         await add_vm(a, "old", network="user", publish=[HTTPS, HTTPS | {"host_port": 8443}])
-        archive = b"".join([chunk async for chunk in a.parts.vms.send("old", "test")])
+        archive = b"".join([chunk async for chunk in a.parts.exports.send("old", "test")])
         await delete_vm(a, "old")
         await until(lambda: not a.records.vms, "the deletion")
         await add_vm(a, "web", publish=[HTTPS])
@@ -105,7 +105,7 @@ async def test_an_imported_user_nic_does_not_get_a_port_of_a_gateway(new_data_di
         async def chunks():
             yield archive
 
-        result = await ended(a.parts, await a.parts.vms.receive("", len(archive), "", chunks()))
+        result = await ended(a.parts, await a.parts.imports.receive("", len(archive), "", chunks()))
         assert "0.0.0.0:443/tcp" in result["warning"]
         ports = a.parts.inventory.find_vm("old").published_ports()
         assert [one.host_port for one in ports] == [8443]

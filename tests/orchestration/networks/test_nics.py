@@ -6,7 +6,8 @@ import pytest
 import trio
 
 from bench.lab.netns import Lab
-from novacron.orchestration.network_requests import (
+from novacron.orchestration.networks.host import HostNetworks
+from novacron.orchestration.networks.requests import (
     AddFirewallRule,
     AddNic,
     EditFirewall,
@@ -14,7 +15,6 @@ from novacron.orchestration.network_requests import (
     OfNic,
     RemoveFirewallRule,
 )
-from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.requests import EditVm, MigrateVm, OfVm
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError, VmUnavailableError
 from novacron.vm.live import nic_hot_plug

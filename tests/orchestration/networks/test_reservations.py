@@ -9,6 +9,7 @@ from novacron.cluster.members import MEMBERS, MemberRecord
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.store import Delete
 from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.networks import nic_publisher, published_ports, reservations
 from novacron.orchestration.networks.records import NICS
 from novacron.orchestration.requests import (
@@ -19,7 +20,6 @@ from novacron.orchestration.requests import (
     NewNic,
     RestoreTrashEntry,
 )
-from novacron.orchestration.vms.admission import Purpose
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError
 from novacron.vm.spec import Nic, Publish, Vm
 from tests.orchestration.networks.reserving import (
@@ -144,15 +144,15 @@ async def test_copies_and_earlier_states_never_duplicate_an_address(
             async def chunks():
                 yield archive
 
-            await ended(parts, await parts.vms.receive(name, len(archive), "test", chunks()))
+            await ended(parts, await parts.imports.receive(name, len(archive), "test", chunks()))
             return parts.inventory.find_vm(name).nics[0]
 
         await add_network(a)
         wanted = [{"network": "backend", "ips": ["10.20.0.9"], "limit_bits_per_second": 8000}]
         web = await add_vm(a, "web", nics=wanted, publish=[port(443)])
         [nic] = web.nics
-        archive = b"".join([chunk async for chunk in parts.vms.send("web", "test")])
-        await ended(parts, await parts.vms.clone(CloneVm(vm="web", name="twin"), "test"))
+        archive = b"".join([chunk async for chunk in parts.exports.send("web", "test")])
+        await ended(parts, await parts.clones.clone(CloneVm(vm="web", name="twin"), "test"))
         twin = parts.inventory.find_vm("twin").nics[0]
         assert (twin.ipv4, twin.publish, twin.limit_bits_per_second) == ("10.20.0.2", (), 8000)
         copy = await import_as("copy")
@@ -206,10 +206,9 @@ async def test_a_create_that_does_not_finish_releases_its_address(
         await until_reserved(a, {})
 
         await new_nic(a, "killed")
-        a.loops.cancel()
         await a.stop()
         await a.boot()
-        attach(a, a.hosts, a.nursery)
+        attach(a, a.hosts)
         await a.service.collections.synchronized.wait()
         await until_reserved(a, {})
         assert not a.records.claims
@@ -228,7 +227,6 @@ async def test_a_reservation_follows_its_vm_and_outlasts_its_node(new_data_direc
         await a.parts.reservations.publisher.settle([mac])
         assert not any(deleted)
 
-        b.loops.cancel()
         await b.stop()
         with pytest.raises(VmConflictError, match="in use by web"):
             await add_vm(a, "db", "10.20.0.5")
@@ -237,7 +235,7 @@ async def test_a_reservation_follows_its_vm_and_outlasts_its_node(new_data_direc
         await add_vm(a, "db", "10.20.0.5")
 
         await b.boot()
-        attach(b, b.hosts, b.nursery)
+        attach(b, b.hosts)
         await until_reserved(b, {"db": ["10.20.0.5"]})
         await b.parts.reservations.publisher.settle([mac])
         with pytest.raises(VmConflictError, match="in use by db"):
@@ -246,7 +244,6 @@ async def test_a_reservation_follows_its_vm_and_outlasts_its_node(new_data_direc
         await until_reserved(a, {"web": ["10.20.0.5"]})
 
         await a.is_indexed(web)
-        b.loops.cancel()
         await b.stop()
         removed = MemberRecord(name="b", address="", since=1, removed=True, by_operator=True)
         await a.service.collections.update(MEMBERS, "b", lambda old: removed)

@@ -5,8 +5,8 @@ from functools import partial
 import pytest
 
 from novacron.api.operations.responses.networks import GuestNetwork as NetworkResponse
-from novacron.orchestration.network_requests import EditNetwork
 from novacron.orchestration.networks.records import NETWORKS, NICS
+from novacron.orchestration.networks.requests import EditNetwork
 from novacron.orchestration.requests import CreateVm, NewNic
 from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Firewall, FirewallRule, Nic, Vm
@@ -75,7 +75,7 @@ async def test_vms_go_where_their_network_is(new_data_directory, tmp_path):
             (True, ""),
         ]
         request = CreateVm(name="web", disk_bytes=2**20, start=False)
-        plan = await a.parts.swarm.scheduler.plan_new(request)
+        plan = await a.parts.scheduler.plan_new(request)
         assert (plan["node"], plan["excluded"][0]["why"]) == ("b", "the node lacks network lan")
         assert not a.records.nics
         with pytest.raises(VmUnavailableError, match="no bridge br0"):

@@ -8,16 +8,19 @@ import trio
 import trio.testing
 
 from novacron.orchestration import requests
-from novacron.orchestration.backup_requests import AddBackupTarget, ReplaceFromBackup, RestoreBackup
-from novacron.orchestration.pools.ceph import CephPools
-from novacron.orchestration.storage_requests import AddPool, LimitDisk, MoveDisk, RemovePool
+from novacron.orchestration.backups.requests import (
+    AddBackupTarget,
+    ReplaceFromBackup,
+    RestoreBackup,
+)
+from novacron.orchestration.storage.requests import AddPool, LimitDisk, MoveDisk, RemovePool
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.live import disk_move
 from novacron.vm.storage.directory import block_jobs
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import PoolUnavailableError
 from novacron.vm.storage.rbd import server
-from tests.orchestration.backups.nodes import attach_backups, back_up, do, migrate
+from tests.orchestration.backups.nodes import back_up, do, migrate
 from tests.orchestration.disk_contents import assert_clean, limits, mebibytes, move
 from tests.orchestration.networks.reserving import nodes
 from tests.orchestration.qemu_host import (
@@ -42,16 +45,6 @@ STOP = requests.StopVm(vm="db", force=True)
 async def pair(ceph, new_data_directory, tmp_path):
     ceph.new_pool()
     async with nodes("ab", new_data_directory, tmp_path) as members:
-        for one in members:
-            attach_backups(one)
-            parts = one.parts
-            parts.ceph = CephPools(
-                one.records.state,
-                parts.rbd_pools,
-                parts.pool_service,
-                parts.swarm.neighbours.pool_names,
-            )
-            one.nursery.start_soon(parts.ceph.run)
         a, b = (one.parts for one in members)
         try:
             assert (await a.ceph.add(AddPool(**ceph.request())))["state"] == "available"
@@ -71,7 +64,7 @@ async def filled(parts, **more):
 
 
 async def snapshot(parts, name, **more):
-    await do(parts, parts.vms.snapshot, requests.TakeSnapshot(vm="db", name=name, **more))
+    await do(parts, parts.snapshots.create, requests.TakeSnapshot(vm="db", name=name, **more))
 
 
 async def delete_all(parts):
@@ -89,23 +82,23 @@ async def test_snapshots_clones_and_the_trash_keep_their_content(pair, ceph, tmp
     await create(a, "outside", image="base", disk_bytes=2 * MIB, pool="local", start=False)
     assert await mebibytes(a, "outside") == [7, 7]
     await filled(a, image="base", firmware="uefi")
-    await do(a, a.vms.add_disk, requests.AddDisk(vm="db", name="data", size_bytes=MIB))
+    await do(a, a.disks.add, requests.AddDisk(vm="db", name="data", size_bytes=MIB))
     await snapshot(a, "first")
     await write(a, "write -P 2 2M 1M")
-    await do(a, a.vms.resize_disk, requests.ResizeDisk(vm="db", disk="root", size_bytes=4 * MIB))
-    await do(a, a.vms.clone, requests.CloneVm(vm="db", name="copy", start=False))
+    await do(a, a.disks.resize, requests.ResizeDisk(vm="db", disk="root", size_bytes=4 * MIB))
+    await do(a, a.clones.clone, requests.CloneVm(vm="db", name="copy", start=False))
     await migrate(a, "b")
-    await do(b, b.vms.restore, requests.RestoreSnapshot(vm="db", snapshot="first"))
+    await do(b, b.snapshots.restore, requests.RestoreSnapshot(vm="db", snapshot="first"))
     assert (await mebibytes(b), state(b, "db")["state"]) == ([1, 7, 0], "running")
     await write(b, "write -P 3 0 1M")
     [entry] = b.trash_store.entries()
     await do(b, b.trash.restore, requests.RestoreTrashEntry(entry=entry.id))
     assert await mebibytes(b) == [1, 7, 2, 0]
-    await do(b, b.vms.delete_snapshot, requests.DeleteSnapshot(vm="db", snapshot="first"))
+    await do(b, b.snapshots.delete, requests.DeleteSnapshot(vm="db", snapshot="first"))
     await do(b, b.vms.delete, requests.DeleteVm(vm="db", force=True))
     [entry] = b.trash_store.entries()
     await do(b, b.trash.restore, requests.RestoreTrashEntry(entry=entry.id, name="db"))
-    await do(b, b.vms.start, requests.OfVm(vm="db"))
+    await do(b, b.commands.start, requests.OfVm(vm="db"))
     assert await mebibytes(b) == [3, 7, 0]
     with pytest.raises(VmConflictError, match="in use by VMs"):
         await a.ceph.remove(RemovePool(pool="fast"))
@@ -147,7 +140,7 @@ async def test_backups_stay_incremental_even_after_a_kill(pair, ceph, tmp_path, 
 async def test_a_running_vm_moves_into_ceph_migrates_and_moves_out(pair, ceph):
     a, b = pair
     await filled(a, pool="local", firmware="uefi", user_data="#cloud-config\n{}")
-    await do(a, a.vms.limit_disk, LimitDisk(vm="db", disk="root", limit_iops=700))
+    await do(a, a.disks.limit, LimitDisk(vm="db", disk="root", limit_iops=700))
     await move(a, "fast")
     assert list(a.pools.get("local").vms.iterdir()) == []
     await write(a, "write -P 2 1M 1M")
@@ -158,7 +151,7 @@ async def test_a_running_vm_moves_into_ceph_migrates_and_moves_out(pair, ceph):
     await move(b, "team")
     assert ceph.images() == set()
     await migrate(b, "a")
-    await do(a, a.vms.stop, STOP)
+    await do(a, a.commands.stop, STOP)
     for pool in ("fast", "local"):
         await move(a, pool)
     assert (await mebibytes(a), ceph.images()) == ([1, 2, 3], set())
@@ -189,7 +182,7 @@ async def test_an_unreachable_ceph_holds_up_only_its_own_vms(pair, ceph, monkeyp
             await snapshot(a, "refused")
     await a.pools.wait_available(["fast"])
     await write(a, "write -P 2 1M 1M")
-    await do(a, a.vms.start, requests.OfVm(vm="idle"))
+    await do(a, a.commands.start, requests.OfVm(vm="idle"))
     assert await mebibytes(a) == [1, 2, 0]
 
 
@@ -211,9 +204,9 @@ async def test_a_full_pool_fails_what_would_wait_for_it(pair, ceph, monkeypatch)
         patch.setattr(block_jobs, "start", fill_and_start)
         patch.setattr(disk_move, "CHECK_INTERVAL_SECONDS", 0.1)
         patch.setattr(disk_move, "CANCEL_TIMEOUT_SECONDS", 0.5)
-        await assert_fails(a.vms.move_disk(MoveDisk(vm="db", disk="root", pool="fast"), "test"))
-    await assert_fails(a.vms.start(requests.OfVm(vm="idle"), "test"))
-    await assert_fails(a.vms.move_disk(MoveDisk(vm="idle", disk="root", pool="local"), "test"))
+        await assert_fails(a.disk_moves.move(MoveDisk(vm="db", disk="root", pool="fast"), "test"))
+    await assert_fails(a.commands.start(requests.OfVm(vm="idle"), "test"))
+    await assert_fails(a.disk_moves.move(MoveDisk(vm="idle", disk="root", pool="local"), "test"))
     with pytest.raises(VmError, match="Ceph pool is full"):
         async with driver_for(a.pools, "fast").as_qcow2(idle.disks[0].file):
             pass
@@ -226,15 +219,15 @@ async def test_a_full_pool_fails_what_would_wait_for_it(pair, ceph, monkeypatch)
 async def test_a_stopped_vm_migrates_and_outlives_the_removal_of_its_pool(pair, ceph):
     a, b = pair
     vm, blocklist = await filled(a), ceph.blocklist()
-    await do(a, a.vms.stop, STOP)
+    await do(a, a.commands.stop, STOP)
     await migrate(a, "b")
-    await do(b, b.vms.start, requests.OfVm(vm="db"))
+    await do(b, b.commands.start, requests.OfVm(vm="db"))
     assert ceph.blocklist() == blocklist
-    await b.swarm.host.status()
+    await b.own_host.status()
     await b.ceph.remove(RemovePool(pool="fast", force=True))
-    assert "fast" not in [pool.name for pool in (await b.swarm.host.status()).pools]
+    assert "fast" not in [pool.name for pool in (await b.own_host.status()).pools]
     assert (await b.vms.view("db"))["state"] == "running"
-    await do(b, b.vms.stop, STOP)
+    await do(b, b.commands.stop, STOP)
     assert not list(b.hypervisor.directory(vm.id).glob("ceph*"))
     await b.ceph.add(AddPool(**ceph.request()))
     assert await mebibytes(b) == [1, 0, 0]
@@ -270,7 +263,7 @@ async def test_a_failed_copy_is_discarded_while_ceph_still_counts_its_client(pai
         raise VmError("cannot copy a disk")
 
     monkeypatch.setattr("novacron.vm.storage.qemu_img.copy_into", die_with_the_image_open)
-    await failure(a, await a.vms.move_disk(MoveDisk(vm="db", disk="root", pool="fast"), "test"))
+    await failure(a, await a.disk_moves.move(MoveDisk(vm="db", disk="root", pool="fast"), "test"))
     assert await rbd.index.list("machines/") == {}
 
 

@@ -60,7 +60,7 @@ async def test_an_absent_pool_refuses_deletions_until_it_is_accepted(host, tmp_p
         path.mkdir()
         with pytest.raises(PoolUnavailableError):
             await parts.images.delete("debian")
-        error = await failure(parts, await parts.vms.start(OfVm(vm="web"), "test"))
+        error = await failure(parts, await parts.commands.start(OfVm(vm="web"), "test"))
         assert error["code"] == "vm.unavailable"
         assert await kinds(parts, repair=True) == [("absent", False)]
         assert list(path.iterdir()) == []

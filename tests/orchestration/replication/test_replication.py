@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 import pytest
 import trio
 
-from novacron.orchestration.failover.hosted import Description
+from novacron.orchestration.fence.hosted import Description
 from novacron.orchestration.replication import blocks, frames, service
 from novacron.orchestration.requests import (
     AddDisk,
@@ -58,7 +58,7 @@ def disks(parts, name="db"):
 
 async def replica(parts):
     """The disks that the machine would go on from."""
-    replica_store = parts.swarm.replication.replica_store
+    replica_store = parts.replication.replica_store
     [last] = replica_store.rounds()
     async with replica_store.open_replica(last.machine) as (machine, _):
         pool = parts.pools.get("local")
@@ -93,22 +93,22 @@ async def test_a_replica_follows_its_disks_and_only_changes_are_sent(hosts):
         await write(a, "discard 1M 128k")
         assert await sent() == BLOCK
 
-        await do(a, a.vms.snapshot, TakeSnapshot(vm="db", name="one", memory=False))
+        await do(a, a.snapshots.create, TakeSnapshot(vm="db", name="one", memory=False))
         assert await sent() == 0
-        await do(a, a.vms.snapshot, TakeSnapshot(vm="db", name="two", memory=False))
+        await do(a, a.snapshots.create, TakeSnapshot(vm="db", name="two", memory=False))
         await write(a, "write -P 2 3M 4k")
-        await do(a, a.vms.delete_snapshot, DeleteSnapshot(vm="db", snapshot="two"))
-        await do(a, a.vms.resize_disk, ResizeDisk(vm="db", disk="root", size_bytes=20 * MIB))
-        await do(a, a.vms.add_disk, AddDisk(vm="db", name="data", size_bytes=MIB))
+        await do(a, a.snapshots.delete, DeleteSnapshot(vm="db", snapshot="two"))
+        await do(a, a.disks.resize, ResizeDisk(vm="db", disk="root", size_bytes=20 * MIB))
+        await do(a, a.disks.add, AddDisk(vm="db", name="data", size_bytes=MIB))
         await write(a, "write -P 3 9M 10M")
         await write(a, "write -P 4 0 4k", "data")
         await sent()
 
         await write(a, "write -z 9M 1M")
-        await do(a, a.vms.stop, StopVm(vm="db", force=True))
+        await do(a, a.commands.stop, StopVm(vm="db", force=True))
         assert await sent() == 0
-        await do(a, a.vms.remove_disk, RemoveDisk(vm="db", disk="data"))
-        await do(a, a.vms.restore, RestoreSnapshot(vm="db", snapshot="one"))
+        await do(a, a.disks.remove, RemoveDisk(vm="db", disk="data"))
+        await do(a, a.snapshots.restore, RestoreSnapshot(vm="db", snapshot="one"))
         await sent()
         assert len(held_files(b)) == 1
 
@@ -142,7 +142,7 @@ class Gate:
 
 async def two_disks(parts):
     await create(parts, "db", **HOURLY)
-    await do(parts, parts.vms.add_disk, AddDisk(vm="db", name="data", size_bytes=MIB))
+    await do(parts, parts.disks.add, AddDisk(vm="db", name="data", size_bytes=MIB))
     await next_round(parts)
 
 
@@ -176,10 +176,10 @@ async def test_a_replica_shows_one_moment_however_a_round_ends(hosts, monkeypatc
 
             # A task does not wait for a round; then the node dies in one, without tidying up.
             await gate.catch(a)
-            await do(a, a.vms.resize_disk, ResizeDisk(vm="db", disk="data", size_bytes=2 * MIB))
+            await do(a, a.disks.resize, ResizeDisk(vm="db", disk="data", size_bytes=2 * MIB))
             await gate.catch(a)
             last = await write_both(a, 3)
-            a.swarm.replication._release_disk_snapshot = AsyncMock()
+            a.replication._release_disk_snapshot = AsyncMock()
         assert await replica(b) == first
         gate.opened.set()
         async with hosts[0].running() as a:
@@ -282,14 +282,14 @@ async def test_a_replica_has_all_that_its_machine_starts_from(hosts, tmp_path, m
         with pytest.raises(VmConflictError, match="replica of db"):
             await b.images.delete("kernel")
 
-        await do(b, b.swarm.replicas.clone, CloneReplica(replica="db", name="db-2"))
+        await do(b, b.replicas.clone, CloneReplica(replica="db", name="db-2"))
         clone, pool = b.inventory.find_vm("db-2"), b.pools.get("local")
         assert disks(b, "db-2") == disks(a)
         assert clone.kernel == b.inventory.image("kernel").id
         assert pool.path_of(volumes.variables_file(clone.id)).read_bytes() == b"boot order"
         assert all(disk_path(b, disk).exists() for disk in clone.disks)
 
-        await b.swarm.replicas.delete("db")
+        await b.replicas.delete("db")
         assert (await next_round(a))["sent_bytes"] == MIB
 
 
@@ -308,11 +308,11 @@ async def test_what_stands_against_a_replica_is_said(host, tmp_path_factory):
         await create(parts, "db", start=False, on_node_loss="restart", **HOURLY)
         await until(lambda: "no other node" in state(parts, "db")["replica"]["why"], "a reason")
         assert "no other node" in state(parts, "db")["exposed"]
-        assert parts.swarm.failover.fencing_limits()["not_fenced_against"]
+        assert parts.fencing.fencing_limits()["not_fenced_against"]
         with pytest.raises(VmConflictError, match="db cannot restart"):
             await parts.vms.edit(EditVm(vm="db", replicate_seconds=0))
         with pytest.raises(VmConflictError, match=r"replica .*pool team"):
-            await parts.vms.add_disk(AddDisk(vm="db", name="d", size_bytes=1, pool="team"), "")
+            await parts.disks.add(AddDisk(vm="db", name="d", size_bytes=1, pool="team"), "")
 
 
 async def test_a_holder_of_an_older_release_cannot_take_over_a_vm_with_a_newer_spec(hosts):
@@ -332,9 +332,9 @@ async def test_a_holder_of_an_older_release_cannot_take_over_a_vm_with_a_newer_s
 async def test_rounds_do_not_list_the_block_nodes_and_leave_no_bitmaps_behind(hosts, monkeypatch):
     async with hosts[0].running() as a, hosts[1].running() as b:
         guest = a.power.guests[(await create(a, "db", **HOURLY)).id]
-        await do(a, a.vms.add_disk, AddDisk(vm="db", name="data", size_bytes=MIB))
+        await do(a, a.disks.add, AddDisk(vm="db", name="data", size_bytes=MIB))
         await next_round(a)
-        await do(a, a.vms.snapshot, TakeSnapshot(vm="db", name="one", memory=False))
+        await do(a, a.snapshots.create, TakeSnapshot(vm="db", name="one", memory=False))
         await next_round(a)
         monkeypatch.setattr(guest, "execute", AsyncMock(wraps=guest.execute))
         for byte in (1, 2):

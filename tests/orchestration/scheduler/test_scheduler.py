@@ -15,8 +15,8 @@ from novacron.api.websocket.streams import Streams
 from novacron.data_directory import DataDirectory
 from novacron.errors import RemoteProtocolError
 from novacron.ml.component import Ml
-from novacron.orchestration.hosts.forwarder import PeerUnansweredError
-from novacron.orchestration.hosts.status import HostStatus, PoolSpace
+from novacron.orchestration.nodes.forwarder import PeerUnansweredError
+from novacron.orchestration.nodes.status import HostStatus, PoolSpace
 from novacron.orchestration.requests import (
     CreateVm,
     DeleteVm,
@@ -53,9 +53,7 @@ async def pair(new_data_directory):
         hosts.append(host)
     async with hosts[0].running() as a, hosts[1].running() as b:
         for host, parts in zip(hosts, (a, b), strict=True):
-            names = ("vms", "images", "tasks", "migration")
-            known = {name: getattr(parts, name) for name in names} | vars(parts.swarm)
-            services = SimpleNamespace(orchestration=SimpleNamespace(available=True, **known))
+            services = SimpleNamespace(orchestration=parts.node["orchestration"])
             ForwardedCalls(Router(services).operations, Streams(services), Audit(), host.peers)
         yield a, b
     for host in hosts:
@@ -65,7 +63,7 @@ async def pair(new_data_directory):
 async def made(parts, name, **more):
     """Make a machine that does nothing, from the host *parts*, and wait for it."""
     wanted = CreateVm(**{"name": name, "memory_bytes": 64 * MIB, "disk_bytes": MIB, **more})
-    scheduler, forwarder = parts.swarm.scheduler, parts.swarm.forwarder
+    scheduler, forwarder = parts.scheduler, parts.forwarder
     task = (await scheduler.create(wanted, "ann", ANN, here=False))["task"]
     watch = WatchTask(task=task["id"], wait=20)
     owner = await forwarder.find_owner(watch, ANN)
@@ -111,7 +109,7 @@ async def test_machines_keep_together_and_apart(pair):
     await made(a, "web-2", away_from=("web",))
     assert (names(a), names(b)) == (["web-2"], ["db", "web"])
     assert state(a, "web-2")["away_from"] == ["web"]
-    placement = await b.swarm.scheduler.plan(OfVm(vm="web"))
+    placement = await b.scheduler.plan(OfVm(vm="web"))
     assert (placement["node"], placement["decided_by"]) == ("b", "room")
     [unfit] = placement["excluded"]
     assert unfit["why"] == "web-2 on this node has an anti-affinity rule against web"
@@ -147,11 +145,11 @@ async def test_what_is_bound_to_a_host_stays_there(pair):
     a, _ = pair
     await a.admission.cordon("")
     port = {"host_port": 8080, "guest_port": 80}
-    plan = await a.swarm.scheduler.plan_new(CreateVm(name="x", disk_bytes=MIB, publish=(port,)))
+    plan = await a.scheduler.plan_new(CreateVm(name="x", disk_bytes=MIB, publish=(port,)))
     assert "tied to another node" in plan["excluded"][1]["why"]
     everywhere = port | {"host_address": "0.0.0.0"}
     wanted = CreateVm(name="x", disk_bytes=MIB, publish=(everywhere,))
-    assert (await a.swarm.scheduler.plan_new(wanted))["node"] == "b"
+    assert (await a.scheduler.plan_new(wanted))["node"] == "b"
 
 
 async def test_machines_go_where_others_are_expected_to_stay(pair, tmp_path):
@@ -160,11 +158,11 @@ async def test_machines_go_where_others_are_expected_to_stay(pair, tmp_path):
     old = await create(b, "db")
     await b.inventory.save(old.model_copy(update={"created_at": old.created_at - 90 * 86400}))
     wanted = CreateVm(name="x", disk_bytes=MIB, memory_bytes=64 * MIB)
-    assert (await a.swarm.scheduler.plan_new(wanted))["node"] == "a"
+    assert (await a.scheduler.plan_new(wanted))["node"] == "a"
 
     a.predictor.ml = Ml(DataDirectory(tmp_path), SimpleNamespace(warn=pytest.fail), None)
     a.predictor.ml.available = True
-    plan = await a.swarm.scheduler.plan_new(wanted)
+    plan = await a.scheduler.plan_new(wanted)
     assert (plan["node"], plan["decided_by"]) == ("b", "lifetime")
     assert (await a.drains.plan(DrainNode()))["moves"][0]["node"] == "b"
 
@@ -175,7 +173,7 @@ async def test_machines_go_where_others_are_expected_to_stay(pair, tmp_path):
 
 async def test_a_host_that_refuses_is_not_the_last_word(pair):
     a, b = pair
-    plan = await a.swarm.scheduler.plan_new(CreateVm(name="x", disk_bytes=MIB))
+    plan = await a.scheduler.plan_new(CreateVm(name="x", disk_bytes=MIB))
     assert (plan["node"], plan["decided_by"]) == ("a", "order")
     # Nobody knows that before it is asked.
     a.admission.cpu_limit = 0
@@ -185,10 +183,10 @@ async def test_a_host_that_refuses_is_not_the_last_word(pair):
 
 async def test_no_second_host_is_asked_after_an_incident_on_the_first(pair, monkeypatch):
     a, b = pair
-    plan = await a.swarm.scheduler.plan_new(CreateVm(name="x", disk_bytes=MIB))
+    plan = await a.scheduler.plan_new(CreateVm(name="x", disk_bytes=MIB))
     assert plan["node"] == "a"
     incident = AsyncMock(side_effect=RemoteProtocolError("an unexpected error"))
-    monkeypatch.setattr(a.swarm.scheduler, "_create_vm_on_this_node", incident)
+    monkeypatch.setattr(a.scheduler, "_create_vm_on_this_node", incident)
     with pytest.raises(RemoteProtocolError):
         await made(a, "x")
     assert names(b) == []
@@ -198,13 +196,13 @@ async def test_machines_are_spread_and_each_move_has_its_cost_and_gain(pair, mon
     a, b = pair
     for name in ("one", "two"):
         await create(b, name)
-    plan = await a.swarm.rebalancer.plan(Rebalance(even=True), ANN)
+    plan = await a.rebalancer.plan(Rebalance(even=True), ANN)
     [move] = plan["moves"]
     assert (move["from_node"], move["to_node"], move["live"]) == ("b", "a", True)
     assert move["gain"] == pytest.approx(1 / b.admission.cpus, abs=0.01)
     assert move["bytes"] > 0
     assert names(a) == []
-    ask, asked, unanswered = a.swarm.forwarder.forward, [], {"vm.migrate", "task.read"}
+    ask, asked, unanswered = a.forwarder.forward, [], {"vm.migrate", "task.read"}
 
     async def loses_one_of_each(node, operation, *arguments, **options):
         asked.append(operation)
@@ -213,18 +211,18 @@ async def test_machines_are_spread_and_each_move_has_its_cost_and_gain(pair, mon
             raise PeerUnansweredError("b did not answer")
         return await ask(node, operation, *arguments, **options)
 
-    monkeypatch.setattr(a.swarm.forwarder, "forward", loses_one_of_each)
-    monkeypatch.setattr("novacron.orchestration.hosts.restarts.RETRY_SECONDS", 0.0)
+    monkeypatch.setattr(a.forwarder, "forward", loses_one_of_each)
+    monkeypatch.setattr("novacron.orchestration.nodes.restarts.RETRY_SECONDS", 0.0)
     # A migration that may be under way ends the task; a read is repeated.
-    task = await a.swarm.rebalancer.enqueue_rebalance(Rebalance(even=True), "ann", ANN)
+    task = await a.rebalancer.enqueue_rebalance(Rebalance(even=True), "ann", ANN)
     assert (await a.tasks.wait_ended(task.id)).error["code"] == "vm.unresponsive"
     assert asked.count("vm.migrate") == 1
-    task = await a.swarm.rebalancer.enqueue_rebalance(Rebalance(even=True), "ann", ANN)
+    task = await a.rebalancer.enqueue_rebalance(Rebalance(even=True), "ann", ANN)
     result = await ended(a, task)
     assert (asked.count("vm.migrate"), result["failed"]) == (2, [])
     assert [one["vm"] for one in result["moves"]] == [move["vm"]]
     assert len(names(a)) == len(names(b)) == 1
-    plan = await a.swarm.rebalancer.plan(Rebalance(), ANN)
+    plan = await a.rebalancer.plan(Rebalance(), ANN)
     assert plan == {"moves": [], "refused": []}
 
 
@@ -244,9 +242,9 @@ async def test_a_host_that_stays_too_full_parts_with_a_machine(pair, monkeypatch
     a, b = pair
     await create(a, "one")
     await create(a, "two")
-    monkeypatch.setattr(a.swarm.rebalancer, "_fill_to", 0.0)
+    monkeypatch.setattr(a.rebalancer, "_fill_to", 0.0)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(a.swarm.rebalancer.run, 0.4)
+        nursery.start_soon(a.rebalancer.run, 0.4)
         await until(lambda: len(names(b)) == 1 == len(names(a)), "a move")
         await trio.sleep(0.8)
         nursery.cancel_scope.cancel()
@@ -255,7 +253,7 @@ async def test_a_host_that_stays_too_full_parts_with_a_machine(pair, monkeypatch
 
 
 def test_numpy_is_imported_when_something_is_placed():
-    modules = "novacron.orchestration.component, novacron.orchestration.cluster_services"
+    modules = "novacron.orchestration.drains.wiring, novacron.orchestration.failover.wiring"
     looked = f"import sys, {modules}; sys.exit('numpy' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", looked]).returncode == 0
 
@@ -263,11 +261,11 @@ def test_numpy_is_imported_when_something_is_placed():
 async def test_a_machine_for_a_named_node_sees_the_common_processor_too(pair, monkeypatch):
     a, _ = pair
     for parts, level in zip(pair, LEVELS, strict=True):
-        status = (await parts.swarm.host.status())._replace(accelerator="kvm", cpu_features=level)
-        monkeypatch.setattr(parts.swarm.host, "status", AsyncMock(return_value=status))
+        status = (await parts.own_host.status())._replace(accelerator="kvm", cpu_features=level)
+        monkeypatch.setattr(parts.own_host, "status", AsyncMock(return_value=status))
     wanted = CreateVm(name="db", disk_bytes=MIB, start=False)
     await a.tasks.wait_ended(
-        (await a.swarm.scheduler.create(wanted, "ann", ANN, here=True))["task"]["id"]
+        (await a.scheduler.create(wanted, "ann", ANN, here=True))["task"]["id"]
     )
     assert a.inventory.find_vm("db").cpu_model == highest_model([set(LEVELS[1])])
 

@@ -6,9 +6,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from novacron.errors import NetworkError
+from novacron.orchestration.drains import drainer as drains
+from novacron.orchestration.drains.drainer import NodeDrainer, ReturnResponse
 from novacron.orchestration.peers import Node, UnknownRequestError
-from novacron.orchestration.scheduler import drains
-from novacron.orchestration.scheduler.drains import NodeDrainer, ReturnResponse
 
 SENDING = ReturnResponse(left=("web",), stayed=())
 ENDED = ReturnResponse(left=(), stayed=())

@@ -6,10 +6,9 @@ import pytest
 
 from novacron.config.schema import VmSettings
 from novacron.database.host_records import HostRecords
-from novacron.orchestration.networks.availability import NetworkAvailability
-from novacron.orchestration.networks.catalog import NetworkCatalog
-from novacron.orchestration.vms.admission import VmAdmission
-from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.host.admission import VmAdmission
+from novacron.orchestration.host.hooks import Hooks
+from novacron.orchestration.host.inventory import Inventory
 from novacron.vm.errors import VmConflictError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.storage.pools import Pools
@@ -28,8 +27,7 @@ async def test_a_cordon_outlives_the_node_and_ends_when_it_is_told_to(data_direc
             Inventory(records, print),
             pools,
             hypervisor,
-            list,
-            NetworkAvailability(NetworkCatalog(None)),
+            Hooks(),
         )
         await admission.open()
         return records, admission

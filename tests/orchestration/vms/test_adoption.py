@@ -50,7 +50,7 @@ async def test_failover_and_migrating_vms_are_adopted(host, lost):
     async with host.running() as parts:
         assert {id: guest.process for id, guest in parts.power.guests.items()} == before
         for name in changes:
-            await ended(parts, await parts.vms.stop(StopVm(vm=name, force=True), "test"))
+            await ended(parts, await parts.commands.stop(StopVm(vm=name, force=True), "test"))
     assert not any(processes.is_running(one.pid, one.started) for one in before.values())
 
 

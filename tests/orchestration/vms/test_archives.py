@@ -27,7 +27,7 @@ async def parts_of(data, size=100_000):
 
 
 async def take_in(parts, data, name=""):
-    return await parts.vms.receive(name, len(data), "test", parts_of(data))
+    return await parts.imports.receive(name, len(data), "test", parts_of(data))
 
 
 async def idle(parts):
@@ -39,7 +39,7 @@ async def test_a_running_machine_is_exported_and_imported_as_another(host):
     async with host.running() as parts:
         machine = await boot_with_disk(parts)
         await shell(parts, "echo kept >/mnt/disk; sync")
-        data = b"".join([chunk async for chunk in parts.vms.send("web", "test")])
+        data = b"".join([chunk async for chunk in parts.exports.send("web", "test")])
         await idle(parts)
         assert len(layers(parts)) == 1
         assert parts.inventory.find_vm("web").snapshots == ()
@@ -61,7 +61,7 @@ async def test_a_running_machine_is_exported_and_imported_as_another(host):
         assert (copy.kernel, copy.initrd) == (machine.kernel, machine.initrd)
         assert len(list(parts.pools.get("local").images.iterdir())) == 2
         await ended(parts, await parts.vms.delete(DeleteVm(vm="web", force=True), "test"))
-        await ended(parts, await parts.vms.start(OfVm(vm="copy"), "test"))
+        await ended(parts, await parts.commands.start(OfVm(vm="copy"), "test"))
         await answering(parts, "copy")
         said = await shell(
             parts, "mkdir /mnt; mount /dev/vda /mnt; cat /mnt/disk; hostname", "copy"
@@ -72,7 +72,7 @@ async def test_a_running_machine_is_exported_and_imported_as_another(host):
 async def test_an_export_that_nobody_takes_any_more_leaves_nothing(host):
     async with host.running() as parts:
         await create(parts, "web", start=False)
-        async with contextlib.aclosing(parts.vms.send("web", "test")) as chunks:
+        async with contextlib.aclosing(parts.exports.send("web", "test")) as chunks:
             async for _ in chunks:
                 break
         await idle(parts)

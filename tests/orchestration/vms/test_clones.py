@@ -27,7 +27,7 @@ from tests.orchestration.qemu_host import (
 
 async def clone(parts, name, **more):
     wanted = CloneVm(vm="web", name=name, **more)
-    return await ended(parts, await parts.vms.clone(wanted, "test"))
+    return await ended(parts, await parts.clones.clone(wanted, "test"))
 
 
 @pytest.mark.slow
@@ -37,7 +37,7 @@ async def test_a_running_machine_is_copied_as_it_is_and_as_it_was(host):
         machine = await boot_with_disk(parts, publish=(port,))
         await shell(parts, "echo old >/mnt/disk; sync")
         wanted = TakeSnapshot(vm="web", name="first", memory=False)
-        await ended(parts, await parts.vms.snapshot(wanted, "test"))
+        await ended(parts, await parts.snapshots.create(wanted, "test"))
         await shell(parts, "echo new >/mnt/disk; sync")
 
         result = await clone(parts, "copy", start=True)
@@ -53,7 +53,7 @@ async def test_a_running_machine_is_copied_as_it_is_and_as_it_was(host):
         # The original runs on, and neither needs the other.
         assert await shell(parts, "cat /mnt/disk") == "new"
         await ended(parts, await parts.vms.delete(DeleteVm(vm="web", force=True), "test"))
-        await ended(parts, await parts.vms.start(OfVm(vm="older"), "test"))
+        await ended(parts, await parts.commands.start(OfVm(vm="older"), "test"))
         for name, text in (("copy", "new"), ("older", "old")):
             await answering(parts, name)
             said = await shell(

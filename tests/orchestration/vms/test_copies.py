@@ -3,7 +3,6 @@
 import contextlib
 
 import pytest
-import trio
 
 from novacron.orchestration.requests import (
     AddDisk,
@@ -46,10 +45,10 @@ async def test_an_import_is_the_same_instance_only_in_place_of_its_original(host
     (tmp_path / "tank").mkdir()
     async with host.running(pools={"tank": str(tmp_path / "tank")}) as parts:
         original = await with_iso(parts, tmp_path, start=False, user_data="#!/bin/sh")
-        data = b"".join([chunk async for chunk in parts.vms.send("web", "test")])
+        data = b"".join([chunk async for chunk in parts.exports.send("web", "test")])
 
         async def imported(name, pool="local"):
-            task = await parts.vms.receive(name, 0, "test", parts_of(data), pool)
+            task = await parts.imports.receive(name, 0, "test", parts_of(data), pool)
             return parts.inventory.find_vm((await ended(parts, task))["vm"]["id"])
 
         await idle(parts)
@@ -68,7 +67,7 @@ async def test_an_import_is_the_same_instance_only_in_place_of_its_original(host
         assert tank.path_of(cdrom_drives(restored)[0].file).read_bytes() == ISO
         assert original.id.encode() in seed_image(restored)
         assert (tank.vms / restored.id / "seed.iso").read_bytes() == seed_image(restored)
-        await ended(parts, await parts.vms.clone(CloneVm(vm="web", name="copy"), "test"))
+        await ended(parts, await parts.clones.clone(CloneVm(vm="web", name="copy"), "test"))
         assert parts.inventory.find_vm("copy").instance_id is None
 
 
@@ -77,8 +76,8 @@ async def test_a_queued_clone_copies_the_vm_as_it_is_when_it_runs(host):
         vm = await create(parts, "web", start=False, firmware="uefi")
         state = {"uefi-variables.fd": b"boot entries"}
         await state_files.write_all(parts.pools, vm, state)
-        await parts.vms.add_disk(AddDisk(vm="web", name="data", size_bytes=MIB), "test")
-        await ended(parts, await parts.vms.clone(CloneVm(vm="web", name="copy"), "test"))
+        await parts.disks.add(AddDisk(vm="web", name="data", size_bytes=MIB), "test")
+        await ended(parts, await parts.clones.clone(CloneVm(vm="web", name="copy"), "test"))
         copy = parts.inventory.find_vm("copy")
         assert [disk.name for disk in writable_disks(copy)] == ["root", "data"]
         assert await state_files.read_all(parts.pools, copy, {}) == state
@@ -91,7 +90,7 @@ async def test_a_clone_of_a_snapshot_has_its_uefi_variables(host):
         await take(parts, "clean")
         await state_files.write_all(parts.pools, vm, {"uefi-variables.fd": b"later"})
         request = CloneVm(vm="web", name="copy", snapshot="clean")
-        await ended(parts, await parts.vms.clone(request, "test"))
+        await ended(parts, await parts.clones.clone(request, "test"))
         assert await state_files.read_all(parts.pools, parts.inventory.find_vm("copy"), {}) == then
 
 
@@ -102,9 +101,9 @@ async def test_nothing_is_deleted_or_merged_under_an_export(host):
 
         async def delete(name):
             request = DeleteSnapshot(vm="web", snapshot=name)
-            await ended(parts, await parts.vms.delete_snapshot(request, "test"))
+            await ended(parts, await parts.snapshots.delete(request, "test"))
 
-        async with contextlib.aclosing(parts.vms.send("web", "test")) as chunks:
+        async with contextlib.aclosing(parts.exports.send("web", "test")) as chunks:
             await anext(chunks)
             before = layers(parts)
             await delete("older")
@@ -119,18 +118,16 @@ async def test_nothing_is_deleted_or_merged_under_an_export(host):
 async def test_the_snapshot_of_an_export_does_not_outlive_a_crash(host):
     async with host.running() as parts:
         await create(parts, "web", start=False)
-        async with contextlib.aclosing(parts.vms.send("web", "test")) as chunks:
+        async with contextlib.aclosing(parts.exports.send("web", "test")) as chunks:
             await anext(chunks)
             parts.tasks.close()  # The clean-up is queued, and never runs.
         await until(lambda: len(parts.tasks.list("active")) == 1)
         await parts.tasks.cancel(parts.tasks.list("active")[0]["id"])
         assert parts.inventory.find_vm("web").snapshots[0].temporary
-    async with host.running() as parts, trio.open_nursery() as nursery:
-        nursery.start_soon(parts.temporary_snapshots.sweep)
+    async with host.running() as parts:
         await until(lambda: not parts.inventory.find_vm("web").snapshots)
         await idle(parts)
         assert len(layers(parts)) == 1
-        nursery.cancel_scope.cancel()
 
 
 @pytest.mark.parametrize("how", ["edit", "disk remove"])
@@ -140,7 +137,7 @@ async def test_an_ejected_iso_leaves_qemu_and_saved_memory(host, tmp_path, how):
         if how == "edit":
             await parts.vms.edit(EditVm(vm="web", eject=True))
         else:
-            task = await parts.vms.remove_disk(RemoveDisk(vm="web", disk="cdrom"), "test")
+            task = await parts.disks.remove(RemoveDisk(vm="web", disk="cdrom"), "test")
             await ended(parts, task)
         await parts.images.delete("setup")
         await take(parts, "installed")
@@ -164,7 +161,7 @@ async def test_a_guest_that_a_killed_node_left_frozen_is_thawed(host):
     async with host.running() as parts:
         vm = await boot_with_disk(parts)
         guest = parts.power.guests[vm.id]
-        task = await parts.vms.clone(CloneVm(vm="web", name="copy"), "test")
+        task = await parts.clones.clone(CloneVm(vm="web", name="copy"), "test")
         assert (await ended(parts, task))["frozen"]
         assert await guest.agent.call("guest-fsfreeze-status") == "thawed"
     die(host, "vm.snapshot", "transaction", id=vm.id, snapshot="s1", name="first", memory=False)

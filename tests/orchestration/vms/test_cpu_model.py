@@ -2,7 +2,7 @@
 
 import pytest
 
-from novacron.orchestration.hosts.status import HostStatus, read_host
+from novacron.orchestration.nodes.status import HostStatus, read_host
 from novacron.orchestration.requests import CloneVm, EditVm, OfVm, RestartVm, StopVm
 from novacron.orchestration.scheduler.baseline import (
     common_model,
@@ -26,7 +26,7 @@ async def test_a_single_node_gives_the_best_cpu_that_kvm_offers(host):
     async with host.running(accelerator="kvm", qemu=qemu) as parts:
         await made(parts, "web", start=False)
         assert features(parts.inventory.find_vm("web").cpu_model) == offered
-        told = read_host((await parts.swarm.host.status()).to_wire())
+        told = read_host((await parts.own_host.status()).to_wire())
         assert set(told.kvm_features) == offered | {"aes"}
 
 
@@ -34,7 +34,7 @@ async def test_without_an_answer_of_kvm_the_kernels_flags_decide(host, caplog):
     qemu = stand_in(host.root, "*-accel*) echo no KVM; exit 1 ;;")
     async with host.running(accelerator="kvm", qemu=qemu) as parts:
         await made(parts, "web", start=False)
-        flags = set((await parts.swarm.host.status()).cpu_features)
+        flags = set((await parts.own_host.status()).cpu_features)
         level = next(one for one in (V4, V3, set()) if one <= flags)
         assert features(parts.inventory.find_vm("web").cpu_model) == level
         assert "no KVM" in parts.hypervisor.cpu.problem
@@ -66,11 +66,11 @@ async def test_an_edited_model_applies_at_the_next_start_and_not_to_saved_memory
                 "movbe" in (await query_guest_cpu(parts.power.guests[machine.id], model)).features
             )
 
-        shown = await parts.swarm.scheduler.edit(EditVm(vm="web", cpu_model="X86-64-V2,+MOVBE"))
+        shown = await parts.scheduler.edit(EditVm(vm="web", cpu_model="X86-64-V2,+MOVBE"))
         assert (shown["cpu_model"], shown["restart_needed"]) == ("Westmere,+movbe", True)
         await take(parts, "before")
         assert not await has_movbe()
-        await ended(parts, await parts.vms.restart(RestartVm(vm="web", force=True), "test"))
+        await ended(parts, await parts.commands.restart(RestartVm(vm="web", force=True), "test"))
         assert await has_movbe()
         await restore(parts, "before")
         assert not await has_movbe()
@@ -81,7 +81,7 @@ async def test_a_model_that_cannot_run_here_changes_nothing(host, model):
     async with host.running(accelerator="tcg") as parts:
         machine = await create(parts, "web", start=False)
         with pytest.raises(VmInvalidError):
-            await parts.swarm.scheduler.edit(EditVm(vm="web", cpu_model=model))
+            await parts.scheduler.edit(EditVm(vm="web", cpu_model=model))
         with pytest.raises(VmInvalidError):
             await made(parts, "db", cpu_model=model)
         assert list(parts.inventory.vms.values()) == [machine]
@@ -93,9 +93,9 @@ async def test_a_type_that_qemu_lacks_changes_at_a_boot_and_never_under_saved_me
         await create(parts, "web")
         await take(parts, "warm")
         await take(parts, "cold", memory=False)
-        await ended(parts, await parts.vms.stop(StopVm(vm="web", force=True), "test"))
+        await ended(parts, await parts.commands.stop(StopVm(vm="web", force=True), "test"))
     async with host.running(accelerator="tcg", qemu=older_qemu(host.root)) as parts:
-        await ended(parts, await parts.vms.start(OfVm(vm="web"), "test"))
+        await ended(parts, await parts.commands.start(OfVm(vm="web"), "test"))
         machine = parts.inventory.find_vm("web")
         assert (machine.machine_type, machine.snapshots[0].hardware.machine_type) == (old, new)
         guest = parts.power.guests[machine.id]
@@ -104,5 +104,5 @@ async def test_a_type_that_qemu_lacks_changes_at_a_boot_and_never_under_saved_me
         assert parts.power.guests[machine.id] is guest
         await restore(parts, "cold")
         wanted = CloneVm(vm="web", name="copy", snapshot="warm", start=True)
-        await ended(parts, await parts.vms.clone(wanted, "test"))
+        await ended(parts, await parts.clones.clone(wanted, "test"))
         assert [one.machine_type for one in parts.power.running()] == [old, old]

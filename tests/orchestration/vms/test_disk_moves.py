@@ -9,8 +9,8 @@ import pytest
 import trio
 
 from novacron.orchestration import requests
-from novacron.orchestration.storage_requests import LimitDisk, MoveDisk
-from novacron.orchestration.vms.disk_moves import SettleDisk
+from novacron.orchestration.storage.disk_moves import SettleDisk
+from novacron.orchestration.storage.requests import LimitDisk, MoveDisk
 from novacron.vm.errors import VmError
 from novacron.vm.storage.directory import block_jobs
 from tests.orchestration.backups.nodes import do
@@ -42,25 +42,25 @@ async def test_a_moved_disk_takes_snapshots_and_moves_back(host, other, monkeypa
     async with host.running() as parts:
         vm = await filled(parts, firmware="uefi")
         pid = parts.power.guest_of(vm).process.pid
-        await do(parts, parts.vms.limit_disk, LimitDisk(vm="db", disk="root", limit_iops=900))
+        await do(parts, parts.disks.limit, LimitDisk(vm="db", disk="root", limit_iops=900))
         with monkeypatch.context() as patch:
             patch.setattr(block_jobs, "wait_copied", write_meanwhile)
             await move(parts, "other")
         assert list(parts.pools.get("local").vms.iterdir()) == []
         for name in "ab":
-            await do(parts, parts.vms.snapshot, requests.TakeSnapshot(vm="db", name=name))
+            await do(parts, parts.snapshots.create, requests.TakeSnapshot(vm="db", name=name))
         await write(parts, "write -P 3 2M 1M")
-        await do(parts, parts.vms.clone, requests.CloneVm(vm="db", name="copy", start=False))
+        await do(parts, parts.clones.clone, requests.CloneVm(vm="db", name="copy", start=False))
         assert await mebibytes(parts, "copy") == [1, 2, 3]
         await do(parts, parts.vms.delete, requests.DeleteVm(vm="copy"))
     async with host.running() as parts:
         for name in "ab":
-            await do(
-                parts, parts.vms.delete_snapshot, requests.DeleteSnapshot(vm="db", snapshot=name)
-            )
+            await do(parts, parts.snapshots.delete, requests.DeleteSnapshot(vm="db", snapshot=name))
         await assert_clean(parts)
         await move(parts, "local")
-        await do(parts, parts.vms.snapshot, requests.TakeSnapshot(vm="db", name="c", memory=False))
+        await do(
+            parts, parts.snapshots.create, requests.TakeSnapshot(vm="db", name="c", memory=False)
+        )
         assert (await mebibytes(parts), await limits(parts)) == ([1, 2, 3], (900, 0))
         assert (parts.power.guest_of(vm).process.pid, state(parts, "db")["state"]) == (
             pid,
@@ -74,16 +74,16 @@ async def test_a_moved_disk_takes_snapshots_and_moves_back(host, other, monkeypa
 async def test_a_snapshot_stays_and_takes_its_disk_back(host, other):
     async with host.running() as parts:
         await filled(parts, firmware="uefi")
-        await do(parts, parts.vms.snapshot, requests.TakeSnapshot(vm="db", name="old"))
+        await do(parts, parts.snapshots.create, requests.TakeSnapshot(vm="db", name="old"))
         await write(parts, "write -P 2 1M 1M")
-        await do(parts, parts.vms.stop, requests.StopVm(vm="db", force=True))
+        await do(parts, parts.commands.stop, requests.StopVm(vm="db", force=True))
         limit = LimitDisk(vm="db", disk="root", limit_bytes_per_second=MIB)
-        await do(parts, parts.vms.limit_disk, limit)
+        await do(parts, parts.disks.limit, limit)
         assert "snapshots" in (await move(parts, "other"))["warning"]
-        await do(parts, parts.vms.start, requests.OfVm(vm="db"))
+        await do(parts, parts.commands.start, requests.OfVm(vm="db"))
         assert state(parts, "db")["state"] == "running"
         assert (await mebibytes(parts), await limits(parts)) == ([1, 2, 0], (0, MIB))
-        await do(parts, parts.vms.restore, requests.RestoreSnapshot(vm="db", snapshot="old"))
+        await do(parts, parts.snapshots.restore, requests.RestoreSnapshot(vm="db", snapshot="old"))
         assert (await mebibytes(parts), await limits(parts)) == ([1, 0, 0], (0, MIB))
         await assert_clean(parts)
 
@@ -92,7 +92,7 @@ async def test_a_running_vm_takes_a_new_disk_in_any_pool(host, other):
     async with host.running() as parts:
         await filled(parts)
         request = requests.AddDisk(vm="db", name="data", size_bytes=MIB, pool="other")
-        await do(parts, parts.vms.add_disk, request)
+        await do(parts, parts.disks.add, request)
         await write(parts, "write -P 5 0 1M", "data")
         assert await mebibytes(parts, disk="data") == [5]
 
@@ -105,7 +105,7 @@ async def test_a_failed_move_leaves_the_disk_where_it_was(host, other, monkeypat
     async with host.running() as parts:
         vm = await filled(parts)
         monkeypatch.setattr(block_jobs, step, fail)
-        task = await parts.vms.move_disk(MoveDisk(vm="db", disk="root", pool="other"), "test")
+        task = await parts.disk_moves.move(MoveDisk(vm="db", disk="root", pool="other"), "test")
         assert "cannot move disk root of db" in str(await failure(parts, task))
         await write(parts, "write -P 2 1M 1M")
         assert (parts.inventory.find_vm("db").disks, await mebibytes(parts)) == (
@@ -143,6 +143,6 @@ async def test_a_late_rollback_spares_the_disk_of_a_vm_that_has_left(host, other
         await move(parts, "other")
         [new] = parts.inventory.find_vm("db").disks
         await parts.inventory.drop(vm.id)  # as when another node has recovered it
-        moves = parts.vms.move_disk.__self__
+        moves = parts.disk_moves.move.__self__
         await moves._settle_disk(SettleDisk(id=vm.id, old=vm.disks[0], new=new, qemu=None))
         assert (other / new.file).exists()

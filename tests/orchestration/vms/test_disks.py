@@ -35,17 +35,17 @@ from tests.orchestration.qemu_host import (
 
 async def add(parts, name, size=32 * MIB, **more):
     wanted = AddDisk(vm="web", name=name, size_bytes=size, **more)
-    return await ended(parts, await parts.vms.add_disk(wanted, "test"))
+    return await ended(parts, await parts.disks.add(wanted, "test"))
 
 
 async def resize(parts, disk, size):
     wanted = ResizeDisk(vm="web", disk=disk, size_bytes=size)
-    return await ended(parts, await parts.vms.resize_disk(wanted, "test"))
+    return await ended(parts, await parts.disks.resize(wanted, "test"))
 
 
 async def remove(parts, disk):
     wanted = RemoveDisk(vm="web", disk=disk)
-    return await ended(parts, await parts.vms.remove_disk(wanted, "test"))
+    return await ended(parts, await parts.disks.remove(wanted, "test"))
 
 
 async def has(parts, **wanted):
@@ -77,7 +77,7 @@ async def test_a_running_machine_gets_larger_and_more_disks_and_gives_them_back(
         )
 
         # A snapshot knows the disk, also when it is removed, and brings it back.
-        taken = await parts.vms.snapshot(TakeSnapshot(vm="web", name="both"), "test")
+        taken = await parts.snapshots.create(TakeSnapshot(vm="web", name="both"), "test")
         await ended(parts, taken)
         await shell(parts, "umount /data")
         await remove(parts, "data")
@@ -85,14 +85,14 @@ async def test_a_running_machine_gets_larger_and_more_disks_and_gives_them_back(
         await add(parts, "data", 16 * MIB)
         await has(parts, root=65, data=16)
         restored = RestoreSnapshot(vm="web", snapshot="both")
-        await ended(parts, await parts.vms.restore(restored, "test"))
+        await ended(parts, await parts.snapshots.restore(restored, "test"))
         assert await shell(parts, "echo 3 >/proc/sys/vm/drop_caches; cat /data/x") == "x"
         deleted = DeleteSnapshot(vm="web", snapshot="both")
-        await ended(parts, await parts.vms.delete_snapshot(deleted, "test"))
+        await ended(parts, await parts.snapshots.delete(deleted, "test"))
         await resize(parts, "data", 64 * MIB)
 
-        await ended(parts, await parts.vms.stop(StopVm(vm="web", force=True), "test"))
-        await ended(parts, await parts.vms.start(OfVm(vm="web"), "test"))
+        await ended(parts, await parts.commands.stop(StopVm(vm="web", force=True), "test"))
+        await ended(parts, await parts.commands.start(OfVm(vm="web"), "test"))
         await answering(parts)
         await has(parts, root=65, data=64)
         await empty_trash(parts)
@@ -107,7 +107,7 @@ async def test_a_stopped_machine_has_them_at_its_next_start(host):
         await add(parts, "more")
         await remove(parts, "more")
         await until(lambda: layers(parts) == ["data", "root"])
-        await ended(parts, await parts.vms.start(OfVm(vm="web"), "test"))
+        await ended(parts, await parts.commands.start(OfVm(vm="web"), "test"))
         assert state(parts, "web")["state"] == "running"
 
 
@@ -120,7 +120,7 @@ async def test_a_guest_that_does_not_let_go_keeps_its_disk(host, monkeypatch):
         wanted = RemoveDisk(vm="web", disk="data")
         with monkeypatch.context() as patched:
             patched.setattr(hot_plug, "UNPLUG_TIMEOUT_SECONDS", 1.0)
-            error = await failure(parts, await parts.vms.remove_disk(wanted, "test"))
+            error = await failure(parts, await parts.disks.remove(wanted, "test"))
         assert error["code"] == "vm.conflict"
         assert "release disk data" in error["what"]
         assert [disk.name for disk in parts.inventory.find_vm("web").disks][-1] == "data"
@@ -151,6 +151,7 @@ async def test_a_deleted_vm_leaves_nothing_in_a_pool_that_it_once_used(host, tmp
     pools = {name: tmp_path / name for name in ("once", "never")}
     for place in pools.values():
         place.mkdir()
+    host.without_work.add("purge expired trash entries")  # It sets up every pool.
     async with host.running(pools={name: str(place) for name, place in pools.items()}) as parts:
         await create(parts, "web", start=False)
         await add(parts, "data", pool="once")
@@ -166,7 +167,7 @@ async def test_an_absent_pool_of_a_snapshot_does_not_hold_up_the_clean_up_in_oth
     async with host.running(pools={"other": str(other)}) as parts:
         vm = await create(parts, "web", start=False)
         await add(parts, "data", pool="other")
-        await ended(parts, await parts.vms.snapshot(TakeSnapshot(vm="web", name="s"), "test"))
+        await ended(parts, await parts.snapshots.create(TakeSnapshot(vm="web", name="s"), "test"))
         await remove(parts, "data")
         await until(lambda: not parts.tasks.busy(vm.id))
         other.rename(tmp_path / "unmounted")

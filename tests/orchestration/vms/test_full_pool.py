@@ -48,7 +48,7 @@ async def test_a_merge_needs_only_what_differs_and_is_retried(
         async def delete(name):
             fill(small_pool / "filler")
             request = DeleteSnapshot(vm="web", snapshot=name)
-            await ended(parts, await parts.vms.delete_snapshot(request, "test"))
+            await ended(parts, await parts.snapshots.delete(request, "test"))
 
         await create(parts, "web", pool="small", disk_bytes=16 * MIB, start=False)
         write(disk(), 0, 4 * MIB, 1)
@@ -58,7 +58,7 @@ async def test_a_merge_needs_only_what_differs_and_is_retried(
         write(disk(), 8 * MIB, 3 * MIB, 3)
         expected = content(disk(), 0, 16 * MIB)
         if running:
-            await ended(parts, await parts.vms.start(OfVm(vm="web"), "test"))
+            await ended(parts, await parts.commands.start(OfVm(vm="web"), "test"))
         await delete("overwritten")
         assert len(layers(parts)) == 2
         await delete("apart")

@@ -15,17 +15,17 @@ async def test_a_guest_answers_by_agent_console_and_port_and_shuts_down_when_ask
         machine = await boot(parts)
         assert await run(parts, "web", "cat", data="typed") == "typed"
         assert (await run(parts, "web", "hostname")).strip() == "web"
-        assert "NovaCron guest ready" in (await parts.vms.log(ReadLog(vm="web")))["text"]
+        assert "NovaCron guest ready" in (await parts.access.log(ReadLog(vm="web")))["text"]
         with pytest.raises(VmConflictError, match="cannot run nothing"):
-            await parts.vms.execute(Execute(vm="web", command=("nothing",)))
-        failed = await parts.vms.execute(Execute(vm="web", command=("sh", "-c", "exit 7")))
+            await parts.access.execute(Execute(vm="web", command=("nothing",)))
+        failed = await parts.access.execute(Execute(vm="web", command=("sh", "-c", "exit 7")))
         assert failed["exit_code"] == 7
         content = b64encode(bytes(range(256))).decode()
         copied = Execute(vm="web", command=("cat",), input=content, encoding="base64")
-        assert (await parts.vms.execute(copied))["stdout"] == content
+        assert (await parts.access.execute(copied))["stdout"] == content
         await parts.vms.pause(OfVm(vm="web"))
         with pytest.raises(VmConflictError, match="is paused"):
-            await parts.vms.execute(Execute(vm="web", command=("true",)))
+            await parts.access.execute(Execute(vm="web", command=("true",)))
         await parts.vms.resume(OfVm(vm="web"))
         with pytest.raises(VmInvalidError, match=r"kernel is .*initrd"):
             await create(parts, "db", image="kernel")
@@ -37,13 +37,13 @@ async def test_a_guest_answers_by_agent_console_and_port_and_shuts_down_when_ask
         with pytest.raises(VmUnresponsiveError, match="port 81"):
             await guest.connect_port(81)
 
-        async with await parts.vms.console("web") as console:
+        async with await parts.access.console("web") as console:
             await console.send_all(b"echo $((6 * 7))\n")
             said = b""
             while b"\n42" not in said:
                 said += await console.receive_some()
 
-        await ended(parts, await parts.vms.stop(StopVm(vm="web"), "test"))
+        await ended(parts, await parts.commands.stop(StopVm(vm="web"), "test"))
         assert "guest shut down" in state(parts, "web")["last_exit"]
         assert state(parts, "web")["wanted"] == "stopped"
 
@@ -60,7 +60,7 @@ async def test_a_machine_whose_disk_is_full_pauses_once_and_goes_on_once(host, s
             timeout=0.5,
         )
         with pytest.raises(VmUnresponsiveError):
-            await parts.vms.execute(write)
+            await parts.access.execute(write)
         await until(lambda: state(parts, "web")["state"] == "paused")
         assert state(parts, "web")["why"] == "no space left for root"
         filler.unlink()

@@ -8,7 +8,7 @@ import trio
 
 from novacron.orchestration import requests
 from novacron.orchestration.requests import CreateVm, EditVm
-from novacron.orchestration.storage_requests import ChangeCdrom
+from novacron.orchestration.storage.requests import ChangeCdrom
 from novacron.units import GIB
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Vm
@@ -41,7 +41,7 @@ async def bring_isos(parts, folder, labels, pool="local"):
 
 
 async def change_iso(parts, drive, iso):
-    await do(parts, parts.swarm.cdroms.change, ChangeCdrom(vm="web", drive=drive, iso=iso))
+    await do(parts, parts.cdroms.change, ChangeCdrom(vm="web", drive=drive, iso=iso))
 
 
 async def inserted(parts):
@@ -110,14 +110,14 @@ async def test_the_bios_boots_from_each_bus_in_the_given_order(host, tmp_path, c
         log = parts.hypervisor.directory(vm.id) / "console.log"
         for count, bus in enumerate(("sata", "scsi", "virtio"), 1):
             await parts.vms.edit(EditVm(vm="web", disk_buses={"root": bus}))
-            await do(parts, parts.vms.start, START)
+            await do(parts, parts.commands.start, START)
             await until(
                 lambda count=count: log.read_text().count("!") == count, f"a boot from {bus}"
             )
-            await do(parts, parts.vms.stop, STOP)
+            await do(parts, parts.commands.stop, STOP)
         await do(
             parts,
-            parts.vms.add_disk,
+            parts.disks.add,
             requests.AddDisk(vm="web", name="data", bus="sata", size_bytes=MIB),
         )
         (tmp_path / "disk").write_bytes(BOOT_SECTOR.replace(b"!", b"?"))
@@ -126,7 +126,7 @@ async def test_the_bios_boots_from_each_bus_in_the_given_order(host, tmp_path, c
             ["qemu-img", "convert", "-n", "-O", "qcow2", tmp_path / "disk", data]
         )
         await parts.vms.edit(EditVm(vm="web", boot_order=("DATA", "net0")))
-        await do(parts, parts.vms.start, START)
+        await do(parts, parts.commands.start, START)
         await until(lambda: "?" in log.read_text(), "a boot from the second disk")
 
 
@@ -143,7 +143,7 @@ async def test_what_cannot_work_is_refused(host):
         ):
             with pytest.raises(error):
                 await parts.vms.edit(EditVm(vm="web", **edit))
-        task = await parts.vms.add_disk(
+        task = await parts.disks.add(
             requests.AddDisk(vm="web", name="data", size_bytes=MIB), "test"
         )
         assert "SATA" in (await failure(parts, task))["why"]
@@ -161,7 +161,7 @@ async def test_isos_change_from_any_pool_or_node_and_follow_the_vm(hosts, tmp_pa
         await bring_isos(a, tmp_path, "bx", "other")
         await bring_isos(b, tmp_path, "cd")
         wanted = CreateVm(name="web", memory_bytes=64 * MIB, iso="a", extra_isos=("d",))
-        task = (await a.swarm.scheduler.create(wanted, "test", None, here=True))["task"]
+        task = (await a.scheduler.create(wanted, "test", None, here=True))["task"]
         await a.tasks.wait_ended(task["id"])
         vm = a.inventory.find_vm("web")
         assert (await inserted(a), required_version(vm)) == ("ad", 4)
@@ -170,7 +170,7 @@ async def test_isos_change_from_any_pool_or_node_and_follow_the_vm(hosts, tmp_pa
         (tmp_path / "other/images" / a.inventory.image("x", ("iso",)).file).unlink()
         for drive, iso in (("cdrom", "x"), ("cdrom3", "a")):
             await failure(
-                a, await a.swarm.cdroms.change(ChangeCdrom(vm="web", drive=drive, iso=iso), "test")
+                a, await a.cdroms.change(ChangeCdrom(vm="web", drive=drive, iso=iso), "test")
             )
         assert await inserted(a) == "bc"
         await a.vms.edit(EditVm(vm="web", eject=True))
@@ -184,7 +184,7 @@ async def test_isos_change_from_any_pool_or_node_and_follow_the_vm(hosts, tmp_pa
         assert await inserted(b) == "a-"
         await restore(b, "second")
         assert await inserted(b) == "-b"
-        await do(b, b.vms.stop, STOP)
+        await do(b, b.commands.stop, STOP)
         await change_iso(b, "cdrom4", "c")
-        await do(b, b.vms.start, START)
+        await do(b, b.commands.start, START)
         assert await inserted(b) == "-bc"

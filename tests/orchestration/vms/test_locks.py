@@ -8,9 +8,9 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from novacron.orchestration.host import power
+from novacron.orchestration.host.locks import acquire_locks
 from novacron.orchestration.requests import AddDisk, DeleteSnapshot, OfVm, TakeSnapshot
-from novacron.orchestration.vms import power
-from novacron.orchestration.vms.locks import acquire_locks
 from novacron.vm.devices.registry import state_files, writable_disks
 from novacron.vm.spec import Taken
 from novacron.vm.storage.directory.qcow2 import is_in_use
@@ -41,7 +41,7 @@ async def qemu_io(path, command):
 
 async def snapshot(parts, name):
     request = TakeSnapshot(vm="db", name=name, memory=False)
-    await ended(parts, await parts.vms.snapshot(request, "test"))
+    await ended(parts, await parts.snapshots.create(request, "test"))
 
 
 @pytest.mark.slow
@@ -51,7 +51,7 @@ async def test_locks_return_once_the_lost_nodes_qemu_is_gone(host, monkeypatch, 
     async with host.running() as parts:
         await create(parts, "db", start=False, firmware="uefi")
         data = AddDisk(vm="db", name="data", size_bytes=MIB)
-        await ended(parts, await parts.vms.add_disk(data, "test"))
+        await ended(parts, await parts.disks.add(data, "test"))
         [root, _] = writable_disks(parts.inventory.find_vm("db"))
         assert not await qemu_io(disk_path(parts, root), "write -P 1 0 64k")
         await snapshot(parts, "before")
@@ -62,7 +62,7 @@ async def test_locks_return_once_the_lost_nodes_qemu_is_gone(host, monkeypatch, 
         assert len(files) == 3
 
         async with locked_by_another_qemu(files[0]):
-            await ended(parts, await parts.vms.start(OfVm(vm="db"), "test"))
+            await ended(parts, await parts.commands.start(OfVm(vm="db"), "test"))
             guest = parts.power.guests[vm.id]
             await write(parts, "write -P 2 64k 64k")
             if snapshot_meanwhile:
@@ -76,7 +76,7 @@ async def test_locks_return_once_the_lost_nodes_qemu_is_gone(host, monkeypatch, 
         await write(parts, "write -P 3 128k 64k")
         for name in ["meanwhile"] * snapshot_meanwhile + ["before"]:
             request = DeleteSnapshot(vm="db", snapshot=name)
-            result = await ended(parts, await parts.vms.delete_snapshot(request, "test"))
+            result = await ended(parts, await parts.snapshots.delete(request, "test"))
             assert "warning" not in result
         await write(parts, "write -P 4 192k 64k")
         path = disk_path(parts, writable_disks(parts.inventory.find_vm("db"))[0])

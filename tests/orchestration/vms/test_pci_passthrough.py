@@ -7,10 +7,10 @@ import pytest
 import trio
 
 from novacron.orchestration.doctor.pci import check_devices
-from novacron.orchestration.hosts.status import read_host
+from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.nodes.status import read_host
 from novacron.orchestration.requests import EditVm, MigrateVm
 from novacron.orchestration.scheduler.candidates import build_fleet, host_of, need_of
-from novacron.orchestration.vms.admission import Purpose
 from novacron.vm.devices.passthrough import PciPassthrough
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmUnavailableError
 from novacron.vm.passthrough import sysfs
@@ -105,7 +105,7 @@ def no_memlock_limit(monkeypatch):
 async def test_three_vms_that_start_at_once_compete_for_two_devices(host, no_memlock_limit):
     async with host.running(pci_devices={"gpu": ("01:00", "0A:00.3")}) as parts:
         vms = [await create(parts, name, pci_devices=("gpu",), start=False) for name in "xyz"]
-        status = read_host((await parts.swarm.host.status()).to_wire())
+        status = read_host((await parts.own_host.status()).to_wire())
         bare = status._replace(id="bare", name="bare", pci_free={})
         fleet = await build_fleet([host_of(status, ()), host_of(bare, ())], 1.0)
         need = need_of(vms[0], status, runs=True)
@@ -128,7 +128,7 @@ async def test_three_vms_that_start_at_once_compete_for_two_devices(host, no_mem
             for vm in vms:
                 nursery.start_soon(start, vm)
         [last] = refused
-        assert (await parts.swarm.host.status()).pci_free == {"gpu": 0}
+        assert (await parts.own_host.status()).pci_free == {"gpu": 0}
         await parts.power.stop(parts.power.running()[0], force=True, timeout_seconds=0)
         await parts.power.start(last)
 

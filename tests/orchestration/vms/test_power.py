@@ -25,7 +25,7 @@ async def test_the_next_run_of_the_node_finds_a_machine_with_the_same_process(ho
         await until(lambda: state(parts, "web")["state"] == "running")
         assert state(parts, "web")["pid"] == pid
         with pytest.raises(VmConflictError, match="is already running"):
-            await parts.vms.start(OfVm(vm="web"), "test")
+            await parts.commands.start(OfVm(vm="web"), "test")
 
 
 async def test_a_launch_that_the_watchdog_froze_does_not_block_the_next_start(host):
@@ -43,7 +43,7 @@ async def test_a_launch_that_the_watchdog_froze_does_not_block_the_next_start(ho
                 # It was quicker than the watchdog.
                 with contextlib.suppress(VmNotFoundError):
                     await launcher.kill(vm.id, signal.SIGKILL)
-        await ended(parts, await parts.vms.start(OfVm(vm="web"), "test"))
+        await ended(parts, await parts.commands.start(OfVm(vm="web"), "test"))
         [child] = [one for one in await launcher.children() if one.id == vm.id]
         assert child.pid == state(parts, "web")["pid"]
         assert not await parts.hypervisor._kill_stuck_launch(vm.id)
@@ -58,8 +58,8 @@ async def test_a_machine_without_its_sockets_is_not_taken_for_stopped(host):
     async with host.running() as parts:
         await until(lambda: state(parts, "web")["state"] == "unresponsive")
         with pytest.raises(VmConflictError, match="is already running"):
-            await parts.vms.start(OfVm(vm="web"), "test")
-        await ended(parts, await parts.vms.stop(StopVm(vm="web", force=True), "test"))
+            await parts.commands.start(OfVm(vm="web"), "test")
+        await ended(parts, await parts.commands.stop(StopVm(vm="web", force=True), "test"))
         assert state(parts, "web")["state"] == "stopped"
 
 
@@ -123,7 +123,9 @@ async def test_after_a_reboot_machines_start_as_their_autostart_says(host):
 async def test_a_stop_that_the_guest_does_not_heed_says_what_to_do(host):
     async with host.running() as parts:
         await create(parts, "web")
-        error = await failure(parts, await parts.vms.stop(StopVm(vm="web", timeout=0.2), "test"))
+        error = await failure(
+            parts, await parts.commands.stop(StopVm(vm="web", timeout=0.2), "test")
+        )
         assert "--force web" in error["remedy"]
         assert state(parts, "web")["state"] == "running"
 
@@ -174,7 +176,7 @@ async def test_an_edit_says_whether_it_waits_for_the_next_start(host):
         assert (edited["restart_needed"], edited["memory_bytes"]) == (True, 96 * MIB)
         # The same again changes nothing, and the machine has not been restarted yet.
         assert (await parts.vms.edit(EditVm(vm="shop", memory_bytes=96 * MIB)))["restart_needed"]
-        await ended(parts, await parts.vms.restart(RestartVm(vm="shop", force=True), "test"))
+        await ended(parts, await parts.commands.restart(RestartVm(vm="shop", force=True), "test"))
         assert not state(parts, "shop")["restart_needed"]
 
 

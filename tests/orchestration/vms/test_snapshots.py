@@ -42,7 +42,7 @@ from tests.sampling import share
 
 async def delete(parts, name):
     wanted = DeleteSnapshot(vm="web", snapshot=name)
-    return await ended(parts, await parts.vms.delete_snapshot(wanted, "test"))
+    return await ended(parts, await parts.snapshots.delete(wanted, "test"))
 
 
 def snapshots(parts):
@@ -104,8 +104,8 @@ async def test_a_running_machine_returns_to_each_of_its_snapshots(host):
         assert not list(vm_directory(parts, parts.inventory.find_vm("web")).glob("*.memory"))
 
         # From the record alone it starts with all of that.
-        await ended(parts, await parts.vms.stop(StopVm(vm="web", force=True), "test"))
-        await ended(parts, await parts.vms.start(OfVm(vm="web"), "test"))
+        await ended(parts, await parts.commands.stop(StopVm(vm="web", force=True), "test"))
+        await ended(parts, await parts.commands.start(OfVm(vm="web"), "test"))
         await answering(parts)
         assert await shell(parts, "mkdir -p /mnt; mount /dev/vda /mnt; cat /mnt/disk") == "four"
 
@@ -132,7 +132,7 @@ async def test_a_machine_stays_paused_running_or_stopped_through_its_snapshots(h
         assert await shell(parts, "mkdir /mnt; mount /dev/vda /mnt; cat /mnt/disk") == "one"
         assert await shell(parts, "ls /tmp") == ""
 
-        await ended(parts, await parts.vms.stop(StopVm(vm="web", force=True), "test"))
+        await ended(parts, await parts.commands.stop(StopVm(vm="web", force=True), "test"))
         await take(parts, "stopped")
         await restore(parts, "disks")
         await delete(parts, "stopped")
@@ -180,7 +180,7 @@ async def test_a_failure_leaves_the_machine_running_on_whole_disks(host, monkeyp
         with monkeypatch.context() as patched:
             patched.setattr(saved_memory, "_wait_for_memory_save_status", full)
             wanted = TakeSnapshot(vm="web", name="first")
-            await failure(parts, await parts.vms.snapshot(wanted, "test"))
+            await failure(parts, await parts.snapshots.create(wanted, "test"))
         assert snapshots(parts) == []
         assert layers(parts) == ["root"]
         assert await read(parts) == ["one", "one"]
@@ -193,7 +193,7 @@ async def test_a_failure_leaves_the_machine_running_on_whole_disks(host, monkeyp
 
         with monkeypatch.context() as patched:
             patched.setattr(saved_memory, "_wait_for_memory_save_status", dies)
-            await failure(parts, await parts.vms.snapshot(wanted, "test"))
+            await failure(parts, await parts.snapshots.create(wanted, "test"))
         await until(lambda: state(parts, "web")["state"] == "running")
         await answering(parts)
         assert await shell(parts, "mkdir /mnt; mount /dev/vda /mnt; cat /mnt/disk") == "one"
@@ -206,7 +206,7 @@ async def test_a_failure_leaves_the_machine_running_on_whole_disks(host, monkeyp
         memory = parts.pools.get("local").path_of(machine.snapshots[0].memory)
         os.truncate(memory, 10 * MIB)
         wanted = RestoreSnapshot(vm="web", snapshot="first")
-        error = await failure(parts, await parts.vms.restore(wanted, "test"))
+        error = await failure(parts, await parts.snapshots.restore(wanted, "test"))
         assert error["code"] == "vm.unavailable"
         assert re.search(r"saved memory .*web", error["what"])
         await idle(parts)
@@ -228,9 +228,9 @@ async def test_a_restore_whose_rollback_failed_is_not_rolled_back_by_a_later_nod
             patched.setattr(Overlays, "create", full)
             patched.setattr(Overlays, "consolidate", full)
             wanted = RestoreSnapshot(vm="web", snapshot="first")
-            await failure(parts, await parts.vms.restore(wanted, "test"))
+            await failure(parts, await parts.snapshots.restore(wanted, "test"))
         await take(parts, "second")
-        await ended(parts, await parts.vms.start(OfVm(vm="web"), "test"))
+        await ended(parts, await parts.commands.start(OfVm(vm="web"), "test"))
         before = state(parts, "web")["pid"], parts.inventory.find_vm("web").disks, layers(parts)
     async with host.running() as parts:
         await idle(parts)
@@ -253,13 +253,13 @@ async def test_a_pool_that_fills_up_or_cannot_be_read_is_named(host, monkeypatch
         with monkeypatch.context() as patched:
             patched.setattr(memory_file, "to_file", to_full_disk)
             wanted = TakeSnapshot(vm="web", name="first")
-            error = await failure(parts, await parts.vms.snapshot(wanted, "test"))
+            error = await failure(parts, await parts.snapshots.create(wanted, "test"))
         assert error["code"] == "vm.capacity"
         assert (snapshots(parts), state(parts, "web")["state"]) == ([], "running")
         await take(parts, "first")
         monkeypatch.setattr(memory_file, "from_file", from_broken_disk)
         wanted = RestoreSnapshot(vm="web", snapshot="first")
-        error = await failure(parts, await parts.vms.restore(wanted, "test"))
+        error = await failure(parts, await parts.snapshots.restore(wanted, "test"))
         assert error["code"] == "vm.unavailable"
         assert os.strerror(errno.EIO) in error["why"]
 

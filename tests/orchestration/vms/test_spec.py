@@ -6,7 +6,8 @@ import pytest
 import trio
 
 from novacron.database.host_records import Put
-from novacron.orchestration.hosts.status import HostStatus
+from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import (
     AddDisk,
@@ -24,7 +25,6 @@ from novacron.orchestration.scheduler.candidates import (
     need_of_listed,
 )
 from novacron.orchestration.spec_versions import check_spec_supported, serve_spec_version
-from novacron.orchestration.vms.admission import Purpose
 from novacron.vm.errors import (
     VmCapacityError,
     VmConflictError,
@@ -46,11 +46,13 @@ async def test_a_protected_vm_keeps_itself_and_its_disks(host):
     async with host.running() as parts:
         vms = parts.vms
         vm = await create(parts, "db", start=False, protect=True)
-        await ended(parts, await vms.add_disk(AddDisk(vm="db", name="data", size_bytes=MIB), "t"))
+        await ended(
+            parts, await parts.disks.add(AddDisk(vm="db", name="data", size_bytes=MIB), "t")
+        )
         with pytest.raises(VmConflictError, match="cannot delete"):
             await vms.delete(DeleteVm(vm="db", force=True), "t")
         with pytest.raises(VmConflictError, match="cannot remove"):
-            await vms.remove_disk(RemoveDisk(vm="db", disk="data"), "t")
+            await parts.disks.remove(RemoveDisk(vm="db", disk="data"), "t")
         # As a task does that was submitted before the protection.
         queued = await parts.provisioner.delete(vm, caller="t")
         assert (await failure(parts, queued))["code"] == "vm.conflict"
@@ -196,7 +198,7 @@ async def test_two_starts_at_once_do_not_get_the_same_memory(host):
         names = [(await create(parts, name, start=False)).name for name in "ab"]
         parts.admission.memory_limit_bytes = 100 * MIB
         await parts.hypervisor.capabilities()
-        tasks = [await parts.vms.start(OfVm(vm=name), "t") for name in names]
+        tasks = [await parts.commands.start(OfVm(vm=name), "t") for name in names]
         errors = [(await parts.tasks.wait_ended(task.id)).error for task in tasks]
         assert [error["code"] for error in errors if error] == ["vm.capacity"]
 

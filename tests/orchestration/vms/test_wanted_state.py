@@ -52,7 +52,7 @@ def slow_down_launches(parts, monkeypatch):
 
 
 async def stop(parts, **options):
-    return await parts.vms.stop(StopVm(vm="web", **options), "test")
+    return await parts.commands.stop(StopVm(vm="web", **options), "test")
 
 
 def power_state(parts):
@@ -65,10 +65,10 @@ async def test_a_forced_stop_ends_earlier_power_tasks_and_a_later_start_wins(hos
         pid = state(parts, "web")["pid"]
         tasks = [
             await stop(parts, timeout=3600),
-            await parts.vms.start(OfVm(vm="web"), "test"),
-            await parts.vms.restart(RestartVm(vm="web"), "test"),
+            await parts.commands.start(OfVm(vm="web"), "test"),
+            await parts.commands.restart(RestartVm(vm="web"), "test"),
             await stop(parts, force=True),
-            await parts.vms.start(OfVm(vm="web"), "test"),
+            await parts.commands.start(OfVm(vm="web"), "test"),
         ]
         states = [(await parts.tasks.wait_ended(task.id)).state for task in tasks]
         assert states == ["done", "cancelled", "cancelled", "done", "done"]
@@ -99,7 +99,7 @@ async def test_a_forced_stop_during_a_launch_leaves_no_qemu(host, monkeypatch):
     async with host.running() as parts:
         vm = await create(parts, "web", start=False)
         launching = slow_down_launches(parts, monkeypatch)
-        start = await parts.vms.start(OfVm(vm="web"), "test")
+        start = await parts.commands.start(OfVm(vm="web"), "test")
         await launching.wait()
         await ended(parts, await stop(parts, force=True))
         assert (await parts.tasks.wait_ended(start.id)).error is None
@@ -112,7 +112,7 @@ async def test_forced_restart_and_delete_do_not_wait_for_a_graceful_stop(host):
         await create(parts, "web")
         with trio.fail_after(90):
             await stop(parts, timeout=3600)
-            restart = await parts.vms.restart(RestartVm(vm="web", force=True), "test")
+            restart = await parts.commands.restart(RestartVm(vm="web", force=True), "test")
             await ended(parts, restart)
             assert power_state(parts) == ("running", "running")
             await stop(parts, timeout=3600)
@@ -128,7 +128,7 @@ async def test_a_graceful_stop_asks_again(host, monkeypatch):
         if len(presses) == 3:
             await guest.execute("quit")
 
-    monkeypatch.setattr("novacron.orchestration.vms.power.PRESS_INTERVAL_SECONDS", 0.05)
+    monkeypatch.setattr("novacron.orchestration.host.power.PRESS_INTERVAL_SECONDS", 0.05)
     monkeypatch.setattr(Guest, "request_shutdown", heed_the_third)
     async with host.running() as parts:
         await create(parts, "web")
@@ -250,9 +250,9 @@ async def test_a_cancelled_launch_leaves_the_state_that_was_wanted(host, monkeyp
 
         monkeypatch.setattr(parts.hypervisor, "start", hang_once)
         if wanted == "running":
-            task = await parts.vms.restart(RestartVm(vm="web", force=True), "test")
+            task = await parts.commands.restart(RestartVm(vm="web", force=True), "test")
         else:
-            task = await parts.vms.start(OfVm(vm="web"), "test")
+            task = await parts.commands.start(OfVm(vm="web"), "test")
         await launched.wait()
         assert (await parts.tasks.cancel(task.id))["state"] == "cancelled"
         await until(lambda: not parts.tasks.busy(vm.id))

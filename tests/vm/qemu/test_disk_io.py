@@ -81,7 +81,7 @@ async def test_overlays_and_new_disks_follow_the_running_qemu(host, monkeypatch,
 
         monkeypatch.setattr(guest, "execute", record)
         request = AddDisk(vm="web", name="data", size_bytes=MIB)
-        await ended(parts, await parts.vms.add_disk(request, "test"))
+        await ended(parts, await parts.disks.add(request, "test"))
         await take(parts, "first", memory=False)
         io, qemu = await guest.disk_io(), await parts.hypervisor.qemu()
         threaded = started_with != "no iothread" and qemu.version >= disk_io.FIRST_IOTHREAD_VERSION

@@ -9,9 +9,10 @@ from typing import Final
 
 import trio
 
-from novacron.database.host_records import HostRecords, Put, Remove
+from novacron.database.host_records import Put, Remove
 from novacron.errors import NovaCronError
-from novacron.orchestration.vms.inventory import Inventory, images_of
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.inventory import images_of
 from novacron.orchestration.vms.trash.entries import (
     Folder,
     TrashEntry,
@@ -32,7 +33,6 @@ from novacron.vm.spec import Disk, Displaced, DisplacedBy, Image, Vm
 from novacron.vm.storage import trash, volumes
 from novacron.vm.storage.drivers import driver_for, trash_of
 from novacron.vm.storage.pool import Pool
-from novacron.vm.storage.pools import Pools
 
 log = logging.getLogger("novacron.trash")
 
@@ -42,12 +42,10 @@ SAME_MOVE_SECONDS: Final = 60.0
 
 
 class TrashStore:
-    def __init__(
-        self, records: HostRecords, inventory: Inventory, pools: Pools, retention_seconds: float
-    ) -> None:
-        self._records = records
-        self._inventory = inventory
-        self._pools = pools
+    def __init__(self, host: Host, retention_seconds: float) -> None:
+        self._records = host.records
+        self._inventory = host.inventory
+        self._pools = host.pools
         self.retention_seconds = retention_seconds
         self._folders: dict[str, Folder] = {}
         self.unreadable: list[UnreadableRecord] = []

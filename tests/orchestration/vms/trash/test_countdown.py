@@ -2,7 +2,7 @@
 
 import pytest
 
-from novacron.orchestration.vms.trash.countdown import Countdown
+from novacron.orchestration.storage.trash_countdown import Countdown
 
 DAY = 86400.0
 WEEK = 7 * DAY

@@ -66,7 +66,7 @@ async def purge(parts, entry):
 
 async def add_disk(parts):
     request = AddDisk(vm="web", name="data", size_bytes=MIB)
-    await ended(parts, await parts.vms.add_disk(request, "test"))
+    await ended(parts, await parts.disks.add(request, "test"))
 
 
 async def with_one_entry(parts, **more):
@@ -126,12 +126,12 @@ async def test_a_removed_disk_is_attached_again(host):
         await create(parts, "web", start=False)
         await add_disk(parts)
         write(parts, 3, "data")
-        removal = await parts.vms.remove_disk(RemoveDisk(vm="web", disk="data"), "test")
+        removal = await parts.disks.remove(RemoveDisk(vm="web", disk="data"), "test")
         [entry] = (await ended(parts, removal))["trash"]
         await add_disk(parts)
         with pytest.raises(VmConflictError):
             await bring_back(parts, entry)
-        await ended(parts, await parts.vms.start(OfVm(vm="web"), "test"))
+        await ended(parts, await parts.commands.start(OfVm(vm="web"), "test"))
         await bring_back(parts, entry, "old")
         assert (read(parts, "old"), read(parts, "data"), await entries(parts)) == (3, 0, [])
 
@@ -150,10 +150,11 @@ async def test_an_entry_outlives_its_vm_with_its_image_and_becomes_a_new_vm(host
             await parts.images.delete("base")
         assert (await bring_back(parts, entry, "again"))["id"] != entry["vm_id"]
         assert (read(parts, vm="again"), await entries(parts)) == (2, [])
-        await ended(parts, await parts.vms.start(OfVm(vm="again"), "test"))
+        await ended(parts, await parts.commands.start(OfVm(vm="again"), "test"))
 
 
 async def test_what_an_earlier_release_set_aside_is_listed_and_restored(host):
+    host.without_work.add("purge expired trash entries")  # It would find half-written files.
     async with host.running() as parts:
         pool = parts.pools.get("local").path
         old = pool / "superseded/db.20261201-120000/machines/0123abcd"
@@ -200,8 +201,10 @@ async def test_a_rollback_keeps_what_the_guest_has_written(host, monkeypatch):
             patched.setattr(parts.power, "start", runs_and_fails)
             with pytest.raises(AssertionError, match="QEMU has ended"):
                 await create(parts, "new")
-            restoring = await parts.vms.restore(RestoreSnapshot(vm="web", snapshot="first"), "test")
-            stopping = await parts.vms.stop(StopVm(vm="web"), "test")
+            restoring = await parts.snapshots.restore(
+                RestoreSnapshot(vm="web", snapshot="first"), "test"
+            )
+            stopping = await parts.commands.stop(StopVm(vm="web"), "test")
             await failure(parts, restoring)
             await ended(parts, stopping)
             await idle(parts)
@@ -220,7 +223,7 @@ async def test_entries_migrate_with_their_vm(hosts):
         state = await with_one_entry(a)
         await add_disk(a)
         write(a, 3, "data")
-        removal = await a.vms.remove_disk(RemoveDisk(vm="web", disk="data"), "test")
+        removal = await a.disks.remove(RemoveDisk(vm="web", disk="data"), "test")
         [disk] = (await ended(a, removal))["trash"]
         await ended(a, await a.migration.migrate(MigrateVm(vm="web", to="b"), "test"))
         assert (await entries(a), len(await entries(b))) == ([], 2)
@@ -232,13 +235,12 @@ async def test_entries_migrate_with_their_vm(hosts):
 async def test_entries_expire_by_themselves_also_after_a_restart(host):
     host.orchestration["trash_retention"] = 0.3
     async with host.running() as parts:
+        parts.stop_work("purge expired trash entries")
         await with_one_entry(parts)
-    async with host.running() as parts, trio.open_nursery() as nursery:
-        nursery.start_soon(parts.trash.run)
+    async with host.running() as parts:
         await until(lambda: not parts.trash_store.entries(), "the expiry")
         await idle(parts)
         assert (len(overlays(parts)), read(parts)) == (2, 1)
-        nursery.cancel_scope.cancel()
 
 
 async def test_a_full_pool_names_the_trash_which_can_be_purged(host):
@@ -257,22 +259,25 @@ async def test_queued_tasks_are_checked_when_they_run(host):
         await create(parts, "web")
         await take(parts, "first", memory=False)
         vms = parts.vms
-        blocker = await vms.stop(StopVm(vm="web", timeout=600), "test")
+        blocker = await parts.commands.stop(StopVm(vm="web", timeout=600), "test")
         first = {"vm": "web", "snapshot": "first"}
         root = {"vm": "web", "disk": "root"}
         data = AddDisk(vm="web", name="data", size_bytes=MIB)
         queued = [
-            (await vms.resize_disk(ResizeDisk(**root, size_bytes=10 * MIB), "test"), None),
-            (await vms.resize_disk(ResizeDisk(**root, size_bytes=5 * MIB), "test"), "vm.invalid"),
-            (grown := await vms.resize_disk(ResizeDisk(**root, grow_bytes=MIB), "test"), None),
-            (await vms.add_disk(data, "test"), None),
-            (await vms.add_disk(data, "test"), "vm.conflict"),
-            (await vms.delete_snapshot(DeleteSnapshot(**first), "test"), None),
-            (await vms.delete_snapshot(DeleteSnapshot(**first), "test"), "vm.not_found"),
-            (await vms.restore(RestoreSnapshot(**first), "test"), "vm.not_found"),
+            (await parts.disks.resize(ResizeDisk(**root, size_bytes=10 * MIB), "test"), None),
+            (
+                await parts.disks.resize(ResizeDisk(**root, size_bytes=5 * MIB), "test"),
+                "vm.invalid",
+            ),
+            (grown := await parts.disks.resize(ResizeDisk(**root, grow_bytes=MIB), "test"), None),
+            (await parts.disks.add(data, "test"), None),
+            (await parts.disks.add(data, "test"), "vm.conflict"),
+            (await parts.snapshots.delete(DeleteSnapshot(**first), "test"), None),
+            (await parts.snapshots.delete(DeleteSnapshot(**first), "test"), "vm.not_found"),
+            (await parts.snapshots.restore(RestoreSnapshot(**first), "test"), "vm.not_found"),
             (await vms.delete(DeleteVm(vm="web", force=True), "test"), None),
             (await vms.delete(DeleteVm(vm="web", force=True), "test"), "vm.not_found"),
-            (await vms.add_disk(data, "test"), "vm.not_found"),
+            (await parts.disks.add(data, "test"), "vm.not_found"),
         ]
         if parts.tasks.view(blocker.id)["state"] in ("waiting", "running"):
             await parts.tasks.cancel(blocker.id)
@@ -306,7 +311,7 @@ async def test_a_restore_ends_well_after_its_node_was_killed(host, kind, moment)
             await add_disk(parts)
             write(parts, 2, "data")
             removal = RemoveDisk(vm="web", disk="data")
-            await ended(parts, await parts.vms.remove_disk(removal, "test"))
+            await ended(parts, await parts.disks.remove(removal, "test"))
         elif kind == "files":
             parts.pools.get("local").path_of(stray).write_bytes(b"data")
             await parts.trash_store.add_orphans("local", [stray])

@@ -1,0 +1,45 @@
+"""The component for backups, their targets and their schedules."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, ClassVar
+
+from novacron.orchestration.component import Orchestration
+from novacron.orchestration.feature import Feature
+from novacron.orchestration.images.component import VmImages
+from novacron.orchestration.networks.component import GuestNetworks
+from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.storage.component import Storage
+
+if TYPE_CHECKING:
+    from novacron.orchestration.backups.wiring import BackupServices
+
+
+class Backups(Feature["BackupServices"]):
+    name: ClassVar[str] = "backups"
+
+    def __init__(
+        self,
+        orchestration: Orchestration,
+        nodes: Nodes,
+        storage: Storage,
+        images: VmImages,
+        networks: GuestNetworks,
+    ) -> None:
+        super().__init__(orchestration, nodes, storage, images, networks)
+        self._nodes = nodes
+        self._storage = storage
+        self._images = images
+        self._networks = networks
+
+    def build(self) -> BackupServices:
+        from novacron.orchestration.backups.wiring import BackupServices
+
+        return BackupServices(
+            self.host,
+            self.context,
+            self._nodes.services,
+            self._storage.services,
+            self._images.services,
+            self._networks.services,
+        )

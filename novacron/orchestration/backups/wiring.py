@@ -1,0 +1,51 @@
+"""Constructs the services for backups."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.creation import BackupCreation
+from novacron.orchestration.backups.disks import BackupDisks
+from novacron.orchestration.backups.restores import BackupRestores
+from novacron.orchestration.backups.runner import ScheduleRunner
+from novacron.orchestration.backups.schedules import BackupSchedules
+from novacron.orchestration.backups.targets import BackupTargets
+from novacron.orchestration.backups.verification import BackupVerification
+from novacron.orchestration.controller import BackgroundWork, Loop
+from novacron.orchestration.feature import FeatureServices
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.images.wiring import ImageServices
+from novacron.orchestration.networks.wiring import NetworkServices
+from novacron.orchestration.nodes.wiring import NodeServices
+from novacron.orchestration.storage.wiring import StorageServices
+
+
+class BackupServices(FeatureServices):
+    def __init__(
+        self,
+        host: Host,
+        context: NodeContext,
+        nodes: NodeServices,
+        storage: StorageServices,
+        images: ImageServices,
+        networks: NetworkServices,
+    ) -> None:
+        cache = context.data.root / "vm" / "restic-cache"
+        catalog = BackupCatalog(context.state, host.inventory, nodes.neighbours, cache)
+        self.targets = BackupTargets(catalog, host.tasks)
+        self.schedules = BackupSchedules(catalog, host.inventory, nodes.neighbours)
+        self.runner = ScheduleRunner(catalog, host.inventory, host.tasks)
+        self.creation = BackupCreation(
+            host, catalog, storage.temporary_snapshots, Fence(context.hooks), networks.catalog
+        )
+        self.restores = BackupRestores(
+            host, catalog, images.imports, networks.catalog, networks.networks.create
+        )
+        self.disks = BackupDisks(host, catalog, storage.restores, storage.vms.trash_store)
+        self.verification = BackupVerification(host, catalog, storage.vms.provisioner)
+
+    def background_work(self) -> Sequence[BackgroundWork]:
+        return (Loop("run backup schedules", self.runner.run),)

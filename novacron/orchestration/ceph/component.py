@@ -1,0 +1,32 @@
+"""The component that adds and removes Ceph pools, and follows those of the cluster."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, ClassVar
+
+from novacron.orchestration.component import Orchestration
+from novacron.orchestration.feature import Feature
+from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.storage.component import Storage
+
+if TYPE_CHECKING:
+    from novacron.orchestration.ceph.wiring import CephServices
+
+
+class Ceph(Feature["CephServices"]):
+    name: ClassVar[str] = "ceph"
+
+    def __init__(self, orchestration: Orchestration, nodes: Nodes, storage: Storage) -> None:
+        super().__init__(orchestration, nodes, storage)
+        self._nodes = nodes
+        self._storage = storage
+
+    async def has_records(self) -> bool:
+        return await super().has_records() or bool(self.orchestration.rbd_pools.servers)
+
+    def build(self) -> CephServices:
+        from novacron.orchestration.ceph.wiring import CephServices
+
+        return CephServices(
+            self.context, self.orchestration.rbd_pools, self._nodes.services, self._storage.services
+        )

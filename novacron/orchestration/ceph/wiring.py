@@ -1,0 +1,27 @@
+"""Constructs the service for the cluster's Ceph pools."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from novacron.orchestration.ceph.pools import CephPools
+from novacron.orchestration.controller import BackgroundWork, Loop
+from novacron.orchestration.feature import FeatureServices
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.nodes.wiring import NodeServices
+from novacron.orchestration.storage.wiring import StorageServices
+from novacron.vm.storage.rbd.saved_pools import SavedRbdPools
+
+
+class CephServices(FeatureServices):
+    def __init__(
+        self,
+        context: NodeContext,
+        saved: SavedRbdPools,
+        nodes: NodeServices,
+        storage: StorageServices,
+    ) -> None:
+        self.pools = CephPools(context.state, saved, storage.pools, nodes.neighbours.pool_names)
+
+    def background_work(self) -> Sequence[BackgroundWork]:
+        return (Loop("follow the Ceph pools of the cluster", self.pools.run),)

@@ -1,0 +1,27 @@
+"""The component that runs `novacron doctor`. It requires no feature, since any may be broken."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, ClassVar
+
+from novacron.orchestration.component import Orchestration
+from novacron.orchestration.feature import Feature
+
+if TYPE_CHECKING:
+    from novacron.orchestration.doctor.wiring import DoctorServices
+
+
+class HostDoctor(Feature["DoctorServices"]):
+    name: ClassVar[str] = "doctor"
+    peer_calls: ClassVar[tuple[str, ...]] = ("host.versions",)
+
+    def __init__(self, orchestration: Orchestration) -> None:
+        super().__init__(orchestration)
+
+    async def has_records(self) -> bool:
+        return False
+
+    def build(self) -> DoctorServices:
+        from novacron.orchestration.doctor.wiring import DoctorServices
+
+        return DoctorServices(self.host, self.context)

@@ -1,0 +1,39 @@
+"""Constructs the checks of the doctor."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping
+
+from novacron.component import JsonObject
+from novacron.orchestration.containment import contained
+from novacron.orchestration.doctor.networks import GuestNetworkChecks
+from novacron.orchestration.doctor.runner import Check
+from novacron.orchestration.doctor.service import Doctor
+from novacron.orchestration.feature import FeatureServices
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.context import NodeContext
+from novacron.vm.errors import VmUnavailableError
+
+
+class DoctorServices(FeatureServices):
+    def __init__(self, host: Host, context: NodeContext) -> None:
+        self._networks = context.hooks.networks
+        self._doctor = Doctor(context, host.hypervisor, host.pools, self._network_checks)
+
+    async def open(self) -> None:
+        with contained("remove leftovers of the doctor's tests"):
+            await self._doctor.remove_leftovers()
+
+    async def run_host_checks(self, timeout_seconds: float) -> JsonObject:
+        # The check "node" reports a component that is down.
+        with contextlib.suppress(VmUnavailableError):
+            await self._networks.get()
+        return await self._doctor.run_host_checks(timeout_seconds)
+
+    def _network_checks(self) -> Mapping[str, Check]:
+        if (networks := self._networks.loaded) is None:
+            return {}
+        return GuestNetworkChecks(
+            networks.catalog, networks.host_networks, networks.gateways, networks.tunnel_probe
+        ).applicable()

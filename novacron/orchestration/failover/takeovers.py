@@ -1,0 +1,228 @@
+"""Decides whether this node can run another node's VM, and registers it here."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
+
+from novacron.database.host_records import Change
+from novacron.errors import NovaCronError
+from novacron.orchestration.containment import contained
+from novacron.orchestration.fence.cluster_fence import failover_mark_record
+from novacron.orchestration.fence.hosted import Description
+from novacron.orchestration.fence.wiring import FenceServices
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.nodes.neighbours import SHORT_TIMEOUT_SECONDS
+from novacron.orchestration.nodes.wiring import NodeServices
+from novacron.orchestration.replication.replica_store import ReplicaStore
+from novacron.orchestration.scheduler.candidates import (
+    build_fleet,
+    host_of,
+    host_of_neighbour,
+    need_of,
+)
+from novacron.orchestration.storage.pool_proofs import PoolSharingProofs
+from novacron.placement.hosts import disk
+from novacron.vm.ceph_access import fence_other_nodes
+from novacron.vm.errors import VmUnavailableError
+from novacron.vm.spec import Image, Taken, Vm, next_generation
+from novacron.vm.storage import transfer
+
+log = logging.getLogger("novacron.failover")
+
+STOPPED_REPLICA: Final = "the VM is stopped, and its replica lacks its snapshots and latest writes"
+
+
+class Takeovers:
+    def __init__(
+        self,
+        host: Host,
+        context: NodeContext,
+        fencing: FenceServices,
+        nodes: NodeServices,
+        proofs: PoolSharingProofs,
+        replica_store: ReplicaStore,
+    ) -> None:
+        self._records = host.records
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._admission = host.admission
+        self._fill_to = context.settings.fill_to
+        self._catalog = fencing.catalog
+        self._fence = fencing.fence
+        self._hosted = fencing.hosted
+        self._own = nodes.own
+        self._vms = nodes.local_vms
+        self._neighbours = nodes.neighbours
+        self._proofs = proofs
+        self.replica_store = replica_store
+
+    async def adopt(self, id: str, description: bytes, lost: str) -> None:
+        """Register a VM taken over from a lost node, promoting its replica if this node has it."""
+        described = Description.decode(description)
+        if described.holder != self._neighbours.own.id:
+            if lost:
+                # A mount may have changed since this node was ranked.
+                await self.check_storage(described)
+            await self._register_takeover(described, lost, None)
+            return
+        self._hosted.promoting.add(id)
+        try:
+            async with self.replica_store.promote_replica(described.machine) as (
+                machine,
+                last,
+            ):
+                await self._register_takeover(Description(machine=machine), lost, last.at)
+        finally:
+            self._hosted.promoting.discard(id)
+
+    async def _register_takeover(
+        self, described: Description, lost: str, replica_at: float | None
+    ) -> None:
+        vm = described.machine
+        # A node whose clock is ahead may have taken the VM over since, and failed to start it.
+        record = self._catalog.view().get(vm.id)
+        generation = max(vm.current_generation(), record.generation if record else 0)
+        update: dict[str, object] = {"generation": next_generation(generation)}
+        if lost:
+            name = self._catalog.name_of(lost)
+            update["taken"] = Taken(
+                node=lost, node_name=name, at=time.time(), replica_at=replica_at
+            )
+        vm = vm.model_copy(update=update)
+        await self.register(described.model_copy(update={"machine": vm}), marked=True)
+        if lost:
+            log.warning("taking over VM from lost node %s", name, extra={"vm": vm.name})
+
+    async def register(self, described: Description, *, marked: bool) -> None:
+        """Register another node's VM on this node; *marked* leaves it open to takeover."""
+        vm, id = described.machine, described.machine.id
+        changes: list[Change] = [failover_mark_record(id)] if marked else []
+        update: dict[str, object] = {"move": None, "restart_needed": False}
+        for part in ("kernel", "initrd"):
+            image = next((one for one in described.images if one.id == getattr(vm, part)), None)
+            if image is not None:
+                image, image_changes = self._register_image(image)
+                update[part] = image.id
+                changes += image_changes
+        vm = vm.model_copy(update=update)
+        if vm.tpm and not self._hosted.is_running(id):
+            await self._pools.tpm_copies.discard(id)
+        # Also for a VM that stays stopped. A start insists on it.
+        with contained("blocklist the former Ceph clients of a VM", vm.name):
+            await fence_other_nodes(self._pools, vm)
+        await self._records.apply(*changes, self._inventory.to_record(vm))
+        if marked:
+            self._fence.marked.add(id)
+        self._inventory.cache(vm)
+
+    def _register_image(self, image: Image) -> tuple[Image, list[Change]]:
+        """Return the local record of an image, and the changes that create it if it is missing."""
+        images = self._inventory.images
+        # Match by id, not content: a copy in a local pool would disable the VM's fail-over.
+        if image.id in images:
+            return images[image.id], []
+        if any(one.name.lower() == image.name.lower() for one in images.values()):
+            image = image.model_copy(update={"name": f"{image.name[:54]}-{image.id[:8]}"})
+        self._inventory.cache_image(image)
+        return image, [self._inventory.image_to_record(image)]
+
+    async def rank_vms(
+        self, described: Mapping[str, bytes], lost: Collection[str]
+    ) -> Mapping[str, int | str]:
+        """Return this node's placement rank for each VM of a lost node, or why it has none."""
+        neighbours = await self._neighbours.query_all(SHORT_TIMEOUT_SECONDS)
+        own = await self._own.status()
+        hosts = [
+            host_of(own, self._vms.list()),
+            *(host_of_neighbour(one) for one in neighbours if one.node.id not in lost),
+        ]
+        decided = await build_fleet(hosts, self._fill_to)
+        found: dict[str, int | str] = {}
+        for id, body in described.items():
+            try:
+                description = Description.decode(body)
+            except VmUnavailableError as exc:
+                found[id] = str(exc)
+                continue
+            vm = description.machine
+            if vm.replicate_seconds:
+                found[id] = await self._rank_replicated(description)
+                continue
+            runs = vm.wanted == "running"
+            need = need_of(vm, own, runs=runs)
+            mounted = {disk(pool): 0.0 for pool in _pool_names_of_vm(vm)}
+            decision = decided.decide(need._replace(amounts={**need.amounts, **mounted}))
+            order = [candidate.host.id for candidate in decision.candidates]
+            if order:
+                # Reserve the capacity, or all VMs would go to one node whether they fit or not.
+                decided.add_vm(need, decided.host_index(order[0]))
+            if own.id not in order:
+                found[id] = decision.excluded.get(own.id, "another node is a better fit")
+                continue
+            try:
+                await self.check_admission(vm, runs=runs)
+                await self.check_storage(description)
+            except NovaCronError as exc:
+                found[id] = str(exc)
+                decided.remove_vm(need, decided.host_index(order[0]))
+            else:
+                found[id] = order.index(own.id)
+        return found
+
+    async def _rank_replicated(self, described: Description) -> int | str:
+        """Rank this node for a replicated VM: only the replica's holder runs it, even cordoned."""
+        if described.machine.wanted != "running":
+            return STOPPED_REPLICA
+        if described.holder != self._neighbours.own.id:
+            return "the replica is on another node" if described.holder else "no replica exists"
+        try:
+            async with self.replica_store.open_replica(described.machine) as (
+                machine,
+                _,
+            ):
+                await self.check_admission(machine, runs=True)
+        except NovaCronError as exc:
+            return str(exc)
+        return 0
+
+    async def check_admission(self, vm: Vm, *, runs: bool) -> None:
+        """Raise NovaCronError if this node cannot host the VM."""
+        await self._admission.admit(vm, Purpose.FAIL_OVER, runs=runs)
+
+    async def check_storage(self, described: Description) -> None:
+        """Raise VmUnavailableError if a pool is missing here or differs from the VM's node's."""
+        vm = described.machine
+        names = transfer.owned_pools(vm)
+        await self._pools.require_present(names)
+        why = ""
+        for name, id in described.pool_ids.items():
+            if id and name in names and self._pools.status(self._pools.get(name)).id != id:
+                why = f"pool {name} has a different identity here than on the VM's node"
+        if not why and (missing := await transfer.missing_volume(self._pools, vm, names)):
+            why = f"the pool {missing.pool} lacks {missing.name}"
+        if why:
+            raise VmUnavailableError(
+                f"{vm.name} cannot run on this node",
+                why=why,
+                remedy="mount the same storage on all nodes; `novacron pool` shows each identity",
+            )
+        for name, stamp in described.pool_stamps.items():
+            if not stamp or name not in names:
+                continue
+            if doubt := await self._proofs.mismatch_reason(
+                self._pools.get(name), described.node, stamp
+            ):
+                raise VmUnavailableError(
+                    f"{vm.name} cannot run on this node",
+                    why=f"pool {name} appears to be a copy of the pool on the VM's node: {doubt}",
+                    remedy=f"mount the same storage; to use it as it is: novacron pool accept {name}",
+                )
+
+
+def _pool_names_of_vm(vm: Vm) -> Sequence[str]:
+    return sorted({disk.pool for disk in vm.disks} | {vm.pool})

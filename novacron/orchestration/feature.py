@@ -1,0 +1,225 @@
+"""The base of the components of the VM layer; docs/internals/architecture.md shows how to add one.
+
+A feature is a package with a light ``component`` module, which every boot imports, and a ``wiring``
+module, which imports and constructs the rest. With records on this node it loads before READY.
+Without any it loads on first use, and at the latest shortly after READY.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Mapping, Sequence
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar
+
+import trio
+
+from novacron.component import (
+    HEALTHY,
+    ComponentState,
+    Criticality,
+    Health,
+    HealthDepth,
+    HealthState,
+    ObservableComponent,
+    Phase,
+)
+from novacron.orchestration.peer_routes import serve_on_demand
+from novacron.orchestration.peers import PeerStartingError
+from novacron.vm.errors import VmUnavailableError
+
+if TYPE_CHECKING:
+    from novacron.orchestration.component import Orchestration
+    from novacron.orchestration.controller import BackgroundWork
+    from novacron.orchestration.host import Host
+    from novacron.orchestration.host.context import NodeContext
+
+LOAD_DELAY_SECONDS: Final = 1.0
+"""After READY. Imports hold the GIL, so they would delay the first requests."""
+
+
+class FeatureServices:
+    """A feature's objects. Constructing them registers their tasks and peer calls.
+
+    They last as long as the host's records, also across restarts of their component: other
+    features and running tasks hold them.
+    """
+
+    async def open(self) -> None:
+        """Load the feature's records. Waits for no other node; called again if it has raised."""
+
+    def background_work(self) -> Sequence[BackgroundWork]:
+        """Return the loops and controllers, which run from READY while the component is up."""
+        return ()
+
+    async def leave(self) -> None:
+        """Tell the other nodes that this one stops, while it can still reach them. Idempotent."""
+
+    @property
+    def health_problem(self) -> str:
+        return ""
+
+
+Services = TypeVar("Services", bound=FeatureServices)
+
+
+class Feature(ObservableComponent, Generic[Services]):
+    """*required* are the features whose :attr:`services` it builds on."""
+
+    phase: ClassVar[Phase] = Phase.SERVICES
+    criticality: ClassVar[Criticality] = Criticality.DEGRADED
+    start_timeout: ClassVar[float] = 20.0
+    peer_calls: ClassVar[tuple[str, ...]] = ()
+    """The methods that it serves to other nodes, which are answered before its code is loaded."""
+
+    host: Host
+    context: NodeContext
+
+    def __init__(self, orchestration: Orchestration, *required: Feature[Any]) -> None:
+        self.orchestration = orchestration
+        self.loaded: Services | None = None
+        """The feature's objects, once they are constructed and open."""
+        self._required = required
+        self._built: Services | None = None
+        self._work: Sequence[BackgroundWork] = ()
+        self._is_started = False
+        self._wanted = trio.Event()
+        self._changed = trio.Event()
+        # Not at its start: a component that never starts must still be known to be missing.
+        orchestration.features[type(self)] = self
+
+    @abstractmethod
+    def build(self) -> Services:
+        """Construct the feature's objects, with the package's ``wiring`` module."""
+
+    async def has_records(self) -> bool:
+        """Return whether the feature has work on this node, and so must load before READY."""
+        return not self.context.is_standalone
+
+    def attach(self, host: Host, context: NodeContext) -> None:
+        """Forget the objects of an earlier host, and register the peer calls."""
+        peers = serve_on_demand(context.peers, self.peer_calls, self._prepare_peer_call)
+        self.host, self.context = host, context._replace(peers=peers)
+        self.loaded, self._built, self._work = None, None, ()
+
+    async def initialize(self, nursery: trio.Nursery) -> None:
+        self._is_started = True
+        # Any feature may have the handler of an interrupted task, or of one of its undo steps.
+        if self._wanted.is_set() or self.host.tasks.unfinished() or await self.has_records():
+            await self._build_and_open()
+        else:
+            nursery.start_soon(self._request_load_after_ready)
+        nursery.start_soon(self._run, nursery)
+
+    async def _request_load_after_ready(self) -> None:
+        await self.orchestration.wait_open()
+        await trio.sleep(LOAD_DELAY_SECONDS)
+        self.request_load()
+
+    async def _run(self, nursery: trio.Nursery) -> None:
+        if self.loaded is None:
+            await self._wanted.wait()
+            # In the component's own task, so that a failure is the component's and is retried.
+            await self._build_and_open()
+        await self.orchestration.wait_open()
+        for work in self._work:
+            nursery.start_soon(work.run)
+
+    async def _build_and_open(self) -> None:
+        if self.loaded is not None:
+            return
+        for feature in self._required:
+            await feature.load()
+        if self._built is None:
+            await self._import_wiring()
+            self._built = self.build()
+        await self._built.open()
+        self.loaded, self._work = self._built, self._built.background_work()
+        self._notify_waiters()
+        self.host.tasks.note_new_handlers()
+
+    async def _import_wiring(self) -> None:
+        owner = next(kind for kind in type(self).__mro__ if Feature in kind.__bases__)
+        module = owner.__module__.rpartition(".")[0] + ".wiring"
+        if self.orchestration.is_open:
+            # The event loop must go on renewing leases and answering.
+            await trio.to_thread.run_sync(import_module, module, limiter=self.orchestration.imports)
+        else:
+            import_module(module)
+
+    def _notify_waiters(self) -> None:
+        self._changed.set()
+        self._changed = trio.Event()
+
+    def request_load(self) -> None:
+        self._wanted.set()
+
+    async def load(self) -> Services:
+        """Return the feature's objects, loading them if necessary. Raises VmUnavailableError."""
+        while self.loaded is None:
+            if not self._is_started:
+                raise self.unavailable_error()
+            self.request_load()
+            await self._changed.wait()
+        return self.loaded
+
+    async def use(self) -> Services:
+        """Like :meth:`load`, for a request: wait for READY, and refuse while the component is down."""
+        await self.orchestration.wait_open()
+        if not self.available:
+            raise self.unavailable_error()
+        return await self.load()
+
+    async def use_if_up(self) -> Services | None:
+        """Like :meth:`use`, for a request that can do without the feature."""
+        try:
+            return await self.use()
+        except VmUnavailableError:
+            return None
+
+    @property
+    def services(self) -> Services:
+        """The objects of a required feature, in :meth:`build`."""
+        assert self.loaded is not None
+        return self.loaded
+
+    def unavailable_error(self) -> VmUnavailableError:
+        failure = None if self.available else self.context.view.component(self.name).failure
+        return VmUnavailableError(
+            f"component {self.name} is not running on {self.context.own.name}",
+            why=": ".join(filter(None, (failure["what"], failure["why"])))
+            if failure
+            else "it is starting or stopping",
+            remedy=f"run `novacron components {self.name}` on that node",
+        )
+
+    async def _prepare_peer_call(self) -> None:
+        state = self.context.view.component(self.name).state
+        has_failed = state in (ComponentState.FAILED, ComponentState.SKIPPED)
+        if not self.orchestration.is_open or not (self.available or has_failed):
+            raise PeerStartingError(f"{self.context.own.name} is starting")
+        await self.use()
+
+    async def drain(self) -> None:
+        if self.loaded is not None:
+            await self.loaded.leave()
+
+    async def shutdown(self) -> None:
+        self._is_started = False
+        self._notify_waiters()
+        # A restart of the component, or a failed boot, has no drain.
+        await self.drain()
+
+    @property
+    def health_problem(self) -> str:
+        return "" if self.loaded is None else self.loaded.health_problem
+
+    async def health_check(self, depth: HealthDepth) -> Health:
+        if self.loaded is None:
+            return Health(HealthState.HEALTHY, "no records; loads on first use")
+        problem = self.health_problem
+        return Health(HealthState.DEGRADED, problem) if problem else HEALTHY
+
+    def statistics(self) -> Mapping[str, Any]:
+        """Return whether the feature is loaded, and the state of its background work."""
+        return {"loaded": self.loaded is not None, "loops": [one.status() for one in self._work]}

@@ -1,0 +1,117 @@
+"""Fencing in a cluster: a fail-over VM runs only while this node holds its lease."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.database.host_records import HostRecords, Put, Remove
+from novacron.orchestration.fence import MARK_KIND
+from novacron.orchestration.fence.engine import Failover
+from novacron.orchestration.host.failover_checks import failover_blocker
+from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.vms.replica_status import ReplicationStatus
+from novacron.stored import Stored
+from novacron.vm.errors import VmUnavailableError
+from novacron.vm.spec import Vm
+from novacron.vm.storage.pools import Pools
+
+QUORUM_WAIT_SECONDS: Final = 20.0
+"""How long a task waits to learn whether this node owns its VM."""
+
+
+class _Mark(Stored):
+    id: str
+
+
+def failover_mark_record(id: str) -> Put:
+    """Return the database change that marks a VM as open to takeover by other nodes."""
+    return Put(MARK_KIND, id, None, _Mark(id=id).model_dump_json())
+
+
+class ClusterFence:
+    """The marks of the VMs that other nodes may take over, and their leases.
+
+    Until the node reaches the cluster state there is no engine, and no marked VM may start.
+    """
+
+    def __init__(
+        self,
+        records: HostRecords,
+        inventory: Inventory,
+        pools: Pools,
+        replication: ReplicationStatus,
+    ) -> None:
+        self._records = records
+        self._inventory = inventory
+        self._pools = pools
+        self._replication = replication
+        self.marked: set[str] = set()
+        """Ids of the VMs that other nodes may take over."""
+        self.engine: Failover | None = None
+        self._connected = trio.Event()
+
+    async def open(self) -> None:
+        """Load the fail-over marks. Raises DatabaseError."""
+        # Read only the keys: a VM with a corrupt mark may still be running on another node.
+        self.marked = await self._records.ids(MARK_KIND)
+
+    def connect(self, engine: Failover) -> None:
+        """Attach the fail-over engine once the node has reached the cluster state."""
+        self.engine = engine
+        self._connected.set()
+
+    async def mark_for_failover(self, id: str) -> None:
+        await self._records.apply(failover_mark_record(id))
+        self.marked.add(id)
+
+    async def unmark_for_failover(self, id: str) -> None:
+        await self._records.apply(Remove(MARK_KIND, id))
+        self.marked.discard(id)
+
+    def deadline(self, id: str, name: str) -> float | None:
+        """Return when the VM's lease expires, or None; raise if another node may be running it."""
+        if self.engine is not None:
+            return self.engine.deadline(id, name)
+        if id in self.marked:
+            raise VmUnavailableError(
+                f"{name} may be running on another node",
+                why="this node has not reached a quorum since it started",
+                remedy="check the voters with `novacron cluster status`",
+            )
+        return None
+
+    async def wait_settled(self, id: str) -> None:
+        """Wait until it is known whether this node owns the VM."""
+        if id in self.marked:
+            await self._connected.wait()
+            assert self.engine is not None
+            await self.engine.wait_settled(id)
+
+    async def share(self, vm: Vm) -> None:
+        """Wait until a fail-over VM's current spec is in the cluster state."""
+        if vm.id in self.marked:
+            with trio.move_on_after(QUORUM_WAIT_SECONDS):
+                await self._connected.wait()
+            if self.engine is None:
+                self.deadline(vm.id, vm.name)
+            else:
+                await self.engine.wait_published(vm.id, vm.name)
+
+    def exposed(self, vm: Vm) -> str:
+        """Return why *vm* could not fail over now despite its policy, or an empty string."""
+        if vm.on_node_loss != "restart":
+            return ""
+        if why := failover_blocker(vm, self._inventory.images, self._pools.all()):
+            return why
+        if vm.replicate_seconds and not self._replication.record_of_vm(vm.id).holder:
+            return "no other node has a replica of the VM yet"
+        if self.engine is None:
+            return "this node is not connected to a cluster"
+        return self.engine.why_unavailable() or self.engine.why_unprotected(vm.id)
+
+    def replica(self, vm: Vm) -> JsonObject | None:
+        """Return the location and age of the VM's replica, or None if it is not replicated."""
+        return self._replication.view(vm)

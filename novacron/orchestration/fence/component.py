@@ -1,0 +1,46 @@
+"""The component that renews this node's lease, and keeps a VM from running on two nodes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, ClassVar
+
+from novacron.component import Criticality
+from novacron.orchestration.component import Orchestration
+from novacron.orchestration.feature import Feature
+from novacron.orchestration.fence import MARK_KIND
+from novacron.orchestration.vms.component import Vms
+
+if TYPE_CHECKING:
+    from novacron.orchestration.fence.wiring import FenceServices
+
+
+class Fencing(Feature["FenceServices"]):
+    name: ClassVar[str] = "fence"
+    criticality: ClassVar[Criticality] = Criticality.CRITICAL
+
+    def __init__(self, orchestration: Orchestration, vms: Vms) -> None:
+        super().__init__(orchestration, vms)
+        self._vms = vms
+        orchestration.hooks.fence.provide(self, lambda services: services)
+
+    async def has_records(self) -> bool:
+        host = self.host
+        return (
+            await super().has_records()
+            or any(pool.shared for pool in host.pools.all())
+            or any(
+                vm.on_node_loss != "wait" or vm.replicate_seconds
+                for vm in host.inventory.vms.values()
+            )
+            or bool(await host.records.ids(MARK_KIND))
+        )
+
+    def build(self) -> FenceServices:
+        from novacron.orchestration.fence.wiring import FenceServices
+
+        return FenceServices(
+            self.host,
+            self.context,
+            self._vms.services,
+            self.orchestration.peer_access.wait_for_peer,
+        )

@@ -1,0 +1,531 @@
+"""The fail-over engine: publishes this node's VMs and takes over those of lost nodes.
+
+A VM runs here only while this node's heartbeats are confirmed, whatever the cluster state says: the
+launcher freezes it when the lease expires, even if the node has died.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Collection
+from functools import partial
+from typing import Final, TypeVar
+
+import trio
+
+from novacron.cluster.fence.core import HEARTBEAT_SECONDS, LEASE_SECONDS, SHUTDOWN_LEASE_SECONDS
+from novacron.cluster.fence.heartbeat import FailureDetector, Heartbeat, boot_time
+from novacron.cluster.fence.owners import UNOWNED, Owner, ResourceOwners
+from novacron.cluster.state.errors import StateError
+from novacron.cluster.state.store import Delete, Put, Revision, StateStore
+from novacron.errors import NovaCronError
+from novacron.orchestration.catalog.records import TAKEOVERS, takeover_key
+from novacron.orchestration.containment import contained, keep_running
+from novacron.orchestration.fence.contract import LocalVms
+from novacron.orchestration.fence.core import VmView, backoff_seconds, may_take_over, next_step
+from novacron.orchestration.fence.reclaim import VmReclaimer
+from novacron.vm.errors import VmUnavailableError
+
+log = logging.getLogger("novacron.failover")
+
+Result = TypeVar("Result")
+
+OWNER_PREFIX: Final = "vm/owner/"
+"""Followed by a fail-over VM's id; names the node that may run the VM."""
+SPEC_PREFIX: Final = "vm/description/"
+TAKEN_PREFIX: Final = "vm/taken/"
+"""Followed by the ids of a lost node and of a VM taken from it. The new owner may release the VM,
+which leaves no other record for the lost node to find when it returns."""
+OWNER_POLL_SECONDS: Final = 10.0
+"""Interval between reads of the owner records while no node is lost."""
+RECONCILE_SECONDS: Final = HEARTBEAT_SECONDS
+"""Interval between passes over all VMs: changes of voters or owners raise no event."""
+RETRY_SECONDS: Final = 0.5
+LEAVE_TIMEOUT_SECONDS: Final = 4.0
+"""Longer than an election: in an upgrade, the leader may have stopped a moment ago."""
+
+
+class Failover:
+    """Holds this node's lease on its VMs and takes over the VMs of lost nodes.
+
+    Args:
+      why_unavailable: Returns why the cluster cannot tolerate a node loss now; empty if it can.
+      removed: Returns the ids of the nodes that were removed from the cluster.
+    """
+
+    def __init__(
+        self,
+        store: StateStore,
+        node: str,
+        hosted: LocalVms,
+        why_unavailable: Callable[[], str],
+        now: Callable[[], float] = boot_time,
+        removed: Callable[[], Collection[str]] = tuple,
+    ) -> None:
+        self._store = store
+        self._node = node
+        self._hosted = hosted
+        self.why_unavailable = why_unavailable
+        self._now = now
+        self._heart = Heartbeat(store, node, self._mark_ownership_unconfirmed, now)
+        self._removed = removed
+        self.detector = FailureDetector(store, node, now, removed)
+        self._owners = ResourceOwners(store, node, OWNER_PREFIX)
+        self._reclaim = VmReclaimer(store, node, hosted, OWNER_PREFIX, now, hosted.has_left)
+        self._owned: dict[str, Revision] = {}
+        """Fencing tokens of the VMs that this node may run while it holds its lease."""
+        self._others: dict[str, Owner] = {}
+        """Owners of all other VMs, as last read."""
+        self._published: dict[str, bytes] = {}
+        self._unconfirmed = True
+        """Whether other nodes may have taken over VMs of this node."""
+        self._frozen = False
+        self._free_since: dict[str, float] = {}
+        """When each VM became available for takeover."""
+        self._failed: dict[str, tuple[int, float]] = {}
+        """Per VM: the number of failed starts here, and the time of the next attempt."""
+        self.refusals: dict[str, str] = {}
+        """Why this node cannot run each VM that is available for takeover."""
+        self._heartbeat_lock = trio.Lock()
+        self._has_left = False
+        self._leave_done = False
+        self._owner_lock = trio.Lock()
+        """Held while changing which VMs this node owns."""
+        self._watchdog_lock = trio.Lock()
+        """Serialises watchdog updates, because the last one wins."""
+        self._settled = trio.Event()
+        self._wakeup = trio.Event()
+        self._changed: set[str] = set()
+        self._reconciled = trio.lowlevel.ParkingLot()
+        self._owners_read_at = float("-inf")
+        self._nursery: trio.Nursery | None = None
+
+    def _mark_ownership_unconfirmed(self) -> None:
+        self._unconfirmed = True
+
+    def has_lease(self) -> bool:
+        """Return whether this node holds a confirmed lease to run its VMs."""
+        return not self._unconfirmed and self._heart.lease.seconds_left(self._now()) > 0
+
+    def _lease_expiry(self) -> float:
+        now = self._now()
+        return now + self._heart.lease.seconds_left(now)
+
+    def deadline(self, id: str, name: str) -> float | None:
+        """Return when the VM's lease expires (CLOCK_BOOTTIME seconds), or None if it needs none.
+
+        Raises VmUnavailableError if another node may be running the VM.
+        """
+        if id not in self._hosted.marked_ids():
+            return None
+        if not self.has_lease() or id not in self._owned:
+            raise VmUnavailableError(
+                f"{name} may be running on another node",
+                why="this node cannot reach a quorum"
+                if id in self._owned or self._unconfirmed
+                else "another node has taken the VM over, or is about to",
+                remedy="check the voters with `novacron cluster status`, and find the VM with `novacron vm list`",
+            )
+        return self._lease_expiry()
+
+    def why_unprotected(self, id: str) -> str:
+        """Return why the VM cannot fail over now, or an empty string if it can."""
+        if id not in self._owned:
+            return "a task is running on the VM; if none is, restart the VM to enable fail-over"
+        return "" if self.has_lease() else "this node cannot reach a quorum"
+
+    async def wait_settled(self, id: str) -> None:
+        """Wait until this node has confirmed or given up its ownership of the VM."""
+        while id in self._hosted.marked_ids() and not (self.has_lease() and id in self._owned):
+            await self._settled.wait()
+
+    async def wait_published(self, id: str, name: str) -> None:
+        """Wait until a quorum has stored the VM's current spec, or raise VmUnavailableError."""
+
+        def is_spec_unpublished() -> bool:
+            published = self._published.get(id, b"")
+            return id in self._hosted.marked_ids() and published != self._hosted.encode_spec(id)
+
+        self.notify_changed([id])
+        with trio.move_on_after(LEASE_SECONDS):
+            while is_spec_unpublished():
+                await self._reconciled.park()
+            return
+        raise VmUnavailableError(
+            f"the change to {name} is saved only on this node and would be lost in a fail-over",
+            why="this node cannot reach a quorum",
+            remedy=f"wait until `novacron cluster status` shows a leader, then check `novacron vm show {name}`",
+        )
+
+    async def renew_lease(self) -> None:
+        """Send a heartbeat to renew the lease. Raises StateError if no quorum confirms it."""
+        async with self._heartbeat_lock:
+            if self._has_left:
+                return
+            if not self.has_lease():
+                await self._reclaim.check()
+            await self._heart.send()
+        if self._unconfirmed:
+            async with self._owner_lock:
+                await self._confirm_ownership()
+        await self._renew_watchdog()
+        self._heart.mark_watchdog_updated()
+        self._report_if_freeze_changed(frozen=False)
+        self._settled.set()
+        self._settled = trio.Event()
+
+    async def _renew_watchdog(self) -> None:
+        async with self._watchdog_lock:
+            await self._hosted.set_watchdog(list(self._owned), self._lease_expiry())
+
+    async def _disarm_watchdog(self, id: str) -> None:
+        """Disarm the watchdog of a VM that is no longer owned, after any update in flight."""
+        async with self._watchdog_lock:
+            await self._hosted.set_watchdog([id], None)
+
+    async def _confirm_ownership(self) -> None:
+        """Read which VMs this node still owns, after a heartbeat has blocked takeovers."""
+        taken = await self._store.list(f"{TAKEN_PREFIX}{self._node}/")
+        await self._read_vm_owners()
+        failures: list[NovaCronError] = []
+        async with trio.open_nursery() as nursery:
+            for entry in taken.entries:
+                nursery.start_soon(self._drop_vm_taken_by_peer, entry.key, failures)
+        if failures:
+            raise failures[0]
+        for id in set(self._hosted.marked_ids()) - self._owned.keys() - self._others.keys():
+            # The node was interrupted between marking the VM and claiming it.
+            await self._disarm_watchdog(id)
+            await self._hosted.unmark_for_failover(id)
+        self._unconfirmed = False
+
+    async def _drop_vm_taken_by_peer(self, key: str, failures: list[NovaCronError]) -> None:
+        id = key.rpartition("/")[2]
+        try:
+            if id in self._hosted.marked_ids() and id not in self._owned:
+                await self._hosted.drop(id)
+            await self._store.delete(key)
+        except NovaCronError as exc:
+            failures.append(exc)
+
+    async def _read_vm_owners(self) -> None:
+        found = await self._owners.all()
+        self._owned = {id: one.token for id, one in found.items() if one.node == self._node}
+        self._others = {id: one for id, one in found.items() if one.node != self._node}
+        self._owners_read_at = self._now()
+
+    def _report_if_freeze_changed(self, *, frozen: bool) -> None:
+        """Report that fencing has frozen or resumed the local VMs, if that has changed."""
+        if frozen != self._frozen:
+            self._frozen = frozen
+            self._hosted.report_frozen(frozen=frozen)
+
+    async def run(self) -> None:
+        """Renew this node's lease forever, publishing its VMs and watching for lost nodes."""
+        async with trio.open_nursery() as nursery:
+            self._nursery = nursery
+            nursery.start_soon(keep_running, "watch for lost nodes", self._monitor_peers)
+            nursery.start_soon(
+                keep_running, "publish fail-over VMs", self._reconcile_changed_vms_forever
+            )
+            failure = ""
+            while True:
+                began = trio.current_time()
+                try:
+                    if not self.why_unavailable() or self._hosted.marked_ids():
+                        await self.renew_lease()
+                    failure, pause = "", HEARTBEAT_SECONDS
+                except NovaCronError as exc:
+                    if str(exc) != failure:
+                        log.warning("cannot renew this node's lease: %s", exc)
+                    failure, pause = str(exc), RETRY_SECONDS
+                if self._heart.lease.seconds_left(self._now()) <= 0:
+                    self._report_if_freeze_changed(frozen=True)
+                await trio.sleep_until(began + pause)
+
+    def notify_changed(self, ids: Collection[str] | None = None) -> None:
+        """Schedule the changed local VMs for reconciliation; None means all of them."""
+        self._changed.update(self._hosted.vm_ids() if ids is None else ids)
+        self._wakeup.set()
+
+    async def _reconcile_changed_vms_forever(self) -> None:
+        all_at = trio.current_time()
+        while True:
+            self._wakeup = trio.Event()
+            ids, self._changed = self._changed, set()
+            if self.has_lease():
+                if trio.current_time() >= all_at:
+                    all_at = trio.current_time() + RECONCILE_SECONDS
+                    ids.update(self._hosted.vm_ids(), self._owned)
+                await self.reconcile(ids)
+                self._reconciled.unpark_all()
+            else:
+                all_at = trio.current_time()
+            left = all_at - trio.current_time()
+            with trio.move_on_after(left if left > 0 else HEARTBEAT_SECONDS):
+                await self._wakeup.wait()
+                # Changes come in bursts.
+                await trio.sleep(RETRY_SECONDS / 5)
+
+    async def leave(self) -> None:
+        """Extend the lease before a planned shutdown, so that the VMs keep running. Idempotent."""
+        if self._leave_done or not self.has_lease() or not self._owned:
+            return
+        self._has_left = True
+        failure = "cannot reach a quorum"
+        with trio.move_on_after(LEAVE_TIMEOUT_SECONDS):
+            while failure:
+                try:
+                    async with self._heartbeat_lock:
+                        await self._heart.send(SHUTDOWN_LEASE_SECONDS)
+                    if self._unconfirmed:
+                        failure = "they may already have taken over this node's VMs"
+                        break
+                    await self._renew_watchdog()
+                    failure = ""
+                except NovaCronError as exc:
+                    failure = str(exc)
+                    await trio.sleep(RETRY_SECONDS)
+        self._leave_done = True
+        if failure:
+            log.warning("cannot notify other nodes of the planned shutdown: %s", failure)
+        else:
+            log.info("fail-over of this node's VMs is suspended for %g s", SHUTDOWN_LEASE_SECONDS)
+
+    async def reconcile(self, ids: Collection[str]) -> None:
+        """Publish changes to local VMs, and drop the VMs that other nodes own."""
+        for id in ids:
+            try:
+                await self._reconcile_vm(id)
+            except StateError as exc:
+                log.debug("cannot publish VM specs for fail-over: %s", exc)
+                return
+            except NovaCronError as exc:
+                log.warning("cannot publish VM spec for fail-over: %s", exc, extra={"vm": id})
+            except Exception:
+                log.exception("cannot publish VM spec for fail-over", extra={"vm": id})
+
+    async def _reconcile_vm(self, id: str) -> None:
+        described, owner = self._hosted.encode_spec(id), self._others.get(id)
+        if described is None and owner is None and id not in self._owned:
+            return
+        if self.why_unavailable():
+            described = None
+        seen = VmView(
+            self._node if id in self._owned else None if owner is None else owner.node,
+            here=id in self._hosted.vm_ids(),
+            busy=self._hosted.is_busy(id),
+            protected=described is not None,
+            described=self._published.get(id) == described,
+        )
+        match next_step(self._node, seen, ()):
+            case "claim" if described is not None:
+                await self._claim_vm_ownership(id, described)
+            case "describe" if described is not None:
+                await self._publish_vm_spec(id, described)
+            case "release":
+                await self.release_vm(id, id)
+            case "adopt":
+                await self._readopt_vm(id)
+            case "yield":
+                await self._yield_to_owner(id)
+
+    async def _claim_vm_ownership(self, id: str, described: bytes) -> None:
+        if await self._hosted.has_left(id):
+            return
+        async with self._owner_lock:
+            if not self.has_lease() or self._hosted.is_busy(id) or id not in self._hosted.vm_ids():
+                return
+            if self._hosted.is_running(id) and not await self._hosted.set_watchdog(
+                [id], self._lease_expiry()
+            ):
+                # The process has no watchdog, so fail-over applies from the VM's next start.
+                return
+            await self._hosted.mark_for_failover(id)
+            description = Put(SPEC_PREFIX + id, described)
+            # The node that has recovered it may not have claimed it yet.
+            not_recovered = [TAKEOVERS.expect(takeover_key(self._node, id), None)]
+            claim = partial(self._owners.claim, id, description, only_if=not_recovered)
+            token = await self._apply_change(claim)
+            if token is not None:
+                self._owned[id], self._published[id] = token, described
+
+    async def _publish_vm_spec(self, id: str, described: bytes) -> None:
+        async with self._owner_lock:
+            token = self._owned.get(id)
+            # If the write gets no response, either version may be stored.
+            self._published.pop(id, None)
+            description = Put(SPEC_PREFIX + id, described)
+            if token is not None and await self._apply_change(
+                partial(self._owners.commit_as_owner, id, token, description)
+            ):
+                self._published[id] = described
+
+    async def _yield_to_owner(self, id: str) -> None:
+        """Drop a VM that another node owns, e.g. after a restore of the local records."""
+        async with self._owner_lock:
+            owner = await self._owners.find(id)
+            if owner is None:
+                self._others.pop(id, None)
+            elif owner.node != self._node and not self._hosted.is_busy(id):
+                await self._hosted.drop(id)
+
+    async def release_vm(self, id: str, name: str) -> None:
+        """Withdraw the VM from fail-over, so that no other node takes it over. Idempotent.
+
+        Raises VmUnavailableError or StateError if a node may already have taken it over.
+        """
+        if id not in self._hosted.marked_ids():
+            return
+        async with self._owner_lock:
+            self.deadline(id, name)
+            token = self._owned.pop(id)
+            self._published.pop(id, None)
+            released = partial(self._owners.release, id, token, Delete(SPEC_PREFIX + id))
+            if not await self._apply_change(released):
+                self.deadline(id, name)
+            await self._disarm_watchdog(id)
+            await self._hosted.unmark_for_failover(id)
+
+    async def _apply_change(self, change: Callable[[], Awaitable[Result]]) -> Result:
+        """Apply an ownership change; if it fails or is refused, flag ownership for a recheck."""
+        found = None
+        try:
+            found = await change()
+            return found
+        finally:
+            if not found:
+                self._unconfirmed = True
+
+    async def _readopt_vm(self, id: str) -> None:
+        """Register a VM that this node owns but has no record of, e.g. after a crash."""
+        entry = await self._store.get(SPEC_PREFIX + id)
+        async with self._owner_lock:
+            if entry is not None and id in self._owned and id not in self._hosted.vm_ids():
+                await self._adopt_and_start_vm(id, entry.value, UNOWNED)
+
+    async def current_owners(self) -> dict[str, str]:
+        """Return each fail-over VM's owner node id (empty if unowned). Raises StateError."""
+        return {id: owner.node for id, owner in (await self._owners.all()).items()}
+
+    def other_owners(self) -> set[str]:
+        """Return the ids of the other nodes that own a fail-over VM."""
+        return {owner.node for owner in self._others.values()}
+
+    async def _monitor_peers(self) -> None:
+        while True:
+            if not self.why_unavailable():
+                try:
+                    await self.take_over_lost_vms()
+                except NovaCronError as exc:
+                    # The gap resets the failure detector's timers.
+                    log.debug("cannot read the heartbeats of other nodes: %s", exc)
+            await trio.sleep(self.detector.next_poll_delay())
+
+    async def take_over_lost_vms(self) -> None:
+        """Check for lost nodes, and take over those of their VMs that should run here."""
+        await self.detector.poll()
+        lost = self.detector.failed_nodes() - {self._node}
+        self._hosted.report_lost_nodes(lost, self.detector.unconfirmed_nodes(), self._removed())
+        if self._has_left:
+            return
+        if not self.has_lease() or (
+            not lost and self._now() - self._owners_read_at < OWNER_POLL_SECONDS
+        ):
+            return
+        async with self._owner_lock:
+            await self._read_vm_owners()
+        free = {
+            id: owner
+            for id, owner in self._others.items()
+            if next_step(self._node, VmView(owner.node, id in self._hosted.vm_ids()), lost)
+            == "take"
+        }
+        now = self._now()
+        self._free_since = {id: self._free_since.get(id, now) for id in free}
+        self._failed = {
+            id: one for id, one in self._failed.items() if id in free or id in self._owned
+        }
+        self.refusals = {id: why for id, why in self.refusals.items() if id in free}
+        specs = {}
+        for id in free:
+            if now >= self._failed.get(id, (0, now))[1]:
+                entry = await self._store.get(SPEC_PREFIX + id)
+                if entry is not None:
+                    specs[id] = entry.value
+        if specs:
+            ranks = await self._hosted.rank_vms(specs, lost)
+            for id, rank in ranks.items():
+                if isinstance(rank, str):
+                    self._record_takeover_refusal(id, rank)
+                elif may_take_over(rank, self._now() - self._free_since[id]):
+                    with contained("take a VM over", id):
+                        await self._fence_owner_and_take_vm(id, free[id], specs[id])
+
+    def _record_takeover_refusal(self, id: str, why: str) -> None:
+        if self.refusals.get(id) != why:
+            log.warning("cannot take over VM from a lost node: %s", why, extra={"vm": id})
+        self.refusals[id] = why
+
+    async def _fence_owner_and_take_vm(self, id: str, owner: Owner, described: bytes) -> None:
+        fence = None
+        if owner.node != UNOWNED:
+            fence = await self.detector.fence(owner.node)
+            if fence is None:
+                return
+        async with self._owner_lock:
+            if not self.has_lease():
+                return
+            # A node that gave the VM up itself needs no takeover record.
+            taken = Put(f"{TAKEN_PREFIX}{owner.node}/{id}", self._node.encode())
+            also = (taken,) if owner.node != UNOWNED else ()
+            token = await self._owners.take_over(id, owner, fence, *also)
+            if token is None:
+                return
+            self._owned[id], self._published[id] = token, described
+            self._others.pop(id, None)
+            await self._adopt_and_start_vm(id, described, owner.node)
+
+    async def _adopt_and_start_vm(self, id: str, described: bytes, lost: str) -> None:
+        assert self._nursery is not None
+        if lost == UNOWNED:
+            # The VM came via another node, but the lost node may still hold its disk locks.
+            taken = [
+                one
+                for one in (await self._store.list(TAKEN_PREFIX)).entries
+                if one.key.endswith(id)
+            ]
+            if taken:
+                lost = max(taken, key=lambda one: one.revision).key.split("/")[-2]
+        try:
+            await self._hosted.adopt(id, described, lost)
+        except NovaCronError as exc:
+            await self._give_up(id, exc)
+        else:
+            self._nursery.start_soon(self._start_adopted, id)
+
+    async def _start_adopted(self, id: str) -> None:
+        """Start a VM that was taken over, or leave it to other nodes if the start fails."""
+        try:
+            await self._hosted.start_if_desired(id)
+            self._failed.pop(id, None)
+        except NovaCronError as exc:
+            async with self._owner_lock:
+                await self._give_up(id, exc)
+        except Exception:
+            log.exception("cannot start a VM that was taken over", extra={"vm": id})
+
+    async def _give_up(self, id: str, why: NovaCronError) -> None:
+        """Release a VM that cannot run here, so that the next node can take it over."""
+        failures = self._failed.get(id, (0, 0.0))[0] + 1
+        self._failed[id] = failures, self._now() + backoff_seconds(failures)
+        self._record_takeover_refusal(id, str(why))
+        token = self._owned.pop(id, None)
+        if token is None:
+            return
+        try:
+            if id in self._hosted.vm_ids():
+                await self._hosted.drop(id)
+            await self._apply_change(partial(self._owners.transfer, id, token, UNOWNED))
+        except NovaCronError as exc:
+            log.warning("cannot release a VM that failed to start here to other nodes: %s", exc)

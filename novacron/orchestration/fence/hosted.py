@@ -1,0 +1,271 @@
+"""The local VMs, as :mod:`novacron.orchestration.fence.engine` sees them."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import shutil
+from collections.abc import Collection, Mapping
+from typing import Final
+
+import trio
+from pydantic import Field, ValidationError
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.catalog.service import VmCatalog
+from novacron.orchestration.fence.cluster_fence import ClusterFence
+from novacron.orchestration.fence.ownership import VmOwnership
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.failover_checks import failover_blocker
+from novacron.orchestration.vms.replica_status import Replicated
+from novacron.orchestration.vms.wiring import VmServices
+from novacron.stored import Stored
+from novacron.vm.errors import VmUnavailableError
+from novacron.vm.spec import Image, Vm
+from novacron.vm.storage import transfer
+from novacron.vm.versions import FIRST_SPEC_VERSION, required_version
+
+log = logging.getLogger("novacron.failover")
+
+POWER_TASKS: Final = frozenset({"vm.start", "vm.stop", "vm.restart"})
+"""Task kinds that do not change a VM's spec."""
+KILL_WAIT_SECONDS: Final = 5.0
+FROZEN_REASON: Final = "this node cannot reach a quorum, and another node may be running the VM"
+NEWER_SPEC_LABEL: Final = "novacron.newer-spec"
+"""A host label that no host has. Releases without spec versions refuse a VM that requires it."""
+
+
+class Description(Stored):
+    """The spec from which another node can start a VM."""
+
+    machine: Vm
+    images: tuple[Image, ...] = ()
+    holder: str = ""
+    """Id of the node with the current replica. Other nodes may have older ones."""
+    newer_holder: str = ""
+    """Replaces :attr:`holder` for spec versions after the first: a release without spec versions
+    starts any VM whose replica it holds, regardless of the VM's labels."""
+    pool_ids: dict[str, str] = Field(default_factory=dict)
+    """Identity of each shared pool that holds the VM's files. Earlier releases omit this."""
+    pool_stamps: dict[str, str] = Field(default_factory=dict)
+    """Stamp of each pool as seen on :attr:`node`, the id of the VM's node."""
+    node: str = ""
+
+    def encode(self) -> bytes:
+        """Serialise the VM spec so that a release too old for its settings refuses to start it."""
+        vm = self.machine
+        if required_version(vm) == FIRST_SPEC_VERSION:
+            return self.model_dump_json().encode()
+        vm = vm.model_copy(update={"where": vm.where | {NEWER_SPEC_LABEL: "yes"}})
+        update: dict[str, object] = {"machine": vm}
+        # A replica has no snapshots, so what only they use does not count.
+        if required_version(vm.model_copy(update={"snapshots": ()})) > FIRST_SPEC_VERSION:
+            update |= {"holder": "", "newer_holder": self.holder}
+        return self.model_copy(update=update).model_dump_json().encode()
+
+    @classmethod
+    def decode(cls, body: bytes) -> Description:
+        """Parse a published VM spec. Raises VmUnavailableError if it is invalid."""
+        try:
+            found = cls.model_validate_json(body)
+        except ValidationError as exc:
+            raise VmUnavailableError(
+                "cannot read the spec of a lost node's VM",
+                why=exc.errors(include_input=False)[0]["msg"],
+                remedy="upgrade this node",
+            ) from exc
+        where = {key: one for key, one in found.machine.where.items() if key != NEWER_SPEC_LABEL}
+        vm = found.machine.model_copy(update={"where": where})
+        return found.model_copy(
+            update={"machine": vm, "holder": found.holder or found.newer_holder}
+        )
+
+
+class HostedVms:
+    def __init__(
+        self,
+        host: Host,
+        context: NodeContext,
+        vms: VmServices,
+        fence: ClusterFence,
+        catalog: VmCatalog,
+        ownership: VmOwnership,
+    ) -> None:
+        self._events = host.events
+        self._inventory = host.inventory
+        self._tasks = host.tasks
+        self._pools = host.pools
+        self._hypervisor = host.hypervisor
+        self._power = host.power
+        self._own = context.own
+        self._hooks = context.hooks
+        self._replicas = vms.replica_status
+        self._trash = vms.trash_store
+        self._fence = fence
+        self._catalog = catalog
+        self._ownership = ownership
+        self.promoting: set[str] = set()
+        """Ids of the VMs whose replica is becoming their disks."""
+        self._node_states: dict[str, str] = {}
+        """Last reported state of each node whose heartbeats are missing."""
+        self._starts = trio.CapacityLimiter(context.settings.parallel_starts)
+
+    def vm_ids(self) -> Collection[str]:
+        return self._inventory.vms.keys()
+
+    def marked_ids(self) -> Collection[str]:
+        """Return the ids of the VMs that are open to takeover by other nodes."""
+        return self._fence.marked
+
+    def is_running(self, id: str) -> bool:
+        return id in self._power.guests
+
+    def is_busy(self, id: str) -> bool:
+        """Return whether a task or a replica promotion is changing the VM's spec."""
+        kind = self._tasks.busy(id)
+        return (bool(kind) and kind not in POWER_TASKS) or id in self.promoting
+
+    def encode_spec(self, id: str) -> bytes | None:
+        vm = self._inventory.vms.get(id)
+        if (
+            vm is None
+            or vm.on_node_loss != "restart"
+            or (vm.move is not None and vm.move.state != "arrived")
+            or self.failover_obstacle(vm)
+            or self._ownership.is_superseded(vm)
+        ):
+            return None
+        needed = {vm.kernel, vm.initrd}
+        images = [one for one in self._inventory.images.values() if one.id in needed]
+        holder = self._replicas.holder(id)
+        pools = [] if vm.replicate_seconds else sorted(transfer.owned_pools(vm))
+        ids = {name: self._pools.status(self._pools.get(name)).id for name in pools}
+        return Description(
+            machine=vm,
+            images=tuple(images),
+            holder=holder,
+            pool_ids=ids,
+            pool_stamps={name: self._pools.stamp(self._pools.get(name)) for name in pools},
+            node=self._own.id,
+        ).encode()
+
+    def failover_obstacle(self, vm: Vm) -> str:
+        return failover_blocker(vm, self._inventory.images, self._pools.all())
+
+    async def mark_for_failover(self, id: str) -> None:
+        await self._fence.mark_for_failover(id)
+
+    async def unmark_for_failover(self, id: str) -> None:
+        await self._fence.unmark_for_failover(id)
+
+    async def set_watchdog(self, ids: Collection[str], until: float | None) -> Collection[str]:
+        running = [id for id in ids if self.is_running(id)]
+        return await self._hypervisor.set_watchdog(running, until) if running else ()
+
+    def report_lost_nodes(
+        self, lost: Collection[str], doubtful: Collection[str], removed: Collection[str]
+    ) -> None:
+        now = dict.fromkeys(lost, "lost") | dict.fromkeys(doubtful, "in doubt")
+        for node in now.keys() | self._node_states.keys():
+            state = now.get(node, "back")
+            if state == self._node_states.get(node) or node in removed:
+                continue
+            name = self._catalog.name_of(node)
+            self._events.publish("node", node, name, state=state)
+            if state == "lost":
+                log.warning("node lost: its VMs fail over to other nodes", extra={"peer": name})
+            elif state == "back":
+                log.info("lost node is back online", extra={"peer": name})
+            else:
+                log.error(
+                    "node sends no heartbeats, but fail-over is suspended because too many others are also silent; if it is permanently down, run: novacron node remove %s",
+                    name,
+                    extra={"peer": name},
+                )
+        self._node_states = now
+
+    def report_frozen(self, *, frozen: bool) -> None:
+        """Mark and log the running fail-over VMs as frozen by fencing, or as resumed."""
+        for id in self._fence.marked & self._power.guests.keys():
+            guest = self._power.guests[id]
+            guest.set_frozen(FROZEN_REASON if frozen else "")
+            if frozen:
+                log.warning("VM frozen: %s", FROZEN_REASON, extra={"vm": guest.name})
+            else:
+                log.info("VM resumed", extra={"vm": guest.name})
+
+    async def has_left(self, id: str) -> bool:
+        return await self._ownership.has_left(id)
+
+    async def rank_vms(
+        self, described: Mapping[str, bytes], lost: Collection[str]
+    ) -> Mapping[str, int | str]:
+        try:
+            takeovers = await self._hooks.takeovers.get()
+        except VmUnavailableError as exc:
+            # The other nodes take the VMs when their turn comes.
+            return dict.fromkeys(described, exc.what)
+        return await takeovers.rank_vms(described, lost)
+
+    async def adopt(self, id: str, description: bytes, lost: str) -> None:
+        # Without waiting: the engine holds a lock that the renewal of the lease may need.
+        await self._hooks.takeovers.require().adopt(id, description, lost)
+
+    async def start_if_desired(self, id: str) -> None:
+        vm = self._inventory.vms.get(id)
+        if vm is None or vm.wanted != "running" or self.is_running(id):
+            return
+        try:
+            async with self._starts:
+                await self._power.start(vm)
+        except NovaCronError as exc:
+            if not vm.replicate_seconds:
+                raise
+            # No other node has the disks, so leave the VM here for its restart policy or operator.
+            self._power.last_exit[id] = f"failed to start from its replica: {exc}"
+            log.error("cannot start VM from its replica: %s", exc, extra={"vm": vm.name})
+            return
+        if vm.taken is not None:
+            self._events.publish("vm", id, vm.name, state="running", taken_from=vm.taken.node_name)
+            log.warning(
+                "VM restarted on this node after the loss of %s",
+                vm.taken.node_name,
+                extra={"vm": vm.name},
+            )
+
+    async def drop(self, id: str) -> None:
+        """Kill and unregister a VM that another node now owns."""
+        vm = self._inventory.vms.get(id)
+        guest = self._power.guests.get(id)
+        if guest is not None:
+            # Kill it at once, so that it cannot flush cached writes.
+            await guest.kill()
+        if vm is not None and vm.replicate_seconds:
+            await self._trash_superseded(vm)
+        # Without a record, nothing restarts the VM.
+        await self._inventory.drop(id)
+        if guest is not None:
+            # A killed process writes nothing, even if a hung disk keeps it from exiting.
+            with trio.move_on_after(KILL_WAIT_SECONDS):
+                await guest.settled.wait()
+        await self.unmark_for_failover(id)
+        directory = self._hypervisor.directory(id)
+        await trio.to_thread.run_sync(lambda: shutil.rmtree(directory, ignore_errors=True))
+        if vm is not None:
+            log.warning("VM removed from this node: another node owns it", extra={"vm": vm.name})
+
+    async def _trash_superseded(self, vm: Vm) -> None:
+        """Move a killed VM's disks to the trash after another node took over from its replica."""
+        replication = self._hooks.replication.loaded
+        async with replication.interrupted(vm.id) if replication else contextlib.nullcontext():
+            if record := self._replicas.by_vm.get(vm.id):
+                # That node may not have promoted the replica yet, so never ask it to remove it.
+                await self._replicas.save(
+                    Replicated(id=vm.id, nodes=record.nodes - {record.holder})
+                )
+            try:
+                await self._trash.add_vm(vm, "fail-over")
+            except (NovaCronError, OSError, trio.TooSlowError) as exc:
+                text = "cannot move the VM's old disks to the trash; run `novacron pool check`: %s"
+                log.error(text, exc, extra={"vm": vm.name})

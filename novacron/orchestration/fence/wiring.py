@@ -1,0 +1,129 @@
+"""Constructs the fence, and runs its engine once the cluster state can tolerate a node loss."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Sequence
+
+import trio
+
+from novacron.cluster.state.tolerance import why_no_failover
+from novacron.component import JsonObject
+from novacron.environment.host_files import HostFiles
+from novacron.environment.probes.system import probe_virtualisation
+from novacron.orchestration.catalog.service import VmCatalog
+from novacron.orchestration.controller import BackgroundWork, Loop
+from novacron.orchestration.feature import FeatureServices
+from novacron.orchestration.fence.cluster_fence import QUORUM_WAIT_SECONDS, ClusterFence
+from novacron.orchestration.fence.engine import Failover
+from novacron.orchestration.fence.hosted import POWER_TASKS, HostedVms
+from novacron.orchestration.fence.ownership import VmOwnership
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.failover_checks import fencing_gaps
+from novacron.orchestration.host.power import check_not_handed_over
+from novacron.orchestration.vms.wiring import VmServices
+from novacron.tasks.queue import Task
+
+
+class FenceServices(FeatureServices):
+    """Needs no degradable component, so none can keep the lease from being renewed."""
+
+    def __init__(
+        self,
+        host: Host,
+        context: NodeContext,
+        vms: VmServices,
+        wait_for_peer: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._host = host
+        self._context = context
+        self._wait_for_peer = wait_for_peer
+        status = vms.replica_status
+        self.fence = ClusterFence(host.records, host.inventory, host.pools, status)
+        self.catalog = VmCatalog(host, context.own, context.peers, status.holder, context.state)
+        self.ownership = VmOwnership(
+            host, context, self.catalog, lambda: self.fence.marked, lambda id: self.hosted.drop(id)
+        )
+        self.hosted: HostedVms = HostedVms(
+            host, context, vms, self.fence, self.catalog, self.ownership
+        )
+        self._hypervisor = "none"
+
+    async def open(self) -> None:
+        await self.fence.open()
+        await self.catalog.pool_records.open()
+        self.ownership.start_grace_period()
+        found = await trio.to_thread.run_sync(probe_virtualisation, HostFiles())
+        self._hypervisor = found["kind"]
+
+    def background_work(self) -> Sequence[BackgroundWork]:
+        return (
+            Loop("renew the lease", self._run_engine),
+            Loop("publish VM records", self.catalog.run),
+            Loop("drop VMs that other nodes own", self.ownership.run),
+        )
+
+    async def _run_engine(self) -> None:
+        state, events = self._context.state, self._host.events
+        if state is None:
+            return
+        if not self.fence.marked:
+            await self._wait_for_peer()
+        service = await state.service()
+        if self.fence.marked:
+            # An empty local state file would wrongly imply that no other node runs these VMs.
+            await service.in_cluster.wait()
+        engine = Failover(
+            service.store,
+            self._context.own.id,
+            self.hosted,
+            lambda: why_no_failover(service),
+            removed=lambda: service.network.members.removed,
+        )
+        self.fence.connect(engine)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(engine.run)
+            while True:
+                position = events.number - 1
+                await events.read(position, 60.0, "vm")
+                engine.notify_changed(events.subjects_since(position, "vm"))
+
+    async def leave(self) -> None:
+        """Suspend fail-over of this node's VMs for a planned shutdown."""
+        if self.fence.engine is not None:
+            await self.fence.engine.leave()
+
+    async def before_task(self, task: Task) -> None:
+        """Pause a VM's replication and fail-over, so no node starts it half-changed by *task*."""
+        for id in task.holds:
+            if (vm := self._host.inventory.vms.get(id)) and task.kind != "vm.settle":
+                # If the task was queued behind a migration, the destination may own the VM now.
+                check_not_handed_over(vm)
+            if (replication := self._context.hooks.replication.loaded) is not None:
+                await replication.pause_for_task(id)
+            if id in self.fence.marked:
+                with trio.move_on_after(QUORUM_WAIT_SECONDS):
+                    await self.fence.wait_settled(id)
+                if task.kind not in POWER_TASKS:
+                    self.fence.deadline(id, task.subject)
+                    assert self.fence.engine is not None
+                    await self.fence.engine.release_vm(id, task.subject)
+
+    def fencing_limits(self) -> JsonObject:
+        """Return the failures that fencing on this host misses, if any local VM relies on it."""
+        if all(one.on_node_loss == "wait" for one in self._host.inventory.vms.values()):
+            return {}
+        return {"not_fenced_against": fencing_gaps(self._hypervisor)}
+
+    def suspect_nodes(self) -> Collection[str]:
+        """Return the ids of silent nodes that an operator must confirm off: too many are silent."""
+        return () if self.fence.engine is None else self.fence.engine.detector.unconfirmed_nodes()
+
+    def other_owners(self) -> Collection[str]:
+        """Return the ids of the other nodes that own a fail-over VM."""
+        return () if self.fence.engine is None else self.fence.engine.other_owners()
+
+    async def declare_lost(self, node: str) -> None:
+        """Fence a *node* declared lost so its VMs fail over; StateError without a quorum."""
+        if self.fence.engine is not None and not self.fence.engine.why_unavailable():
+            await self.fence.engine.detector.fence(node, confirmed=True)

@@ -1,0 +1,465 @@
+"""Admission control: decides whether a VM may be placed on this node and run here."""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+import logging
+import os
+import time
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from typing import Literal
+
+from novacron.component import JsonObject
+from novacron.config.schema import VmSettings
+from novacron.database.host_records import HostRecords, Put, Remove
+from novacron.errors import NovaCronError
+from novacron.orchestration.host.failover_checks import check_can_fail_over, failover_blocker
+from novacron.orchestration.host.guest_networks import Availability, networks_of
+from novacron.orchestration.host.hooks import Hooks
+from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.names import VmNameGuard
+from novacron.orchestration.host.ports import check_ports
+from novacron.record import Record
+from novacron.stored import Stored
+from novacron.tasks.stored_records import load_records
+from novacron.text import format_size
+from novacron.vm.cloud_init.seed import seed_files
+from novacron.vm.devices.registry import check_host, validate_devices
+from novacron.vm.errors import (
+    VmCapacityError,
+    VmConflictError,
+    VmInvalidError,
+    VmNotFoundError,
+    VmUnavailableError,
+)
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.qemu.allowances import guest_capacity_bytes
+from novacron.vm.qemu.command_line import CPU_MODEL
+from novacron.vm.qemu.cpu_probe import CpuProbeError
+from novacron.vm.qemu.machine_types import check_machine_type
+from novacron.vm.spec import Vm
+from novacron.vm.storage.pools import Pools
+from novacron.vm.versions import SPEC_VERSION, check_receiver
+
+log = logging.getLogger("novacron.vm")
+
+
+class Purpose(enum.Enum):
+    """The operation for which a VM is admitted. The value completes "cannot … NAME"."""
+
+    CREATE = "create"
+    EDIT = "change"
+    CLONE = "create the clone"
+    IMPORT = "import"
+    START = "start"
+    RESTORE = "restore"
+    MIGRATE = "migrate"
+    FAIL_OVER = "take over"
+
+
+_NEW = frozenset({Purpose.CREATE, Purpose.CLONE})
+"""Operations that build a VM from this node's images."""
+_ARRIVING = frozenset({Purpose.IMPORT, Purpose.MIGRATE, Purpose.FAIL_OVER})
+"""Operations that bring an existing VM here, along with its images."""
+_NAMING = _NEW | {Purpose.IMPORT, Purpose.EDIT}
+"""Operations that may assign a name. A duplicate name never blocks a start or a migration."""
+
+Part = Literal["node", "processor", "memory", "disks", "network"]
+"""The category of a check, as reported by a migration dry run."""
+
+
+class _AdmissionRequest(Record):
+    vm: Vm
+    purpose: Purpose
+    runs: bool
+    saved_memory: bool
+    before: Vm | None
+
+    @property
+    def error_summary(self) -> str:
+        return f"cannot {self.purpose.value} {self.vm.name}"
+
+    @property
+    def adds_vm(self) -> bool:
+        return self.purpose in _NEW | _ARRIVING
+
+    def changes(self, aspect: Callable[[Vm], object]) -> bool:
+        """Return whether *aspect* changes: an edit is checked only for what it changes."""
+        return self.before is None or aspect(self.before) != aspect(self.vm)
+
+
+class _Cordon(Stored):
+    reason: str = ""
+    until: float | None = None
+    """Expiry time, in seconds since the epoch."""
+
+
+class VmAdmission:
+    """Checks every operation that adds, changes or starts a VM, at submission and when it runs."""
+
+    def __init__(
+        self,
+        settings: VmSettings,
+        records: HostRecords,
+        inventory: Inventory,
+        pools: Pools,
+        hypervisor: Hypervisor,
+        hooks: Hooks,
+    ) -> None:
+        self.networks = Availability(hooks)
+        self._settings = settings
+        self._records = records
+        self._inventory = inventory
+        self._pools = pools
+        self._hypervisor = hypervisor
+        self._hooks = hooks
+        self.names = VmNameGuard(inventory, hooks)
+        self._stored_cordon: _Cordon | None = None
+        self._migration_bytes = 0
+        self._starting: dict[str, Vm] = {}
+        host = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+        self.memory_bytes = host
+        for_guests = guest_capacity_bytes(host - settings.reserved_memory_bytes)
+        self.memory_limit_bytes = max(0, int(for_guests * settings.memory_overcommit))
+        self.cpus = len(os.sched_getaffinity(0))
+        self.cpu_limit = int(self.cpus * settings.cpu_overcommit)
+
+    async def open(self) -> None:
+        """Load the node's cordon from the database."""
+        cordons, unreadable = await load_records(self._records, "cordon", _Cordon, "cordon")
+        if unreadable:
+            # Only a cordoned node has this record.
+            cordons = [_Cordon(reason="the stored cordon record is unreadable")]
+        self._stored_cordon = cordons[0] if cordons else None
+
+    async def admit(
+        self,
+        vm: Vm,
+        purpose: Purpose,
+        *,
+        runs: bool = False,
+        saved_memory: bool = False,
+        before: Vm | None = None,
+    ) -> None:
+        """Raise VmError unless this node can accept *vm* as the operation would leave it.
+
+        *runs*: the operation starts the VM. *saved_memory*: the guest resumes from saved or
+        migrated memory. *before*: for an edit, the current VM.
+        """
+        request = _AdmissionRequest(
+            vm, purpose, runs or purpose is Purpose.START, saved_memory, before
+        )
+        for _, check in self._ordered_checks():
+            await check(request)
+
+    async def dry_run(
+        self, vm: Vm, purpose: Purpose, *, runs: bool = False, saved_memory: bool = False
+    ) -> dict[Part, NovaCronError]:
+        """Run all admission checks and return the first error in each category."""
+        request = _AdmissionRequest(
+            vm, purpose, runs or purpose is Purpose.START, saved_memory, None
+        )
+        refusals: dict[Part, NovaCronError] = {}
+        for part, check in self._ordered_checks():
+            try:
+                await check(request)
+            except NovaCronError as exc:
+                refusals.setdefault(part, exc)
+        return refusals
+
+    @contextlib.contextmanager
+    def reserving(self, vm: Vm) -> Iterator[None]:
+        """Reserve capacity for a launching VM; enter after :meth:`admit` with no await between."""
+        self._starting[vm.id] = vm
+        try:
+            yield
+        finally:
+            del self._starting[vm.id]
+
+    def check_host(self, vm: Vm) -> None:
+        """Raise VmError if this host could not run *vm* even with no other VMs."""
+        check_receiver(vm, SPEC_VERSION, f"cannot run {vm.name}", "this node")
+        check_host(vm, self._settings.bridges)
+        self._hypervisor.pci.check_configured(vm, f"cannot run {vm.name}")
+        self.networks.check_now(vm, f"cannot run {vm.name}", arriving=True)
+        self.check_size(vm)
+
+    def check_new(self, name: str) -> None:
+        """Raise VmConflictError if the node is cordoned or the VM name is taken."""
+        self.check_cordon(name)
+        self._inventory.check_name(name)
+
+    def _ordered_checks(
+        self,
+    ) -> Sequence[tuple[Part, Callable[[_AdmissionRequest], Awaitable[None]]]]:
+        """Return the admission checks, each with its category, in the order they run."""
+        # Capacity comes last: it changes fastest, and the other checks may block.
+        return (
+            ("node", self._check_spec_version),
+            ("node", self._check_placement_rules),
+            ("disks", self._check_images_exist),
+            ("disks", self._check_failover_possible),
+            ("disks", self._check_pools_usable),
+            ("node", self._check_device_support),
+            ("node", self._check_pci_devices),
+            ("processor", self._check_saved_memory),
+            ("network", self._check_networks),
+            ("network", self._check_published_ports),
+            ("memory", self._check_memory_and_vcpus),
+        )
+
+    async def _check_spec_version(self, request: _AdmissionRequest) -> None:
+        """Raise unless this node's release supports every setting that the VM uses."""
+        check_receiver(request.vm, SPEC_VERSION, request.error_summary, "this node")
+
+    async def _check_placement_rules(self, request: _AdmissionRequest) -> None:
+        vm = request.vm
+        # Only the node that holds the replica can take the VM over.
+        last_resort = request.purpose is Purpose.FAIL_OVER and vm.replicate_seconds
+        if request.adds_vm and not last_resort:
+            self.check_cordon(vm.name)
+        if request.purpose in _NAMING:
+            await self.names.check(vm.name, vm.id)
+        # Anti-affinity binds only new VMs: a drain or a backup restore may have no other node.
+        if request.purpose in _NEW:
+            avoided = [other for name in vm.away_from for other in self._inventory.vms_named(name)]
+            for other in (*avoided, *self._inventory.related.values()):
+                if other.id != vm.id and (other.name in vm.away_from or vm.name in other.away_from):
+                    raise VmConflictError(
+                        f"cannot place {vm.name} on this node",
+                        why=f"an anti-affinity rule separates {vm.name} from {other.name}, which is on this node",
+                        remedy="choose another node with --on, or change --away-from",
+                    )
+
+    async def _check_images_exist(self, request: _AdmissionRequest) -> None:
+        vm = request.vm
+        if request.purpose in _ARRIVING or not request.changes(lambda vm: (vm.kernel, vm.initrd)):
+            return
+        needed = {"kernel": vm.kernel, "initrd": vm.initrd}
+        if request.purpose is Purpose.CREATE:
+            # Afterwards the backing file suffices: after a fail-over another node has its record.
+            needed |= {f"disk {disk.name}": disk.image for disk in vm.disks}
+        for use, image in needed.items():
+            if image is not None and image not in self._inventory.images:
+                raise VmNotFoundError(
+                    request.error_summary,
+                    why=f"the image for the VM's {use} was deleted",
+                    remedy="import the image again and recreate the VM; see `novacron image list`",
+                )
+
+    async def _check_failover_possible(self, request: _AdmissionRequest) -> None:
+        vm, pools = request.vm, self._pools.all()
+        if request.purpose is Purpose.FAIL_OVER:
+            if why := failover_blocker(vm, {}, pools):
+                raise VmUnavailableError(f"{vm.name} cannot run here", why=why)
+        elif request.purpose in _NEW or request.purpose is Purpose.EDIT:
+            # In other operations a VM that loses fail-over is shown as exposed and keeps running.
+            policy_changes = request.changes(lambda vm: (vm.on_node_loss, vm.replicate_seconds))
+            if policy_changes or _pools_used_by(vm) - _pools_used_by(request.before):
+                check_can_fail_over(vm, self._inventory.images, pools)
+
+    async def _check_pools_usable(self, request: _AdmissionRequest) -> None:
+        # A VM whose files are already in a pool must start even if the pool is full.
+        writes = request.adds_vm and request.purpose is not Purpose.FAIL_OVER
+        for name in sorted(_pools_used_by(request.vm) - _pools_used_by(request.before)):
+            pool = self._pools.get(name)
+            await self._pools.check(pool)
+            if writes:
+                await self._pools.require_space(pool, 0, request.vm.name)
+
+    async def _check_device_support(self, request: _AdmissionRequest) -> None:
+        vm = request.vm
+        if not (request.adds_vm or request.runs):
+            return
+        if request.adds_vm:
+            validate_devices(vm)
+        check_host(vm, self._settings.bridges)
+        if request.adds_vm and any(disk.kind == "seed" for disk in vm.disks):
+            seed_files(vm)
+
+    async def _check_pci_devices(self, request: _AdmissionRequest) -> None:
+        vm, what = request.vm, request.error_summary
+        if request.runs:
+            await self._hypervisor.pci.choose(vm, what)
+        elif request.purpose in (Purpose.IMPORT, Purpose.RESTORE, Purpose.CLONE):
+            return  # A VM's data must be recoverable on a host without its devices.
+        elif request.changes(lambda vm: vm.pci_devices):
+            self._hypervisor.pci.check_configured(vm, what)
+
+    async def _check_saved_memory(self, request: _AdmissionRequest) -> None:
+        """Check that this host supports the machine type and CPU model of the saved memory."""
+        if not request.saved_memory:
+            return
+        vm, facts = request.vm, await self._hypervisor.capabilities()
+        if request.purpose is not Purpose.RESTORE:
+            # A migration compares the CPUs of both hosts itself, feature by feature.
+            what = f"cannot live-migrate {vm.name} to this node"
+            check_machine_type(facts.qemu, vm, what, "migrate it with --offline")
+            return
+        what = f"cannot restore the memory of {vm.name}"
+        remedy = f"migrate the VM to a node whose QEMU supports it, or boot a clone of the snapshot: novacron vm clone {vm.name} NEW --snapshot SNAPSHOT --start"
+        check_machine_type(facts.qemu, vm, what, remedy)
+        current = self._inventory.vms.get(vm.id)
+        known_to_work = current in self._hooks.running_vms() and not (
+            current and current.restart_needed
+        )
+        if vm.cpu_model in ("", CPU_MODEL) or (
+            known_to_work and current and current.cpu_model == vm.cpu_model
+        ):
+            return
+        try:
+            await self._hypervisor.cpu.probe(
+                facts.qemu, facts.accelerator.name, vm.machine_type, vm.cpu_model
+            )
+        except CpuProbeError as exc:
+            log.warning("cannot check the CPU model: %s", exc, extra={"vm": vm.name})
+        except VmInvalidError as exc:
+            why = f"QEMU {facts.qemu.text} rejects the CPU model {vm.cpu_model}: {exc.why}"
+            raise VmUnavailableError(what, why=why, remedy=remedy) from exc
+
+    async def _check_networks(self, request: _AdmissionRequest) -> None:
+        vm, what = request.vm, request.error_summary
+        if request.before is not None:
+            added = tuple(nic for nic in vm.nics if nic.network not in networks_of(request.before))
+            await self.networks.check(vm.model_copy(update={"nics": added}), what, arriving=True)
+            return
+        await self.networks.check(vm, what, arriving=request.adds_vm)
+        # The other operations reserve what they need.
+        if request.runs and request.purpose in (Purpose.START, Purpose.MIGRATE, Purpose.FAIL_OVER):
+            self.networks.check_addresses(vm, what)
+
+    async def _check_published_ports(self, request: _AdmissionRequest) -> None:
+        vm = request.vm
+        if not request.changes(lambda vm: vm.nics):
+            return
+        if request.purpose in (Purpose.CREATE, Purpose.EDIT):
+            for nic in vm.nics:
+                if nic.publish and nic.kind == "lan":
+                    raise VmInvalidError(
+                        f"cannot publish ports for {vm.name}",
+                        why=f"network {nic.network} is a lan, where the guest has its own address and the host forwards no ports",
+                        remedy="omit --publish and connect to the guest's address, or add a private network",
+                    )
+                if nic.publish and nic.kind == "bridge":
+                    raise VmInvalidError(
+                        f"cannot publish ports for {vm.name}",
+                        why=f"the NIC is on bridge {nic.bridge}, where the guest has its own address and the host forwards no ports",
+                        remedy="omit --publish and connect to the guest's address, or omit --bridge",
+                    )
+            held = request.before.published_ports() if request.before else []
+            self.networks.check_host_ports(vm, [p for p in vm.published_ports() if p not in held])
+        if request.runs or request.purpose is Purpose.EDIT:
+            running = self._hooks.running_vms()
+            await check_ports(vm, running, next((one for one in running if one.id == vm.id), None))
+
+    async def _check_memory_and_vcpus(self, request: _AdmissionRequest) -> None:
+        if request.runs:
+            holders = self._starting | {vm.id: vm for vm in self._hooks.running_vms()}
+            self.check_free_capacity(request.vm, holders.values())
+        elif request.changes(lambda vm: (vm.cpus, vm.memory_bytes)):
+            self.check_size(request.vm)
+
+    @property
+    def _active_cordon(self) -> _Cordon | None:
+        """The node's cordon, or None if there is none or it has expired."""
+        stored = self._stored_cordon
+        expired = stored is not None and stored.until is not None and stored.until <= time.time()
+        return None if expired else stored
+
+    async def cordon(self, reason: str, until: float | None = None) -> None:
+        cordon = _Cordon(reason=reason, until=until)
+        await self._records.apply(Put("cordon", "node", None, cordon.model_dump_json()))
+        self._stored_cordon = cordon
+
+    async def uncordon(self) -> None:
+        await self._records.apply(Remove("cordon", "node"))
+        self._stored_cordon = None
+
+    def check_cordon(self, name: str) -> None:
+        """Raise VmConflictError if this node is cordoned and so accepts no new VMs."""
+        if (cordon := self._active_cordon) is not None:
+            why = "the node is cordoned"
+            if cordon.until is not None:
+                why += time.strftime(" until %Y-%m-%d %H:%M %Z", time.localtime(cordon.until))
+            raise VmConflictError(
+                f"cannot place {name} on this node",
+                why=f"{why}: {cordon.reason}" if cordon.reason else why,
+                remedy="choose another node, or run `novacron node uncordon`",
+            )
+
+    def check_size(self, vm: Vm) -> None:
+        """Raise VmCapacityError if *vm* alone exceeds this host's memory or vCPU limit."""
+        if vm.memory_bytes > self.memory_limit_bytes:
+            raise VmCapacityError(
+                f"{vm.name} is too large for this host",
+                why=f"the VM needs {format_size(vm.memory_bytes)} of memory; the limit for VMs is {format_size(self.memory_limit_bytes)} of {format_size(self.memory_bytes)}",
+                remedy="reduce the VM's memory with --memory",
+                key="vm.memory_overcommit",
+            )
+        if vm.cpus > self.cpu_limit:
+            raise VmCapacityError(
+                f"{vm.name} is too large for this host",
+                why=f"the VM needs {vm.cpus} vCPUs; the limit for VMs is {self.cpu_limit}",
+                remedy="reduce the VM's vCPUs with --cpus",
+                key="vm.cpu_overcommit",
+            )
+
+    @contextlib.contextmanager
+    def reserving_migration_memory(self, memory_bytes: int) -> Iterator[None]:
+        """Reserve host memory for a migration's page cache, so that no VM is given it."""
+        self._migration_bytes += memory_bytes
+        try:
+            yield
+        finally:
+            self._migration_bytes -= memory_bytes
+
+    def _committed_bytes(self, running: Iterable[Vm]) -> int:
+        """Return the memory committed to VMs and migrations; the latter never exceed the limit."""
+        vm_bytes = sum(vm.memory_bytes for vm in running)
+        return max(vm_bytes, min(vm_bytes + self._migration_bytes, self.memory_limit_bytes))
+
+    def check_free_capacity(self, vm: Vm, running: Iterable[Vm]) -> None:
+        """Raise VmCapacityError if the *running* VMs leave too little memory or vCPUs for *vm*."""
+        self.check_size(vm)
+        others = [other for other in running if other.id != vm.id]
+        memory = self._committed_bytes(others)
+        if memory + vm.memory_bytes > self.memory_limit_bytes:
+            raise VmCapacityError(
+                f"not enough memory for {vm.name}",
+                why=f"the VM needs {format_size(vm.memory_bytes)}, but only {format_size(self.memory_limit_bytes - memory)} of {format_size(self.memory_limit_bytes)} is free after {len(others)} running VMs"
+                + (
+                    f" and {format_size(self._migration_bytes)} for migrations"
+                    if self._migration_bytes
+                    else ""
+                ),
+                remedy="stop a VM, reduce --memory, or raise the overcommit ratio",
+                key="vm.memory_overcommit",
+            )
+        cpus = sum(other.cpus for other in others)
+        if cpus + vm.cpus > self.cpu_limit:
+            raise VmCapacityError(
+                f"not enough vCPUs for {vm.name}",
+                why=f"the VM needs {vm.cpus}, but only {self.cpu_limit - cpus} of {self.cpu_limit} are free",
+                remedy="stop a VM, or raise the overcommit ratio",
+                key="vm.cpu_overcommit",
+            )
+
+    def view(self, running: Sequence[Vm]) -> JsonObject:
+        """Return the node's cordon state and capacity as JSON."""
+        cordon = self._active_cordon
+        return {
+            "cordoned": cordon is not None,
+            "reason": cordon.reason if cordon else "",
+            "until": cordon.until if cordon else None,
+            "memory_bytes": self.memory_bytes,
+            "memory_committed_bytes": self._committed_bytes(running),
+            "memory_limit_bytes": self.memory_limit_bytes,
+            "cpus": self.cpus,
+            "cpus_committed": sum(vm.cpus for vm in running),
+            "cpus_limit": self.cpu_limit,
+        }
+
+
+def _pools_used_by(vm: Vm | None) -> set[str]:
+    return set() if vm is None else {vm.pool} | {disk.pool for disk in vm.disks}

@@ -1,0 +1,57 @@
+"""The host's way to the component ``fence``, which keeps a VM from running on two nodes."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from novacron.component import JsonObject
+    from novacron.orchestration.host.hooks import Hooks
+    from novacron.tasks.queue import Task
+    from novacron.vm.spec import Vm
+
+
+class Fence:
+    """Lets no VM start or change before READY, or if the fence has failed to start."""
+
+    def __init__(self, hooks: Hooks) -> None:
+        self._hook = hooks.fence
+
+    def deadline(self, id: str, name: str) -> float | None:
+        """Return until when the VM may run here (CLOCK_BOOTTIME seconds), or None if unlimited.
+
+        Raises VmUnavailableError: another node may run it.
+        """
+        if self._hook.loaded is None and self._hook.is_up:
+            return None  # The fence would have loaded at its start if any VM had a lease.
+        return self._hook.require().fence.deadline(id, name)
+
+    async def confirm_owner(self, id: str, *, starting: bool = False) -> None:
+        """Confirm that this node owns the VM, refreshing its record; call before any change.
+
+        Raises VmError: another node owns the VM, or with *starting* that cannot be ruled out.
+        """
+        await (await self._hook.get()).ownership.confirm(id, starting=starting)
+
+    async def before_task(self, task: Task) -> None:
+        """Pause a VM's replication and fail-over, so no node starts it half-changed by *task*."""
+        await (await self._hook.get()).before_task(task)
+
+    async def wait_settled(self, id: str) -> None:
+        """Wait until it is known whether this node owns the VM."""
+        await (await self._hook.get()).fence.wait_settled(id)
+
+    async def share(self, vm: Vm) -> None:
+        """Wait until the saved *vm* is in the cluster state. Raises VmUnavailableError."""
+        await (await self._hook.get()).fence.share(vm)
+
+    def exposed(self, vm: Vm) -> str:
+        """Return why *vm* could not fail over right now despite its policy, or an empty string."""
+        if (services := self._hook.loaded) is not None:
+            return services.fence.exposed(vm)
+        return self._hook.unavailable_error().what if vm.on_node_loss == "restart" else ""
+
+    def replica(self, vm: Vm) -> JsonObject | None:
+        """Return the location and age of the VM's replica, or None if it is not replicated."""
+        services = self._hook.loaded
+        return None if services is None else services.fence.replica(vm)

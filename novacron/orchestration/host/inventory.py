@@ -1,0 +1,311 @@
+"""The inventory of this node's VMs and images: cached in memory, persisted in host records."""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from typing import Any
+
+import trio
+
+from novacron.database.host_records import Change, HostRecords, Put, Remove
+from novacron.database.store import DatabaseConflictError
+from novacron.orchestration.host.relations import with_current_names, without_dependency
+from novacron.tasks.references import find, matching_ids
+from novacron.tasks.stored_records import UnreadableRecord, load_records
+from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.spec import Image, Vm
+from novacron.vm.versions import SPEC_VERSION, check_receiver
+
+log = logging.getLogger("novacron.vm")
+
+_STATUS_OF_ANY_VERSION = {"wanted", "restart_needed"}
+"""The fields that may change in a record of a later release, so that its VM can be stopped."""
+_KINDS = {
+    "disk": ("a disk image", "--image"),
+    "iso": ("an ISO", "--iso"),
+    "boot": ("a kernel or an initrd", "--kernel or --initrd"),
+}
+
+Store = Callable[..., Awaitable[None]]
+"""Applies changes to the host records atomically."""
+
+
+class Inventory:
+    """The records of all VMs and images on this node. Every change goes through this class.
+
+    *on_change* is called with the kind (vm, image), id and name of a changed or removed record.
+    """
+
+    def __init__(self, records: HostRecords, on_change: Callable[[str, str, str], None]) -> None:
+        self._records = records
+        self._on_change = on_change
+        self._vms: dict[str, Vm] = {}
+        self._by_name: dict[str, list[Vm]] = {}
+        """By lower-case name. A migration or a fail-over may introduce a duplicate."""
+        self.related: dict[str, Vm] = {}
+        """The VMs that refer to others, by id."""
+        self.observers: list[Callable[[Vm | None, Vm | None], None]] = []
+        """Called with a VM before and after each change; None means not on this node."""
+        self._images: dict[str, Image] = {}
+        self.unreadable: list[UnreadableRecord] = []
+        """Stored VMs and images that cannot be read. Their files and names stay reserved."""
+        self._writing = trio.Lock()
+        self._volume_subscribers: list[Callable[[str], Awaitable[None]]] = []
+        self._newer: dict[str, dict[str, Any]] = {}
+        """Raw records written by a later release, by id."""
+        self._remote_names: Mapping[str, str] = {}
+
+    async def open(self) -> None:
+        """Load the VM and image records from the database into memory."""
+        vms, unreadable_vms = await load_records(self._records, "machine", Vm, "VM")
+        images, unreadable_images = await load_records(self._records, "image", Image, "image")
+        for vm in vms:
+            self._replace_cached_vm(vm.id, vm)
+        self._images.update((image.id, image) for image in images)
+        self.unreadable = [*unreadable_vms, *unreadable_images]
+        if any(vm.spec_version > SPEC_VERSION for vm in vms):
+            await self._load_newer()
+        # Earlier releases stored only names. The ids are saved with each VM's next change.
+        for vm in self._refresh_stale_vm_references(self._names()):
+            self._replace_cached_vm(vm.id, vm)
+
+    async def _load_newer(self) -> None:
+        """Retain the raw records of VMs that a later release wrote."""
+        unreadable = {record.body for record in self.unreadable}
+        for body in set(await self._records.load("machine")) - unreadable:
+            stored = json.loads(body)
+            vm = self._vms[stored["id"]]
+            if vm.spec_version > SPEC_VERSION:
+                self._newer[vm.id] = stored
+                log.error(
+                    "VM record was written by a later release: upgrade the node to start or change the VM",
+                    extra={"vm": vm.name},
+                )
+
+    @property
+    def vms(self) -> Mapping[str, Vm]:
+        return self._vms
+
+    def find_vm(self, reference: str) -> Vm:
+        """Look up a VM by name, id or id prefix. Raises VmNotFoundError, VmInvalidError."""
+        if len(found := self.matching(reference)) == 1:
+            return found[0]
+        return find(reference, self._vms, lambda one: one.name, "VM", "novacron vm list")
+
+    def vms_named(self, name: str) -> list[Vm]:
+        return self._by_name.get(name.lower(), [])
+
+    def matching(self, reference: str) -> list[Vm]:
+        """Return the VMs that match *reference* by id, else by name, else by id prefix."""
+        if reference not in self._vms and (named := self.vms_named(reference)):
+            return named
+        return [self._vms[id] for id in matching_ids(reference, self._vms)]
+
+    def check_name(self, name: str, except_id: str = "") -> None:
+        """Raise VmConflictError if a VM other than *except_id* has this name."""
+        for record in self.unreadable:
+            if record.subject == "VM" and record.name.lower() == name.lower():
+                raise VmConflictError(f"the name {name} is taken", why=record.notice)
+        for vm in self.vms_named(name):
+            if vm.id != except_id:
+                raise VmConflictError(
+                    f"VM {vm.name} already exists",
+                    remedy=f"choose another name; `novacron vm show {vm.name}` shows the existing VM",
+                )
+
+    def to_record(self, vm: Vm) -> Put:
+        """Return the database change that saves *vm*; call :meth:`cache` after applying it.
+
+        Raises VmUnavailableError: saving would drop fields that a later release stored.
+        """
+        stored, known = self._newer.get(vm.id), self._vms.get(vm.id)
+        # Names are unique in the database, so a duplicate is stored without a name.
+        name = None if any(other.id != vm.id for other in self.vms_named(vm.name)) else vm.name
+        status = vm.model_dump(include=_STATUS_OF_ANY_VERSION)
+        if stored is not None and known is not None and known.model_copy(update=status) == vm:
+            return Put("machine", vm.id, name, json.dumps(stored | status))
+        if vm.spec_version > SPEC_VERSION:
+            check_receiver(vm, SPEC_VERSION, f"cannot change {vm.name}", "this node")
+        return Put("machine", vm.id, name, vm.model_dump_json())
+
+    def cache(self, vm: Vm) -> None:
+        """Put a saved VM into the in-memory cache and notify observers."""
+        self._replace_cached_vm(vm.id, vm)
+        self._on_change("vm", vm.id, vm.name)
+
+    def _replace_cached_vm(self, id: str, vm: Vm | None) -> None:
+        before = self._vms.get(id)
+        if before is not None:
+            key = before.name.lower()
+            if others := [other for other in self._by_name.pop(key) if other.id != id]:
+                self._by_name[key] = others
+            self.related.pop(id, None)
+        if vm is None:
+            self._vms.pop(id, None)
+        else:
+            self._vms[id] = vm
+            self._by_name[vm.name.lower()] = [*self.vms_named(vm.name), vm]
+            if _refers_to_other_vms(vm):
+                self.related[id] = vm
+        for observer in self.observers:
+            observer(before, vm)
+
+    async def save(self, vm: Vm) -> Vm:
+        """Save a whole VM record (racy, unlike update); raise VmConflictError on a taken name."""
+        async with self._writing:
+            return await self._save_vm_and_referrers(vm, self._records.apply)
+
+    async def update(self, id: str, /, **changes: Any) -> Vm:
+        """Set some fields of the VM's current record. Raises as :meth:`modify`."""
+        if unknown := changes.keys() - Vm.model_fields.keys():
+            raise TypeError(f"a VM has no field {', '.join(sorted(unknown))}")
+        return await self.modify(id, lambda vm: vm.model_copy(update=changes))
+
+    async def modify(self, id: str, change: Callable[[Vm], Vm], store: Store | None = None) -> Vm:
+        """Atomically apply *change* to the VM's current record and save the result.
+
+        *store* writes the record in one transaction with other changes, as ``task.commit`` does,
+        and must not write through the inventory. Raises VmNotFoundError if the VM was deleted, and
+        VmConflictError if its new name is taken.
+        """
+        async with self._writing:
+            before = self.find_vm(id)
+            vm = await self._save_vm_and_referrers(change(before), store or self._records.apply)
+        if (vm.disks, vm.snapshots) != (before.disks, before.snapshots):
+            for changed in self._volume_subscribers:
+                await changed(vm.id)
+        return vm
+
+    def subscribe_volumes(self, changed: Callable[[str], Awaitable[None]]) -> None:
+        """Register a callback that :meth:`modify` awaits when a VM's disks or snapshots change."""
+        self._volume_subscribers.append(changed)
+
+    async def _save_vm_and_referrers(self, vm: Vm, store: Store) -> Vm:
+        """Save *vm* and, if it was renamed, the VMs that refer to it by name."""
+        before = self._vms.get(vm.id)
+        referrers: list[Vm] = []
+        if before is None or before.name.lower() != vm.name.lower():
+            self.check_name(vm.name, vm.id)
+        if before is not None and before.name != vm.name:
+            names = self._names() | {vm.id: vm.name}
+            vm = with_current_names(vm, names)
+            referrers = [
+                other for other in self._refresh_stale_vm_references(names) if other.id != vm.id
+            ]
+        try:
+            await self._save_and_cache_vms([vm, *referrers], store)
+        except DatabaseConflictError:
+            self.check_name(vm.name, vm.id)
+            raise
+        return vm
+
+    async def _save_and_cache_vms(self, vms: Collection[Vm], store: Store) -> None:
+        if not vms:
+            return
+        # Shielded, so that the database and the cache cannot diverge.
+        with trio.CancelScope(shield=True):
+            await store(*map(self.to_record, vms))
+            for vm in vms:
+                self.cache(vm)
+
+    async def drop(self, id: str) -> None:
+        """Delete a VM's record, if it exists."""
+        async with self._writing:
+            await self._records.apply(Remove("machine", id))
+            self.uncache(id)
+
+    def uncache(self, id: str) -> None:
+        """Remove a deleted VM from the in-memory cache and notify observers."""
+        vm = self._vms.get(id)
+        if vm is not None:
+            self._replace_cached_vm(id, None)
+            self._on_change("vm", id, vm.name)
+
+    def with_current_names(self, vm: Vm) -> Vm:
+        """Return *vm* with its references to other VMs resolved to their current names."""
+        return with_current_names(vm, self._names() if _refers_to_other_vms(vm) else {})
+
+    async def refresh_references(self, remote_names: Mapping[str, str]) -> None:
+        """Update references to renamed VMs. *remote_names*: other nodes' VM names, by id."""
+        self._remote_names = remote_names
+        if not self.related:
+            return
+        async with self._writing:
+            await self._save_and_cache_vms(
+                self._refresh_stale_vm_references(self._names()), self._records.apply
+            )
+
+    async def forget_dependency(self, deleted_id: str) -> None:
+        """Remove a deleted VM from the start dependencies (``after``) of all other VMs."""
+        async with self._writing:
+            changed = self._referring_vms_changed_by(lambda vm: without_dependency(vm, deleted_id))
+            await self._save_and_cache_vms(changed, self._records.apply)
+
+    def _names(self) -> dict[str, str]:
+        """Return the names of all known VMs by id; local VMs come first and take precedence."""
+        local = {id: vm.name for id, vm in self._vms.items()}
+        return local | {id: name for id, name in self._remote_names.items() if id not in local}
+
+    def _refresh_stale_vm_references(self, names: Mapping[str, str]) -> list[Vm]:
+        return self._referring_vms_changed_by(lambda vm: with_current_names(vm, names))
+
+    def _referring_vms_changed_by(self, change: Callable[[Vm], Vm]) -> list[Vm]:
+        """Apply *change* to the VMs that refer to other VMs; return those that it alters."""
+        related = self.related.values()
+        return [new for vm in related if vm.id not in self._newer and (new := change(vm)) is not vm]
+
+    @property
+    def images(self) -> Mapping[str, Image]:
+        return self._images
+
+    def image(self, reference: str, kinds: Collection[str] = ()) -> Image:
+        """Look up an image by name, id or SHA-256. Raises VmNotFoundError, VmInvalidError."""
+        known = {id: one for id, one in self._images.items() if not kinds or one.kind in kinds}
+        for one in known.values():
+            if one.sha256 == reference.lower():
+                return one
+        for one in self._images.values():
+            if one.id not in known and reference.lower() in (one.id, one.name.lower()):
+                what, option = _KINDS[one.kind]
+                raise VmInvalidError(f"{one.name} is {what}", remedy=f"specify it with {option}")
+        return find(reference, known, lambda one: one.name, "image", "novacron image list")
+
+    def users(self, image: str) -> list[str]:
+        """Return the names of the VMs that use an image as a backing file, ISO, kernel or initrd."""
+        names = [vm.name for vm in self._vms.values() if image in images_of(vm)]
+        return sorted(names + [record.name for record in self.unreadable if image in record.body])
+
+    def image_to_record(self, image: Image) -> Change:
+        """Return the database change that saves *image*."""
+        return Put("image", image.id, image.name, image.model_dump_json())
+
+    def cache_image(self, image: Image) -> None:
+        self._images[image.id] = image
+        self._on_change("image", image.id, image.name)
+
+    async def save_image(self, image: Image) -> None:
+        await self._records.apply(self.image_to_record(image))
+        self.cache_image(image)
+
+    async def drop_image(self, id: str) -> None:
+        """Delete an image's record, if it exists."""
+        await self._records.apply(Remove("image", id))
+        image = self._images.pop(id, None)
+        if image is not None:
+            self._on_change("image", id, image.name)
+
+
+def _refers_to_other_vms(vm: Vm) -> bool:
+    """Return whether *vm* names other VMs in its start order or affinity rules."""
+    return bool(vm.after or vm.near or vm.away_from)
+
+
+def images_of(vm: Vm) -> set[str | None]:
+    """Return the ids of the images that *vm* or any of its snapshots uses."""
+    found: set[str | None] = set()
+    for one in (vm, *(snapshot.hardware for snapshot in vm.snapshots)):
+        if one is not None:
+            found |= {disk.image for disk in one.disks} | {one.kernel, one.initrd}
+    return found

@@ -1,0 +1,58 @@
+"""Reserves a VM name from the moment it is checked until the VM's record is saved."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator
+
+from novacron.orchestration.host.hooks import Hooks
+from novacron.orchestration.host.inventory import Inventory
+from novacron.vm.errors import VmConflictError
+
+
+class VmNameGuard:
+    """Ensures that newly assigned VM names are unique. A VM that moves retains its name anyway."""
+
+    def __init__(self, inventory: Inventory, hooks: Hooks) -> None:
+        self._nodes = hooks.nodes
+        self._inventory = inventory
+        self._reserved: dict[str, str] = {}
+
+    def reserved_for(self, name: str) -> str | None:
+        """Return the id of the VM for which *name* is reserved on this node, if any."""
+        return self._reserved.get(name.lower())
+
+    async def check(self, name: str, vm_id: str = "") -> None:
+        """Raise VmConflictError if a VM other than *vm_id* has the name on any node."""
+        if self._vm_already_has_name(name, vm_id):
+            return
+        self._check_name_free_locally(name)
+        await (await self._nodes.get()).names.check(name, vm_id)
+
+    @contextlib.asynccontextmanager
+    async def reserving(self, name: str, vm_id: str) -> AsyncIterator[None]:
+        """Reserve *name* while the block adds the VM to the inventory. Raises VmConflictError."""
+        if self._vm_already_has_name(name, vm_id):
+            yield
+            return
+        cluster = (await self._nodes.get()).names
+        self._check_name_free_locally(name)
+        self._reserved[name.lower()] = vm_id
+        try:
+            await cluster.reserve(name, vm_id)
+            yield
+        finally:
+            del self._reserved[name.lower()]
+            cluster.reconcile(name)
+
+    def _vm_already_has_name(self, name: str, vm_id: str) -> bool:
+        return any(vm.id == vm_id for vm in self._inventory.vms_named(name))
+
+    def _check_name_free_locally(self, name: str) -> None:
+        self._inventory.check_name(name)
+        if name.lower() in self._reserved:
+            raise VmConflictError(
+                f"VM {name} already exists",
+                why="another operation is assigning that name right now",
+                remedy="choose another name",
+            )

@@ -1,0 +1,569 @@
+"""Running VMs: start, adoption after a node restart, stop, and the restart policy."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+
+import trio
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.containment import contained
+from novacron.orchestration.host.admission import Purpose, VmAdmission
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.host.guest_networks import Ports
+from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.locks import acquire_locks, locked_volume
+from novacron.orchestration.host.ports import check_forwarding
+from novacron.orchestration.host.tpm_saver import TpmSaver
+from novacron.tasks.queue import Tasks
+from novacron.vm.devices import state_files
+from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError, VmUnresponsiveError
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.live import disk_setup
+from novacron.vm.qemu.guest import HEARTBEAT_SECONDS, HEARTBEAT_TIMEOUT_SECONDS, Guest
+from novacron.vm.qemu.machine_types import bootable_machine_type
+from novacron.vm.qemu.processes import Process
+from novacron.vm.spec import Vm
+from novacron.vm.storage.pools import Pools, PoolUnavailableError, pools_of
+
+log = logging.getLogger("novacron.vm")
+
+MAX_BACKOFF_SECONDS = 300.0
+STABLE_UPTIME_SECONDS = 600.0
+"""Uptime after which the restart back-off is reset."""
+POLL_INTERVAL_SECONDS = 0.25
+LOCK_INTERVAL_SECONDS = 5.0
+"""Retry interval for image locks that a lost node's QEMU still held at fail-over."""
+PRESS_INTERVAL_SECONDS = 5.0
+"""The power button is pressed repeatedly: a guest that is still booting misses the first press."""
+
+
+class VmPower:
+    """Starts, stops and supervises the QEMU processes of this node's VMs."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        inventory: Inventory,
+        tasks: Tasks,
+        pools: Pools,
+        hypervisor: Hypervisor,
+        admission: VmAdmission,
+    ) -> None:
+        self._fence = Fence(context.hooks)
+        self._inventory = inventory
+        self._hypervisor = hypervisor
+        self._admission = admission
+        self._events = tasks.events
+        self._settings = context.settings
+        self._tasks = tasks
+        self._pools = pools
+        self.tpm_saver = TpmSaver(inventory, pools, self._fence)
+        self._nursery: trio.Nursery | None = None
+        self.connect_port = Ports(context.hooks).connect
+        self.guests: dict[str, Guest] = {}
+        self.last_exit: dict[str, str] = {}
+        """By VM id: a description of the last exit."""
+        self.crashed_at: dict[str, float] = {}
+        """By VM id: when the VM last exited unexpectedly without a clean shutdown."""
+        self.restarts: dict[str, int] = {}
+        """By VM id: the number of automatic restarts since the operator started it."""
+        self.waiting: dict[str, str] = {}
+        """By VM id: what the automatic start is waiting for."""
+        self._runs: Counter[str] = Counter()
+        """By VM id: the number of QEMU launches. Only the latest one's exit causes a restart."""
+        self._launching: dict[str, trio.Event] = {}
+        """VMs being started that are not yet in :attr:`guests`; each event is set when done."""
+        self._automatic_starts: dict[str, trio.Event] = {}
+        """VMs that the node is starting outside of a task; each event is set when done."""
+        self._locking: dict[str, trio.Event] = {}
+        """VMs whose QEMU is acquiring its image locks; each event is set when done."""
+        self._only_disks: set[str] = set()
+        """VMs whose QEMU has only opened the disks and runs no guest."""
+        inventory.observers.append(self._forget_departed)
+
+    def _forget_departed(self, before: Vm | None, after: Vm | None) -> None:
+        """Drop the exit and restart history of a VM that has left this node."""
+        if before is not None and after is None:
+            for by_vm in (self.last_exit, self.crashed_at, self.restarts):
+                by_vm.pop(before.id, None)
+
+    def running(self) -> list[Vm]:
+        """Return the VMs that use memory and ports on this host."""
+        vms = self._inventory.vms
+        return [vms[id] for id in self.guests if id in vms and id not in self._only_disks]
+
+    def running_guest(self, id: str) -> Guest | None:
+        """Return the VM's guest, or None if it is stopped or QEMU has only opened its disks."""
+        return None if id in self._only_disks else self.guests.get(id)
+
+    def is_in_use(self, guest: Guest) -> bool:
+        """Return whether *guest* is the VM's active QEMU: not migrating, disk-only or stale."""
+        vm = self._inventory.vms.get(guest.id)
+        in_transit = vm is not None and vm.move is not None and vm.move.state != "arrived"
+        return not in_transit and self.running_guest(guest.id) is guest
+
+    def guest_of(self, vm: Vm) -> Guest:
+        """Return the running guest of *vm*. Raises VmConflictError if it is not running."""
+        guest = self.running_guest(vm.id)
+        if guest is None:
+            raise VmConflictError(
+                f"{vm.name} is not running", remedy=f"novacron vm start {vm.name}"
+            )
+        return guest
+
+    async def adopt_running(self, nursery: trio.Nursery) -> None:
+        """Adopt every running VM, whoever started it, and supervise VMs in *nursery* from now on."""
+        self._nursery = nursery
+        found = await self._hypervisor.find_all()
+        for id, process in found.items():
+            with contained("adopt a running VM", id):
+                await self._adopt_qemu_process(id, process)
+        for vm in self._inventory.vms.values():
+            if vm.tpm and vm.id not in self.guests:
+                nursery.start_soon(self.tpm_saver.catch_up, vm.id)
+
+    async def _adopt_qemu_process(self, id: str, process: Process) -> None:
+        vm = self._inventory.vms.get(id)
+        ours = await self._hypervisor.is_ours(process)
+        # A VM migrating between two nodes on one host has two QEMUs: leave the other node's alone.
+        moves = vm and vm.move and vm.move.state != "arrived"
+        if vm is not None and (ours or (vm.on_node_loss == "wait" and not moves)):
+            self._start_supervising_guest(guest := self._hypervisor.adopt(vm, process))
+            assert self._nursery is not None
+            self._nursery.start_soon(disk_setup.resume_start, self._hypervisor, guest, vm)
+        elif vm is not None:
+            # Another node on this host has taken it over.
+            log.warning("VM was started by another node", extra={"vm": vm.name})
+        elif ours:
+            log.warning(
+                "running VM has no database record; leaving it running",
+                extra={"vm": id, "pid": process.pid},
+            )
+
+    async def start(self, vm: Vm, *, incoming: bool = False, paused: bool = False) -> Guest:
+        """Start *vm* and wait until it runs, unless it awaits *incoming* state or is *paused*.
+
+        Raises:
+          VmConflictError: the VM is already running, or a port is in use.
+          VmCapacityError: not enough memory or vCPUs.
+          VmUnavailableError: QEMU is missing or failed to start.
+        """
+        with self._exclusive_launch(vm), contextlib.ExitStack() as reserved:
+            vm = await self._confirm_owner(vm)
+            await self._admission.admit(vm, Purpose.START, saved_memory=incoming)
+            reserved.enter_context(self._admission.reserving(vm))
+            if not incoming:
+                vm = await self.make_bootable(vm)
+            guest = await self._start_qemu(vm, incoming=incoming, paused=paused)
+            self._runs[vm.id] += 1
+            self._start_supervising_guest(guest)
+        await self._wait_for_qemu_start(vm, guest)
+        saved = self._inventory.vms.get(vm.id)
+        if vm.restart_needed and saved is vm:
+            await self._inventory.update(vm.id, restart_needed=False)
+        return guest
+
+    async def _confirm_owner(self, vm: Vm) -> Vm:
+        """Confirm that this node owns *vm*, and re-enable image locks that a fail-over disabled."""
+        saved = self._inventory.vms.get(vm.id)
+        await self._fence.confirm_owner(vm.id, starting=True)
+        if saved is not None:
+            # Raises if the VM was given up meanwhile.
+            current = self._inventory.find_vm(vm.id)
+            vm = current if saved is vm else vm
+        if vm.taken is None or vm.taken.locks or await locked_volume(self._pools, vm):
+            return vm
+        taken = vm.taken.model_copy(update={"locks": True})
+        is_saved = self._inventory.vms.get(vm.id) is vm
+        updated = await self._inventory.update(vm.id, taken=taken)
+        return updated if is_saved else vm.model_copy(update={"taken": taken})
+
+    async def make_bootable(self, vm: Vm) -> Vm:
+        """Switch a VM that is about to boot to a machine type that this QEMU has, and save it."""
+        qemu = (await self._hypervisor.capabilities()).qemu
+        machine_type = bootable_machine_type(qemu, vm.machine_type, vm.chipset)
+        if machine_type == vm.machine_type:
+            return vm
+        log.warning(
+            "QEMU %s lacks machine type %s; the VM now uses %s",
+            qemu.text,
+            vm.machine_type,
+            machine_type,
+            extra={"vm": vm.name},
+        )
+        change = {"machine_type": machine_type}
+        saved = self._inventory.vms.get(vm.id)
+        if saved is vm:
+            return await self._inventory.save(vm.model_copy(update=change))
+        if saved is not None:
+            await self._inventory.save(saved.model_copy(update=change))
+        return vm.model_copy(update=change)
+
+    async def open_disks(self, vm: Vm, *, incoming: bool = False) -> Guest:
+        """Start a QEMU that only opens the disks of *vm*, using no guest memory or ports.
+
+        *incoming*: disks are written from outside. Raises as :meth:`start`, bar capacity and ports.
+        """
+        with self._exclusive_launch(vm):
+            vm = await self._confirm_owner(vm)
+            qemu = (await self._hypervisor.capabilities()).qemu
+            if vm.tpm:
+                # Nothing may replace the file once QEMU has opened it.
+                await state_files.flush(self._pools, vm)
+                await self._pools.tpm_copies.discard(vm.id)
+            # No guest sees this hardware, and this QEMU may lack the VM's own.
+            machine_type = bootable_machine_type(qemu, vm.machine_type, vm.chipset)
+            unplugged = {"nics": (), "pci_devices": ()}
+            vm = vm.model_copy(update={**unplugged, "machine_type": machine_type, "cpu_model": ""})
+            # The other node of the migration has the disks open too.
+            guest = await self._start_qemu(vm, incoming=incoming, paused=True, disks_only=True)
+            self._only_disks.add(vm.id)
+            self._start_supervising_guest(guest)
+        await self._wait_for_qemu_start(vm, guest)
+        return guest
+
+    @contextlib.contextmanager
+    def _exclusive_launch(self, vm: Vm) -> Iterator[None]:
+        if vm.id in self.guests:
+            raise VmConflictError(f"{vm.name} is already running")
+        if vm.id in self._launching:
+            raise VmConflictError(f"{vm.name} is already being started")
+        check_not_handed_over(vm)
+        with _mark_in_progress(self._launching, vm.id):
+            yield
+
+    async def _start_qemu(
+        self, vm: Vm, *, incoming: bool, paused: bool, disks_only: bool = False
+    ) -> Guest:
+        return await self._hypervisor.start(
+            vm,
+            self._inventory.images,
+            incoming=incoming,
+            paused=paused,
+            fence=not disks_only,
+            disks_only=disks_only,
+            deadline=self._fence.deadline(vm.id, vm.name),
+        )
+
+    async def _wait_for_qemu_start(self, vm: Vm, guest: Guest) -> None:
+        await disk_setup.finish_start(self._hypervisor, guest, vm)
+        if guest.ended.is_set():
+            why = await trio.to_thread.run_sync(self._hypervisor.last_error, vm.id)
+            check_forwarding(vm, why)
+            raise VmUnavailableError(
+                f"QEMU failed to start {vm.name}",
+                why=why or guest.exit_reason or "QEMU exited immediately",
+                remedy="check the VM's configuration with `novacron vm show`",
+            )
+
+    def _start_supervising_guest(self, guest: Guest) -> None:
+        assert self._nursery is not None
+        self.guests[guest.id] = guest
+        self._nursery.start_soon(self._supervise, guest, self._runs[guest.id])
+        vm = self._inventory.vms.get(guest.id)
+        if vm is not None and vm.taken is not None and not vm.taken.locks:
+            self._nursery.start_soon(self._restore_locks, guest)
+        if vm is not None and vm.tpm:
+            self._nursery.start_soon(self.tpm_saver.follow, guest)
+
+    async def _restore_locks(self, guest: Guest) -> None:
+        """Acquire the image locks skipped at fail-over, retrying until the old QEMU has exited."""
+        delay_seconds = LOCK_INTERVAL_SECONDS
+        while True:
+            with trio.move_on_after(delay_seconds):
+                await guest.ended.wait()
+                return
+            # Back off only after an error, so that errors do not flood the log.
+            delay_seconds = min(2 * delay_seconds, MAX_BACKOFF_SECONDS)
+            with contained("restore the image locks of a VM", guest.name):
+                if await self._try_acquire_image_locks(guest):
+                    return
+                delay_seconds = LOCK_INTERVAL_SECONDS
+
+    async def _try_acquire_image_locks(self, guest: Guest) -> bool:
+        vm = self._inventory.vms.get(guest.id)
+        if vm is None or vm.taken is None or vm.taken.locks:
+            return True
+        if self._tasks.busy(vm.id) or vm.id in self._locking:
+            return False
+        migrating = vm.move is not None and vm.move.state != "arrived"
+        # A QEMU frozen by fencing shows as paused, but does not respond.
+        if migrating or guest.freeze_reason or guest.state not in ("running", "paused"):
+            return False
+        with _mark_in_progress(self._locking, vm.id):
+            if not await acquire_locks(self._pools, vm, guest):
+                return False
+            await self._inventory.update(vm.id, taken=vm.taken.model_copy(update={"locks": True}))
+        log.info("VM reacquired its image locks", extra={"vm": vm.name})
+        return True
+
+    async def _supervise(self, guest: Guest, run: int) -> None:
+        """Supervise *guest* until it exits, then apply its restart policy."""
+        began = trio.current_time()
+        while not guest.ended.is_set():
+            with contained("supervise a VM", guest.name):
+                await guest.supervise()
+                break
+            await trio.sleep(HEARTBEAT_SECONDS)
+        status = ""
+        with contained("read the exit status of a VM", guest.name):
+            status = await self._hypervisor.exit_status(guest.id)
+        with contained("release the Ceph clients of a VM", guest.name):
+            await self._hypervisor.ceph.after_exit(guest.id, guest.directory)
+        await self.tpm_saver.wait_saved(guest)
+        crashed = guest.panicked or guest.internal_error
+        clean = (status == "exit 0" or guest.shut_down) and not crashed
+        only_disks = guest.id in self._only_disks
+        guest.exit_reason = _describe_qemu_exit(guest, status)
+        if not only_disks:
+            self.last_exit[guest.id] = guest.exit_reason
+        del self.guests[guest.id]
+        self._only_disks.discard(guest.id)
+        guest.settled.set()
+        ran_seconds = trio.current_time() - began + guest.earlier_seconds
+        if ran_seconds > STABLE_UPTIME_SECONDS and not only_disks:
+            self.restarts.pop(guest.id, None)
+        with contained("apply the restart policy of a VM", guest.name):
+            self.publish_state(guest)
+            if not only_disks:
+                await self._apply_restart_policy(guest.id, run, clean=clean)
+
+    def publish_state(self, guest: Guest) -> None:
+        """Publish an event with the current state of *guest*."""
+        ended = guest.ended.is_set()
+        if guest.migrated_to:
+            # The VM has not stopped: only its source QEMU has.
+            if guest.settled.is_set():
+                self._events.publish("vm", guest.id, guest.name, migrated_to=guest.migrated_to)
+            return
+        self._events.publish(
+            "vm",
+            guest.id,
+            guest.name,
+            state="stopped" if ended else guest.state,
+            why=self.last_exit.get(guest.id, "") if ended else guest.why,
+        )
+
+    def rename_guest(self, id: str, name: str) -> None:
+        if id in self.guests:
+            self.guests[id].name = name
+
+    async def _apply_restart_policy(self, id: str, run: int, *, clean: bool) -> None:
+        while True:
+            # A task may have stopped the VM, and must record the desired state first.
+            if not self._tasks.busy(id):
+                break
+            await trio.sleep(POLL_INTERVAL_SECONDS)
+        vm = self._vm_needing_start(id, run)
+        if vm is None:
+            return
+        if not clean:
+            self.crashed_at[id] = time.time()
+        log.info("VM exited: %s", self.last_exit.get(id, ""), extra={"vm": vm.name})
+        if restarts_after(vm, clean=clean):
+            await self._restart(id, run)
+        else:
+            await self._inventory.update(id, wanted="stopped")
+
+    def retry_start(self, id: str) -> None:
+        """Retry an automatic start that failed before QEMU launched, as if the VM had crashed."""
+        assert self._nursery is not None
+        vm = self._vm_needing_start(id, 0)
+        if vm is not None and restarts_after(vm, clean=False):
+            self._nursery.start_soon(self._restart, id, 0)
+
+    async def _restart(self, id: str, run: int) -> None:
+        """Restart the VM with exponential back-off until a QEMU launches."""
+        while (vm := self._vm_needing_start(id, run)) is not None:
+            count = self.restarts[id] = self.restarts.get(id, 0) + 1
+            delay_seconds = self._settings.restart_delay * 2 ** min(count - 1, 20)
+            await trio.sleep(min(MAX_BACKOFF_SECONDS, delay_seconds))
+            with contained("restart a VM", vm.name):
+                try:
+                    if await self._start_vm_once_unblocked(id, run, trio.CapacityLimiter(1)):
+                        extra = {"vm": vm.name, "restarts": count}
+                        log.info("VM restarted by its restart policy", extra=extra)
+                except NovaCronError as exc:
+                    self.last_exit[id] = f"automatic restart failed: {exc}"
+                    raise
+
+    async def start_when_possible(self, id: str, slots: trio.CapacityLimiter) -> None:
+        """Autostart a VM, if still needed, once no task, rollback or unavailable pool blocks it."""
+        await self._start_vm_once_unblocked(id, 0, slots)
+
+    async def _start_vm_once_unblocked(
+        self, id: str, run: int, slots: trio.CapacityLimiter
+    ) -> bool:
+        """Start a VM once nothing blocks it; return False if it no longer needs starting."""
+        try:
+            while True:
+                if (vm := self._vm_needing_start(id, run)) is not None:
+                    # Without a slot: an unreachable Ceph takes seconds to be recognized.
+                    await self._pools.probe_new_servers(pools_of(vm, self._inventory.images))
+                async with slots:
+                    vm = self._vm_needing_start(id, run)
+                    if vm is None:
+                        return False
+                    if not self._report_if_blocked(vm):
+                        # The pool may have become unavailable since it was polled.
+                        with (
+                            _mark_in_progress(self._automatic_starts, id),
+                            contextlib.suppress(PoolUnavailableError),
+                        ):
+                            await self._pools.require_present(pools_of(vm, self._inventory.images))
+                            await self.start(self._inventory.find_vm(id))
+                            return True
+                await trio.sleep(POLL_INTERVAL_SECONDS)
+        finally:
+            self.waiting.pop(id, None)
+
+    def _vm_needing_start(self, id: str, run: int) -> Vm | None:
+        """Return the VM if it should be running and has not started since launch number *run*."""
+        vm = self._inventory.vms.get(id)
+        started = self._runs[id] != run or (id in self.guests and id not in self._only_disks)
+        return None if vm is None or vm.wanted != "running" or started else vm
+
+    def _report_if_blocked(self, vm: Vm) -> bool:
+        """Return whether the start of *vm* is blocked, and publish why in :attr:`waiting`."""
+        if absent := self._pools.absence_error(pools_of(vm, self._inventory.images)):
+            why = f"waiting for a storage pool: {absent.what}"
+        elif kind := self._tasks.busy(vm.id):
+            why = f"waiting for task {kind}"
+        elif task := self._tasks.pending_rollback(vm.id):
+            why = f"waiting for the rollback of {task.kind}"
+        elif vm.id in self._launching or vm.id in self.guests:
+            why = "waiting for another QEMU that has the VM's disks open"
+        else:
+            self.waiting.pop(vm.id, None)
+            return False
+        if self.waiting.get(vm.id) != why:
+            self.waiting[vm.id] = why
+            self._events.publish("vm", vm.id, vm.name, state="stopped", why=why)
+        return True
+
+    async def wait_automatic_start(self, id: str) -> None:
+        """Wait until the node is neither autostarting the VM nor restoring its image locks."""
+        while (over := self._automatic_starts.get(id, self._locking.get(id))) is not None:
+            await over.wait()
+
+    async def wait_launched(self, id: str) -> None:
+        while id in self._launching:
+            await self._launching[id].wait()
+
+    async def stop(
+        self,
+        vm: Vm,
+        *,
+        force: bool,
+        timeout_seconds: float,
+        should_force: Callable[[], bool] = lambda: False,
+    ) -> None:
+        """Stop the VM, if it is running, and wait until QEMU has exited.
+
+        Unless *force*, the guest has *timeout_seconds* to shut down; *should_force* is polled
+        meanwhile. Raises VmUnresponsiveError on timeout, and the VM keeps running.
+        """
+        guest = await self._guest_to_stop(vm)
+        if guest is None:
+            return
+        if not force and vm.id not in self._only_disks:
+            # The request resumes a paused guest, which must not run on two nodes.
+            check_not_handed_over(vm)
+            await _shut_down(guest, timeout_seconds, should_force)
+        if not guest.ended.is_set():
+            await guest.terminate()
+        await guest.settled.wait()
+
+    async def _guest_to_stop(self, vm: Vm) -> Guest | None:
+        """Return the guest to stop, adopting any unsupervised QEMU left by a cancelled start."""
+        while True:
+            await self.wait_launched(vm.id)
+            if guest := self.guests.get(vm.id):
+                return guest
+            process = await self._hypervisor.find_own(vm.id)
+            if vm.id in self._launching or vm.id in self.guests:
+                continue
+            if process is None:
+                return None
+            guest = self._hypervisor.adopt(vm, process)
+            self._start_supervising_guest(guest)
+            with contextlib.suppress(VmUnresponsiveError):
+                await guest.wait_connected(HEARTBEAT_TIMEOUT_SECONDS)
+            return guest
+
+
+async def _shut_down(
+    guest: Guest, timeout_seconds: float, should_force: Callable[[], bool]
+) -> None:
+    """Ask *guest* repeatedly to shut down until it does or *should_force* returns true."""
+
+    async def keep_pressing_power_button() -> None:
+        """Send the guest ACPI shutdown requests at intervals until cancelled."""
+        while True:
+            next_press = trio.current_time() + PRESS_INTERVAL_SECONDS
+            with contextlib.suppress(VmError):
+                await guest.wait_connected(PRESS_INTERVAL_SECONDS)
+                await guest.request_shutdown()
+            await trio.sleep_until(next_press)
+
+    with trio.move_on_after(timeout_seconds):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keep_pressing_power_button)
+            while not (guest.ended.is_set() or should_force()):
+                with trio.move_on_after(POLL_INTERVAL_SECONDS):
+                    await guest.ended.wait()
+            nursery.cancel_scope.cancel()
+        return
+    raise VmUnresponsiveError(
+        f"{guest.name} did not shut down",
+        why=guest.why or f"timed out after {timeout_seconds:g} s",
+        remedy=f"wait and check again, or force it off: novacron vm stop --force {guest.name}",
+    )
+
+
+@contextlib.contextmanager
+def _mark_in_progress(in_progress: dict[str, trio.Event], id: str) -> Iterator[None]:
+    """List the VM in *in_progress* during the block, and wake its waiters afterwards."""
+    over = in_progress[id] = trio.Event()
+    try:
+        yield
+    finally:
+        del in_progress[id]
+        over.set()
+
+
+def restarts_after(vm: Vm, *, clean: bool) -> bool:
+    """Return whether the restart policy restarts *vm* after it exits on its own."""
+    return vm.restart == "always" or (vm.restart == "on-failure" and not clean)
+
+
+def check_not_handed_over(vm: Vm) -> None:
+    """Raise VmConflictError if *vm* was handed over and may be running on another node."""
+    migration = vm.move
+    if migration is not None and migration.state == "leaving":
+        raise VmConflictError(
+            f"{vm.name} may already be running on {migration.node_name}",
+            why="the migration handed the VM over, and the destination has not yet confirmed the result",
+            remedy=f"start {migration.node_name} or restore connectivity, so that this node can query it. If it is permanently lost, cancel the task vm.settle (`novacron task`)",
+        )
+
+
+def _describe_qemu_exit(guest: Guest, status: str) -> str:
+    when = time.strftime("%Y-%m-%d %H:%M:%S")
+    if guest.panicked:
+        return f"the guest kernel panicked at {when}"
+    if guest.internal_error:
+        return f"KVM reported an internal error at {when}; see the VM's qemu.log"
+    if guest.shut_down:
+        return f"the guest shut down at {when}"
+    if status == "exit 0":
+        return f"the VM was powered off at {when}"
+    if status.startswith("signal"):
+        return f"QEMU was killed by {status} at {when}"
+    return f"QEMU terminated with {status or 'an unknown status'} at {when}"

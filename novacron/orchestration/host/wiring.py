@@ -1,0 +1,54 @@
+"""Constructs the host's objects and loads their records."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from novacron.database.host_records import HostRecords
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.admission import VmAdmission
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.guest_networks import Ports
+from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.pool_evidence import NodeEvidence
+from novacron.orchestration.host.power import VmPower
+from novacron.tasks.events import Events
+from novacron.tasks.queue import Tasks
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.rbd.saved_pools import SavedRbdPools
+
+
+def build_host(
+    context: NodeContext, missing_handlers: Callable[[], str]
+) -> tuple[Host, SavedRbdPools]:
+    data, hooks, vm_settings = context.data, context.hooks, context.vm_settings
+
+    def count_trash_entries(pool: str) -> int:
+        return hooks.trash.loaded.count_in(pool) if hooks.trash.loaded else 0
+
+    records = HostRecords(data.root / "vm" / "state.db", data)
+    events = Events()
+    inventory = Inventory(records, events.publish)
+    tasks = Tasks(records, events, context.settings, missing_handlers)
+    evidence = NodeEvidence(inventory, tasks, context.peers)
+    pools = Pools(vm_settings, data, evidence, count_trash_entries)
+    hypervisor = Hypervisor(
+        vm_settings, data, pools, lambda guest: power.publish_state(guest), Ports(hooks)
+    )
+    admission = VmAdmission(vm_settings, records, inventory, pools, hypervisor, hooks)
+    power: VmPower = VmPower(context, inventory, tasks, pools, hypervisor, admission)
+    hooks.running_vms = power.running
+    host = Host(records, events, inventory, tasks, pools, hypervisor, admission, power)
+    return host, SavedRbdPools(data, pools)
+
+
+async def open_host(host: Host, rbd_pools: SavedRbdPools) -> list[str]:
+    """Load the stored records and return warnings for the operator. Raises DatabaseError."""
+    notices = await host.records.open()
+    await rbd_pools.load()
+    await host.inventory.open()
+    await host.tasks.open()
+    await host.admission.open()
+    unreadable = (*host.inventory.unreadable, *host.tasks.unreadable)
+    return [*notices, *(record.notice for record in unreadable)]

@@ -1,1 +1,0 @@
-"""The cluster's hosts: their capacity and the VMs that they run."""

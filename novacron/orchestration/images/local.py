@@ -1,0 +1,357 @@
+"""Operations on images: import, list and delete."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import AsyncIterable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from pathlib import Path
+from typing import Protocol
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.orchestration.host import Host
+from novacron.orchestration.requests import ImportImage, ListImages
+from novacron.stored import Stored, new_id
+from novacron.tasks.queue import Task, TaskContext
+from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.spec import Image
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.images import publishers, store
+from novacron.vm.storage.images.download import download, parse
+from novacron.vm.storage.images.file_streams import FileSource
+from novacron.vm.storage.images.formats import Kind
+from novacron.vm.storage.images.incoming import Received, receive
+from novacron.vm.storage.images.names import (
+    file_name_of,
+    is_catalog_name,
+    name_from_source,
+    stored_name,
+)
+from novacron.vm.storage.images.sums import read_checksum
+
+MAX_DOWNLOAD_ATTEMPTS = 3
+
+
+class _NewImage(TaskArguments):
+    id: str
+    name: str = ""
+    kind: Kind | None = None
+    sha256: str = ""
+    """The SHA-256 or SHA-512 that the received file must have."""
+
+
+class _Upload(Stored):
+    """The stored form of a :class:`Received` upload."""
+
+    pool: str
+    path: Path
+    name: str
+    source: str
+    sha256: str
+    size_bytes: int
+
+
+class ImportTask(_NewImage):
+    KIND = "image.import"
+
+    received: _Upload
+
+
+class FetchTask(_NewImage):
+    KIND = "image.fetch"
+
+    url: str
+    pool: str
+    needs_credentials: bool = False
+    """Whether the URL had a login or a query, which are held only in memory."""
+    catalog_name: str = ""
+
+
+class RemoveImage(UndoStep):
+    KIND = "remove_image"
+
+    id: str
+    pool: str
+
+
+class ImageInUseError(VmConflictError):
+    users: Sequence[str] = ()
+
+    @classmethod
+    def from_users(cls, name: str, users: Sequence[str]) -> ImageInUseError:
+        more = f" and {len(users) - 5} more" if len(users) > 5 else ""
+        error = cls(
+            f"image {name} is in use by {', '.join(users[:5])}{more}",
+            remedy="delete those first, or wait until they no longer need the image",
+        )
+        error.users = users
+        return error
+
+
+class ImageNames(Protocol):
+    """Ensures that an image name refers to the same content throughout the cluster."""
+
+    def check(self, name: str, pool: str) -> None:
+        """Raise VmConflictError if no image imported into *pool* may have this name."""
+
+    async def find_duplicate(self, image: Image) -> Image | None:
+        """Return the identical image that another node imported into the same shared pool."""
+
+    def claimed(self, image: Image, *, exact: bool) -> AbstractAsyncContextManager[Image]:
+        """Reserve the image's name while it is stored; unless *exact*, number a taken name."""
+
+
+class Images:
+    """The images of this node. *other_users* lists the replicas and trash entries using one."""
+
+    def __init__(
+        self,
+        host: Host,
+        other_users: Callable[[Image], list[str]],
+        names: ImageNames,
+        catalog_file: Path | None,
+    ) -> None:
+        self._catalog_file = catalog_file
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._tasks = host.tasks
+        self._other_users = other_users
+        self._hypervisor = host.hypervisor
+        self._power = host.power
+        self._names = names
+        self._secret_urls_by_task: dict[str, str] = {}
+        host.tasks.register(ImportTask, self._import_uploaded_image)
+        host.tasks.register(FetchTask, self._download_and_import_image)
+        host.tasks.register_undo(RemoveImage, self._remove, safe_later=True)
+
+    def list(self, request: ListImages) -> Sequence[JsonObject]:
+        """List the matching images, sorted by name."""
+        return [
+            self._image_as_json(image)
+            for image in sorted(self._inventory.images.values(), key=lambda one: one.name.lower())
+            if request.kind in (None, image.kind) and request.sha256 in (None, image.sha256)
+        ]
+
+    async def list_published(self) -> Sequence[JsonObject]:
+        """List the catalog. Raises VmInvalidError if vm.image_catalog is unreadable."""
+        return [
+            {"name": name, "image": stored_name(name), "url": parse(entry.url).display}
+            for name, entry in (await publishers.load(self._catalog_file)).items()
+        ]
+
+    async def find_published(self, name: str) -> publishers.PublishedImage:
+        return await publishers.find(name, self._catalog_file)
+
+    def view(self, reference: str) -> JsonObject:
+        """Return an image's record and the VMs that use it as JSON."""
+        return self._image_as_json(self._inventory.image(reference))
+
+    def _image_as_json(self, image: Image) -> JsonObject:
+        return image.model_dump(exclude={"file"}) | {"used_by": self._inventory.users(image.id)}
+
+    async def delete(self, reference: str) -> JsonObject:
+        """Delete an image. Raises VmConflictError if it is in use, or PoolUnavailableError."""
+        image = self._inventory.image(reference)
+        pool = self._pools.get(image.pool)
+        async with self._pools.changing(pool):
+            _check_image_unused(image, await self.users(image) or await self.backing_users(image))
+            # Record first: a leftover file only wastes space; a record without a file breaks VMs.
+            await self.release(image)
+            await store.remove(pool, image.id)
+        return {"deleted": image.id}
+
+    async def release(self, image: Image) -> None:
+        """Delete the record of *image*, if any, but not its file. Raises ImageInUseError."""
+        _check_image_unused(image, await self.users(image))
+        if image.id not in self._inventory.images:
+            return
+        with trio.CancelScope(shield=True):
+            await self._inventory.drop_image(image.id)
+            if users := self._image_users_in_records(image):  # A user appeared meanwhile.
+                await self._inventory.save_image(image)
+                _check_image_unused(image, users)
+
+    async def users(self, image: Image) -> Sequence[str]:
+        """Return the VMs, tasks, replicas and trash entries on this node that use *image*."""
+        # Check the records again last, so that no user can appear before the caller's next step.
+        return (
+            self._image_users_in_records(image)
+            or await self._running_users(image)
+            or self._image_users_in_records(image)
+        )
+
+    async def backing_users(self, image: Image) -> Sequence[str]:
+        """Return the VMs on any node that use *image* as a backing file in a shared pool."""
+        if not self._pools.get(image.pool).shared:
+            return []
+        ids = await driver_for(self._pools, image.pool).vms_using_image(store.image_file(image))
+        return [f"VM {id} on another node" for id in ids]
+
+    def _image_users_in_records(self, image: Image) -> Sequence[str]:
+        """Return the VMs, replicas, trash entries and unfinished tasks that use *image*."""
+        # A VM that is still being placed refers to its images by name or checksum.
+        named = re.compile(
+            rf'{image.id}|("(image|iso|kernel|initrd)": |"extra_isos": [^]]*)"({re.escape(image.name)}|{image.sha256})"',
+            re.IGNORECASE,
+        )
+        tasks = [
+            f"task {task.kind} for {task.subject}"
+            for task in self._tasks.unfinished()
+            if named.search(json.dumps([task.holds, task.arguments]))
+        ]
+        return self._inventory.users(image.id) + self._other_users(image) + tasks
+
+    async def _running_users(self, image: Image) -> Sequence[str]:
+        """Return the running VMs whose QEMU was started with *image*."""
+        users = []
+        for id in tuple(self._power.guests):
+            if vm := self._inventory.vms.get(id):
+                running = await self._hypervisor.hardware(vm)
+                if image.id in (running.kernel, running.initrd, *(d.image for d in running.disks)):
+                    users.append(f"{vm.name} (until it stops)")
+        return users
+
+    async def receive(
+        self,
+        name: str,
+        kind: str | None,
+        checksum: str,
+        size: int,
+        pool: str,
+        caller: str,
+        content: AsyncIterable[bytes] | FileSource,
+        file_name: str = "",
+    ) -> Task:
+        """Receive an uploaded image and queue the task that imports it. Raises VmError."""
+        if checksum:
+            checksum = read_checksum(checksum, file_name)
+        if name:
+            self._names.check(name, pool or "local")
+        target = self._pools.get(pool or "local")
+        received = await receive(
+            self._pools, target, content, file_name or name, size=size, provisional=not checksum
+        )
+        arguments = ImportTask.model_validate(
+            {
+                "id": new_id(),
+                "name": name,
+                "kind": kind or None,
+                "sha256": checksum,
+                "received": received._asdict(),
+            }
+        )
+        subject = name or name_from_source(received.source)
+        return await self._tasks.enqueue(arguments, subject, caller=caller)
+
+    async def fetch(self, request: ImportImage, caller: str) -> Task:
+        """Queue a task that downloads an image from a web server."""
+        published = request.url if is_catalog_name(request.url) else ""
+        address = parse((await self.find_published(published)).url if published else request.url)
+        checksum = request.checksum or request.sha256
+        await self._pools.require_present([self._pools.get(request.pool).name])
+        name = request.name or stored_name(published) or name_from_source(request.url)
+        self._names.check(name, request.pool)
+        arguments = FetchTask(
+            id=new_id(),
+            name=name,
+            kind=request.kind,
+            sha256=read_checksum(checksum, file_name_of(address.display)) if checksum else "",
+            url=address.display,
+            pool=request.pool,
+            needs_credentials=bool(address.userinfo or address.query) and not published,
+            catalog_name=published,
+        )
+        task = await self._tasks.enqueue(
+            arguments, name, caller=caller, attempts=MAX_DOWNLOAD_ATTEMPTS, resumes=True
+        )
+        unfinished = {one.id for one in self._tasks.unfinished()}
+        self._secret_urls_by_task = {
+            id: url for id, url in self._secret_urls_by_task.items() if id in unfinished
+        }
+        if arguments.needs_credentials:
+            self._secret_urls_by_task[task.id] = request.url
+        return task
+
+    def without_credentials(self, task: Task) -> Task:
+        """Strip the login and query, which earlier releases stored, from a download task's URL."""
+        url = str(task.arguments.get("url", ""))
+        try:
+            address = parse(url)
+        except VmInvalidError:
+            return task.model_copy(update={"arguments": task.arguments | {"url": ""}})
+        if not (address.userinfo or address.query):
+            return task
+        self._secret_urls_by_task[task.id] = url
+        scrubbed = {"url": address.display, "needs_credentials": True}
+        return task.model_copy(update={"arguments": task.arguments | scrubbed})
+
+    async def _import_uploaded_image(self, context: TaskContext, task: ImportTask) -> None:
+        await self._verify_and_store_image(context, task, Received(**task.received.model_dump()))
+
+    async def _download_and_import_image(self, context: TaskContext, task: FetchTask) -> None:
+        if task.needs_credentials and context.task.id not in self._secret_urls_by_task:
+            raise VmConflictError(
+                f"cannot resume the download of {task.url}",
+                why="the node restarted, and the login and query of a URL are never stored",
+                remedy="import the image again",
+            )
+        pool = self._pools.get(task.pool)
+        url = self._secret_urls_by_task.get(context.task.id, task.url)
+        if task.catalog_name:
+            context.progress("downloading the checksum")
+            entry = await self.find_published(task.catalog_name)
+            checksum = task.sha256 or await publishers.fetch_checksum(self._pools, pool, entry)
+            url, task = entry.url, task.model_copy(update={"sha256": checksum})
+        received = await download(
+            self._pools,
+            pool,
+            url,
+            verified=bool(task.sha256),
+            progress=lambda done, total: context.progress("downloading", done, total, "bytes"),
+        )
+        self._secret_urls_by_task.pop(context.task.id, None)
+        await self._verify_and_store_image(context, task, received)
+
+    async def _verify_and_store_image(
+        self, context: TaskContext, task: _NewImage, received: Received
+    ) -> None:
+        context.progress("verifying the image")
+        async with self._pools.changing(self._pools.get(received.pool)):
+            await context.record_undo(RemoveImage(id=task.id, pool=received.pool))
+            image = await store.accept(
+                self._pools,
+                received,
+                name=task.name,
+                kind=task.kind,
+                checksum=task.sha256,
+                id=task.id,
+                progress=lambda step, done, total: context.progress(step, done, total, "bytes"),
+            )
+        if known := await self._names.find_duplicate(image):
+            await self._remove(RemoveImage(id=task.id, pool=received.pool))
+            await context.commit(result=_image_task_result(known))
+            return
+        async with self._names.claimed(image, exact=bool(task.name)) as image:
+            await context.commit(
+                self._inventory.image_to_record(image), result=_image_task_result(image)
+            )
+            self._inventory.cache_image(image)
+
+    async def _remove(self, step: RemoveImage) -> None:
+        """Delete the file of a failed import. Only a successful task stores an image record."""
+        pool = self._pools.get(step.pool)
+        async with self._pools.changing(pool):
+            await store.remove(pool, step.id)
+
+
+def _image_task_result(image: Image) -> JsonObject:
+    return {"id": image.id, "name": image.name, "sha256": image.sha256}
+
+
+def _check_image_unused(image: Image, users: Sequence[str]) -> None:
+    if users:
+        raise ImageInUseError.from_users(image.name, users)

@@ -1,0 +1,31 @@
+"""The component that samples the usage of the host and its VMs, and exports their metrics."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, ClassVar
+
+from novacron.orchestration.component import Orchestration
+from novacron.orchestration.feature import Feature
+
+if TYPE_CHECKING:
+    from novacron.orchestration.metrics.wiring import MetricServices
+
+
+class VmMetrics(Feature["MetricServices"]):
+    name: ClassVar[str] = "vm_metrics"
+
+    def __init__(self, orchestration: Orchestration) -> None:
+        super().__init__(orchestration)
+
+    async def has_records(self) -> bool:
+        return True
+
+    def build(self) -> MetricServices:
+        from novacron.orchestration.metrics.wiring import MetricServices
+
+        return MetricServices(self.host, self.context)
+
+    async def shutdown(self) -> None:
+        await super().shutdown()
+        if self.loaded is not None:
+            await self.loaded.usage.save()

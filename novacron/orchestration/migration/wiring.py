@@ -1,0 +1,45 @@
+"""Constructs the two ends of a migration."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from novacron.orchestration.containment import contained
+from novacron.orchestration.controller import BackgroundWork, Loop
+from novacron.orchestration.feature import FeatureServices
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.images.wiring import ImageServices
+from novacron.orchestration.metrics.wiring import MetricServices
+from novacron.orchestration.migration.destination import MigrationDestination
+from novacron.orchestration.migration.history import VmHistoryTransfer
+from novacron.orchestration.migration.indexer import ImageIndexer
+from novacron.orchestration.migration.source import MigrationSource
+from novacron.orchestration.storage.wiring import StorageServices
+from novacron.orchestration.vms.wiring import VmServices
+
+
+class MigrationServices(FeatureServices):
+    def __init__(
+        self,
+        host: Host,
+        context: NodeContext,
+        vms: VmServices,
+        storage: StorageServices,
+        images: ImageServices,
+        metrics: MetricServices,
+    ) -> None:
+        peers = context.peers
+        self.history = VmHistoryTransfer(host, metrics.usage, vms.replica_status, peers)
+        self.source = MigrationSource(
+            host, context, vms.provisioner, storage.restores, storage.sharing, self.history
+        )
+        self.destination = MigrationDestination(host, images.images, vms.provisioner, peers)
+        self.indexer = ImageIndexer(host.inventory, host.pools, peers)
+
+    async def open(self) -> None:
+        with contained("restore the history of migrated VMs"):
+            await self.history.restore()
+
+    def background_work(self) -> Sequence[BackgroundWork]:
+        return (Loop("index images", self.indexer.run),)

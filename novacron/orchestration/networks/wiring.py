@@ -1,0 +1,74 @@
+"""Constructs the services for guest networks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from novacron.cluster.state.tolerance import why_no_failover
+from novacron.orchestration.controller import BackgroundWork, Loop
+from novacron.orchestration.feature import FeatureServices
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.networks.availability import NetworkAvailability
+from novacron.orchestration.networks.catalog import NetworkCatalog
+from novacron.orchestration.networks.firewall import Firewalls
+from novacron.orchestration.networks.gateways import GatewayOwnership
+from novacron.orchestration.networks.guest_ports import GuestPorts
+from novacron.orchestration.networks.host import HostNetworks
+from novacron.orchestration.networks.local_nics import LocalNics
+from novacron.orchestration.networks.nics import Nics
+from novacron.orchestration.networks.port_settings import PortSettings
+from novacron.orchestration.networks.reservations import NicReservations
+from novacron.orchestration.networks.saved_networks import SavedNetworks
+from novacron.orchestration.networks.service import NetworkAdministration
+from novacron.orchestration.networks.tunnel_probe import TunnelProbe
+from novacron.orchestration.vms.wiring import VmServices
+from novacron.vm.networks.host_service import NetworkService
+
+
+class NetworkServices(FeatureServices):
+    def __init__(self, host: Host, context: NodeContext, vms: VmServices) -> None:
+        inventory, own, peers = host.inventory, context.own, context.peers
+        catalog = self.catalog = NetworkCatalog(context.state)
+        self.availability = NetworkAvailability(catalog)
+        self.reservations = NicReservations(catalog, inventory, host.tasks)
+        self.saved_networks = SavedNetworks(catalog, inventory, host.records)
+        service = NetworkService(context.vm_settings, context.data)
+        local_nics = LocalNics(inventory, host.hypervisor, host.power)
+        self.host_networks = HostNetworks(own, service, catalog, inventory, local_nics, peers)
+        self.guest_ports = GuestPorts(own, catalog, host.hypervisor, peers)
+        self.tunnel_probe = TunnelProbe(catalog, self.host_networks, peers)
+        self.gateways = GatewayOwnership(
+            catalog,
+            self.host_networks,
+            host.events,
+            lambda: host.admission.view([])["cordoned"],
+            why_no_failover,
+        )
+        ports = PortSettings(inventory, host.tasks, Fence(context.hooks), self.host_networks.sync)
+        self.firewalls = Firewalls(inventory, catalog, ports)
+        self.nics = Nics(host, vms.overlays, catalog, self.reservations, ports, vms.vms.view)
+        self.networks = NetworkAdministration(
+            context, catalog, inventory, self.reservations, self.host_networks, self.gateways
+        )
+
+    def background_work(self) -> Sequence[BackgroundWork]:
+        return (
+            Loop("apply the guest networks", self.host_networks.run),
+            Loop("hold gateways", self.gateways.run),
+            Loop("relay connections to guests", self._relay_to_guests),
+            Loop("maintain the reservations of NICs", self.reservations.publisher.run),
+            Loop("save the networks of VMs", self.saved_networks.run),
+        )
+
+    async def _relay_to_guests(self) -> None:
+        await self.host_networks.wait_in_use()
+        await self.guest_ports.serve()
+
+    async def leave(self) -> None:
+        await self.gateways.leave()
+
+    @property
+    def health_problem(self) -> str:
+        return self.host_networks.health_problem or self.gateways.health_problem

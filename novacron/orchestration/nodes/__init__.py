@@ -1,0 +1,1 @@
+"""The other nodes of the cluster: their capacity, the VMs that they run, and calls to them."""

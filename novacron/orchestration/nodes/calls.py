@@ -1,0 +1,98 @@
+"""The peer calls by which nodes learn of each other's hosts, and forward API calls."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Final
+
+from pydantic import BeforeValidator
+
+from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
+from novacron.security import Role
+
+
+def _named_vms(listed: object) -> object:
+    """Drop VM entries without an id, name or state, so that they do not invalidate the list."""
+    if not isinstance(listed, list | tuple):
+        return ()
+    return [
+        vm
+        for vm in listed
+        if isinstance(vm, dict)
+        and all(isinstance(vm.get(name), str) for name in ("id", "name", "state"))
+    ]
+
+
+ListedVms = Annotated[list[dict[str, Any]], BeforeValidator(_named_vms)]
+"""VMs as their node's API lists them."""
+
+
+class HostQuery(PeerMessage):
+    """A query for a node's status. With no field set: the host, its VMs and the list's version."""
+
+    number: int | None = None
+    """The version that the caller has; the VMs are left out while it is current."""
+    changes_only: bool | None = None
+    """Request only the changes since :attr:`number`. Earlier releases return all VMs."""
+    find: str | None = None
+    """Return only the VMs that match this name or id."""
+    about: tuple[str, ...] | None = None
+    """Return only the node's cached reports of the nodes with these ids."""
+
+
+class Hearsay(PeerMessage):
+    """A node's cached report of a third node."""
+
+    id: str
+    heard_at: float
+    host: dict[str, Any]
+    vms: ListedVms
+
+
+class HostReport(PeerMessage):
+    host: dict[str, Any] | None = None
+    """For :func:`novacron.orchestration.nodes.status.read_host`."""
+    number: int = 0
+    vms: ListedVms | None = None
+    changed: ListedVms | None = None
+    """With :attr:`removed`, replaces :attr:`vms`: the changes since the caller's version."""
+    removed: tuple[str, ...] | None = None
+    reserving: str | None = None
+    """Id of the VM that is reserving the searched name."""
+    about: tuple[Hearsay, ...] | None = None
+
+
+class Room(PeerMessage):
+    """All that release 0.1.0 reports of its host."""
+
+    cordoned: bool
+    free_bytes: int
+
+
+class ForwardedCaller(PeerMessage):
+    kind: str
+    name: str
+    role: Role
+    resources: tuple[str, ...]
+    address: str = ""
+    """The client's address, as seen by the forwarding node or its trusted proxy."""
+
+
+class ForwardedRequest(PeerMessage):
+    name: str
+    """Name of the API operation or stream."""
+    request: dict[str, Any]
+    caller: ForwardedCaller
+
+
+class ForwardedResponse(PeerMessage):
+    """Holds either a response or an error."""
+
+    answer: dict[str, Any] | None = None
+    problem: dict[str, Any] | None = None
+
+
+# Earlier releases test for the presence of a key, so unset fields are left out.
+HOST_READ: Final = PeerCall("host.read", HostQuery, HostReport, omit_none=True)
+ROOM: Final = PeerCall("vm.room", Empty, Room)
+CALL: Final = PeerCall("operation.call", ForwardedRequest, ForwardedResponse, omit_none=True)
+STREAM: Final = PeerCall("operation.stream", ForwardedRequest, ForwardedResponse, omit_none=True)

@@ -1,0 +1,309 @@
+"""Forwards an API call to the node that owns its subject.
+
+Only requests of authenticated callers are forwarded, with the caller's identity, role and resource
+scope. The target node authorises the call again and audits it.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.dwcp.amst.transfers.byte_streams import ByteStream
+from novacron.errors import (
+    ConflictError,
+    DeniedError,
+    InvalidError,
+    LimitError,
+    NetworkError,
+    NotFoundError,
+    NovaCronError,
+    RemoteProtocolError,
+    TransientError,
+    UnansweredError,
+)
+from novacron.orchestration.nodes.calls import (
+    CALL,
+    STREAM,
+    ForwardedCaller,
+    ForwardedRequest,
+    ForwardedResponse,
+)
+from novacron.orchestration.nodes.missing import (
+    MissingNode,
+    missing_from_error,
+    missing_from_timeout,
+)
+from novacron.orchestration.nodes.neighbours import QUERY_TIMEOUT_SECONDS, Neighbours
+from novacron.orchestration.peer_calls import Empty, PeerCall
+from novacron.orchestration.peers import ERRORS_BY_CODE, Node, Peers, UnknownRequestError
+from novacron.security import Principal
+from novacron.tasks.references import ID_LENGTH
+from novacron.units import MIB
+from novacron.vm.errors import VmError, VmUnavailableError, VmUnresponsiveError
+
+if TYPE_CHECKING:
+    from pydantic import BaseModel
+
+    from novacron.orchestration.nodes.names import VmNameRegistry
+    from novacron.orchestration.vms.service import VmService
+    from novacron.orchestration.vms.trash.store import TrashStore
+    from novacron.tasks.queue import Tasks
+
+TIMEOUT_SECONDS: Final = 28.0
+"""Shorter than ``api.request_timeout``, so that the caller learns which node timed out."""
+MAX_CALLS: Final = 32
+"""Concurrent calls per node: half a session's limit, leaving room for migrations and others."""
+MAX_LONG_POLLS: Final = 24
+"""Above this many calls to a node, long polls become short ones, leaving room for e.g. a cancel."""
+POLL_INTERVAL_SECONDS: Final = 0.5
+WINDOW_BYTES: Final = 4 * MIB
+_MAX_CACHED_TASKS: Final = 4096
+
+_BY_STATUS: Final[dict[int, type[NovaCronError]]] = {
+    403: DeniedError,
+    404: NotFoundError,
+    409: ConflictError,
+    422: InvalidError,
+    429: LimitError,
+    502: RemoteProtocolError,
+    503: TransientError,
+}
+
+
+class PeerUnansweredError(VmUnresponsiveError, UnansweredError):
+    """A peer may have received a call but did not respond."""
+
+
+class Forwarder:
+    def __init__(
+        self,
+        peers: Peers,
+        neighbours: Neighbours,
+        names: VmNameRegistry,
+        vms: VmService,
+        tasks: Tasks,
+        trash: TrashStore,
+    ) -> None:
+        self._names = names
+        self._trash = trash
+        self._peers = peers
+        self._neighbours = neighbours
+        self._vms = vms
+        self._own_tasks = tasks
+        self._tasks: OrderedDict[str, Node] = OrderedDict()
+        self._limiters: dict[str, trio.CapacityLimiter] = {}
+
+    async def find_owner(
+        self, request: BaseModel, principal: Principal, node: str = ""
+    ) -> Node | None:
+        """Return the node that should handle *request*, or None for this node (the default).
+
+        *node* is the caller's choice. Raises VmError if it is unknown or the VM is ambiguous.
+        """
+        if node:
+            found = self._neighbours.find(node)
+            return None if found.id == self._neighbours.own.id else found
+        if vm := getattr(request, "vm", None):
+            await self._names.check_unambiguous(vm)
+            if self._vms.has(vm) or not self._peers.all_nodes():
+                return None
+            neighbour = await self._neighbours.find_owner(vm, self._names.still_has_name)
+            return neighbour.node if neighbour else None
+        if task := getattr(request, "task", None):
+            return await self.owner_of_task(task, principal)
+        if entry := getattr(request, "entry", None):
+            return await self._owner_of_trash_entry(entry, principal)
+        return None
+
+    async def _owner_of_trash_entry(self, reference: str, principal: Principal) -> Node | None:
+        if self._trash.has_entry(reference) or not self._peers.all_nodes():
+            return None
+        for node, response in await self.broadcast("trash.list", Empty(), principal):
+            if any(entry["id"].startswith(reference.lower()) for entry in response["entries"]):
+                return node
+        return None
+
+    async def forward(
+        self,
+        node: Node,
+        operation: str,
+        request: BaseModel,
+        principal: Principal,
+        *,
+        extra_seconds: float = 0.0,
+    ) -> JsonObject:
+        """Forward an API *operation* to *node*, adding *extra_seconds* to the timeout.
+
+        Raises the operation's error, or PeerUnansweredError (it may have been carried out).
+        """
+        limiter = self._limiters.setdefault(node.id, trio.CapacityLimiter(MAX_CALLS))
+        if limiter.borrowed_tokens >= MAX_LONG_POLLS and (wait := getattr(request, "wait", 0)):
+            await trio.sleep(min(wait, POLL_INTERVAL_SECONDS))
+            request = request.model_copy(update={"wait": 0.0})
+        async with limiter:
+            response: JsonObject = await self._call_peer(
+                node,
+                CALL,
+                _build_forwarded_request(operation, request, principal),
+                TIMEOUT_SECONDS + extra_seconds,
+            )
+        for task in (response.get("task"), *(response.get("tasks") or ())):
+            if isinstance(task, dict) and "id" in task:
+                self._cache_task_owner(task["id"], node)
+        return response
+
+    async def broadcast(
+        self, operation: str, request: BaseModel, principal: Principal
+    ) -> list[tuple[Node, JsonObject]]:
+        """Call *operation* on all other nodes; return the responses that arrive within a second."""
+        found, _ = await self.gather(operation, request, principal)
+        return found
+
+    async def gather(
+        self, operation: str, request: BaseModel, principal: Principal
+    ) -> tuple[list[tuple[Node, JsonObject]], list[MissingNode]]:
+        """Call *operation* on all other nodes; return the responses and the nodes without one."""
+        found: list[tuple[Node, JsonObject]] = []
+        missing: list[MissingNode] = []
+
+        async def forward_to_node(node: Node) -> None:
+            response = await self.try_forward(
+                node, operation, request, principal, QUERY_TIMEOUT_SECONDS
+            )
+            if isinstance(response, MissingNode):
+                missing.append(response)
+            else:
+                found.append((node, response))
+
+        async with trio.open_nursery() as nursery:
+            for node in self._peers.all_nodes():
+                nursery.start_soon(forward_to_node, node)
+        return found, sorted(missing, key=lambda one: one.node.name)
+
+    async def try_forward(
+        self,
+        node: Node,
+        operation: str,
+        request: BaseModel,
+        principal: Principal,
+        timeout_seconds: float,
+    ) -> JsonObject | MissingNode:
+        """Return *node*'s response, or why there is none. Fails fast if the node is known down."""
+        if why := self._neighbours.why_down(node.id):
+            return MissingNode(node, "unreachable", why)
+        with trio.move_on_after(timeout_seconds):
+            try:
+                return await self.forward(node, operation, request, principal)
+            except NovaCronError as exc:
+                return missing_from_error(node, exc)
+        return missing_from_timeout(node, timeout_seconds)
+
+    async def open(
+        self, node: Node, stream: str, request: BaseModel, principal: Principal
+    ) -> ByteStream:
+        """Open an API *stream* on *node*. Raises the same errors as :meth:`forward`."""
+        response = await self._call_peer(
+            node, STREAM, _build_forwarded_request(stream, request, principal), TIMEOUT_SECONDS
+        )
+        return await self._peers.open_stream(node.id, str(response["service"]), WINDOW_BYTES)
+
+    async def _call_peer(
+        self,
+        node: Node,
+        call: PeerCall[ForwardedRequest, ForwardedResponse],
+        request: ForwardedRequest,
+        timeout_seconds: float,
+    ) -> JsonObject:
+        try:
+            response = await call.call(
+                self._peers, node.id, request, timeout_seconds=timeout_seconds
+            )
+        except UnknownRequestError as exc:
+            raise VmUnavailableError(
+                f"{node.name} does not accept forwarded calls",
+                why=exc.why,
+                remedy="upgrade that node, or run the command on it directly or with --address",
+            ) from exc
+        except NetworkError as exc:
+            raise PeerUnansweredError(
+                f"{node.name} did not respond",
+                why=str(exc),
+                remedy="check whether the operation took effect; `novacron nodes` shows which peers reach that node",
+            ) from exc
+        if response.problem is not None:
+            raise error_from_problem(response.problem)
+        return response.answer or {}
+
+    def _cache_task_owner(self, task: str, node: Node) -> None:
+        self._tasks[task] = node
+        self._tasks.move_to_end(task)
+        while len(self._tasks) > _MAX_CACHED_TASKS:
+            self._tasks.popitem(last=False)
+
+    async def owner_of_task(self, reference: str, principal: Principal) -> Node | None:
+        """Return the other node that has a task, or None if it is local or unknown.
+
+        Raises VmUnresponsiveError if *reference* is a full id that an unreachable node may have.
+        """
+        if self._own_tasks.has(reference) or not self._peers.all_nodes():
+            return None
+        if reference in self._tasks:
+            return self._tasks[reference]
+        # This node has restarted since, or the task was submitted through another node.
+        from novacron.orchestration.requests import WatchTask
+
+        found, missing = await self.gather("task.read", WatchTask(task=reference), principal)
+        for node, task in found:
+            self._cache_task_owner(task["id"], node)
+        silent = [one.node.name for one in missing if not one.refused]
+        # A client must retry rather than conclude that its task is gone. A short id may be a typo.
+        if silent and not found and len(reference) == ID_LENGTH:
+            raise VmUnresponsiveError(
+                f"cannot find task {reference}",
+                why=f"no reachable node has the task; unreachable: {', '.join(silent)}",
+                remedy="try again; `novacron nodes` shows which nodes are up",
+            )
+        return found[0][0] if found else None
+
+
+def _build_forwarded_request(
+    name: str, request: BaseModel, principal: Principal
+) -> ForwardedRequest:
+    return ForwardedRequest(
+        name=name,
+        # The target fills in omitted fields: its release may have different defaults.
+        request=request.model_dump(mode="json", exclude_unset=True),
+        caller=ForwardedCaller(
+            kind=principal.kind,
+            name=principal.name,
+            role=principal.role,
+            resources=tuple(principal.resources),
+            address=principal.address,
+        ),
+    )
+
+
+def error_from_problem(problem: Mapping[str, Any]) -> NovaCronError:
+    """Convert another node's error response to a local exception."""
+    code = str(problem["code"])
+    known = code in ERRORS_BY_CODE and problem["status"] in _BY_STATUS
+    kind = ERRORS_BY_CODE[code] if known else _error_class(int(problem["status"]), code)
+    return kind(
+        str(problem["what"]),
+        why=str(problem["why"]),
+        remedy=str(problem["remedy"]),
+        key=str(problem["key"]),
+    )
+
+
+@lru_cache(maxsize=64)
+def _error_class(status: int, code: str) -> type[NovaCronError]:
+    """Return an exception class for an HTTP *status* and a peer's error *code*."""
+    base = _BY_STATUS.get(status, RemoteProtocolError)
+    return type(base.__name__, (VmError, base), {"code": code})

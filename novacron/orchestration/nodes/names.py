@@ -1,0 +1,363 @@
+"""Keeps VM names unique across the cluster, using the ``vm-names`` collection.
+
+A commit reserves a name. Each node reconciles its entries with its inventory in the background, so
+an entry may be stale, and the nodes are queried before it causes a refusal. An entry alone counts
+only for an unreachable node, and only while the catalog has the VM. Without a quorum, the queries
+are the only check.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import TYPE_CHECKING, Final, Literal
+
+import trio
+
+from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.component import JsonObject
+from novacron.errors import NovaCronError
+from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.names import VmNameGuard
+from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours, ambiguous_name
+from novacron.orchestration.peers import Node, Peers
+from novacron.record import Record
+from novacron.vm.errors import VmConflictError, VmNotFoundError
+from novacron.vm.spec import Vm
+
+if TYPE_CHECKING:
+    from novacron.cluster.state.service import ClusterStateService
+
+log = logging.getLogger("novacron.orchestration")
+
+RESERVE_SECONDS: Final = 3.0
+"""Timeout for a commit, and for a race with another node. An election takes 1 to 3 s."""
+RETRY_SECONDS: Final = 0.05
+COMMIT_ATTEMPTS: Final = 4
+
+
+class Holder(SharedRecord):
+    node: str
+    """Id of the node that has the VM, or is creating it."""
+    node_name: str = ""
+
+
+class VmName(SharedRecord):
+    vms: dict[str, Holder]
+    """By VM id. Several entries are duplicates from an earlier release or a loss of quorum."""
+
+
+VM_NAMES: Final = Collection("vm-names", VmName)
+"""By the name in lower case."""
+
+
+class _Claim(Record):
+    """A claim to a name by a VM on another node."""
+
+    vm_id: str
+    node: Node
+    state: Literal["exists", "reserving", "silent", "missing"]
+    """silent: the node is unreachable. missing: the node lost the record; the VM is recoverable."""
+
+
+class VmNameRegistry:
+    """Implements :class:`novacron.orchestration.host.names.ClusterVmNames`."""
+
+    def __init__(
+        self, inventory: Inventory, names: VmNameGuard, neighbours: Neighbours, peers: Peers
+    ) -> None:
+        self._peers = peers
+        self._inventory = inventory
+        self._names = names
+        self._neighbours = neighbours
+        self._own = Holder(node=neighbours.own.id, node_name=neighbours.own.name)
+        self._service: ClusterStateService | None = None
+        self._arrived: dict[str, set[str]] = {}
+        """By key, the VMs whose entries this node takes over, once only: after a fail-over two
+        nodes may have the same VM on record, and would overwrite each other forever."""
+        self._released: set[tuple[str, str]] = set()
+        """Node and VM ids of names released here that the node's last report still shows."""
+        self._missing: set[str] = set()
+        """Ids of the VMs that are in the catalog, but not on their node."""
+
+    async def check(self, name: str, vm_id: str) -> None:
+        """Raise VmConflictError if a VM on another node has this name."""
+        for claim in (
+            await self._query_claims(name, self._cached_entry(name))
+            if self._possible_holders(name)
+            else ()
+        ):
+            if claim.state != "reserving":
+                raise _name_taken_error(name, claim)
+
+    async def reserve(self, name: str, vm_id: str) -> None:
+        """Reserve a VM name cluster-wide. Raises VmConflictError if it is taken."""
+        if self._has_quorum():
+            try:
+                if await self._commit_name(name, vm_id):
+                    return
+            except VmConflictError:
+                raise
+            except NovaCronError as exc:
+                log.warning("checking the VM name without a quorum: %s", exc, extra={"vm": name})
+        await self._negotiate_name(name, vm_id)
+
+    async def _commit_name(self, name: str, vm_id: str) -> bool:
+        """Reserve a VM name in the cluster state. Return False if the record keeps changing."""
+        assert self._service is not None
+        collections, key = self._service.collections, name.lower()
+        own = VM_NAMES.put(key, VmName(vms={vm_id: self._own}))
+        record, revision = None, None
+        for _ in range(COMMIT_ATTEMPTS):
+            if record is not None or self._possible_holders(name):
+                for claim in await self._query_claims(name, record):
+                    # A rival that has not committed yet must also win this race.
+                    if claim.state != "reserving" or (record and claim.vm_id in record.vms):
+                        raise _name_taken_error(name, claim)
+            expected = [VM_NAMES.expect(key, revision)]
+            if await collections.commit(expected, [own], within=RESERVE_SECONDS):
+                return True
+            record, revision = await collections.read(VM_NAMES, key, within=RESERVE_SECONDS)
+        return False
+
+    async def _negotiate_name(self, name: str, vm_id: str) -> None:
+        """Reserve a VM name by querying the peers; in a race the higher VM id yields to the lower."""
+        deadline = trio.current_time() + RESERVE_SECONDS
+        while claims := await self._query_claims(name, self._cached_entry(name)):
+            for claim in claims:
+                late = trio.current_time() >= deadline
+                if claim.state != "reserving" or claim.vm_id < vm_id or late:
+                    raise _name_taken_error(name, claim)
+            await trio.sleep(RETRY_SECONDS)
+
+    async def release(self, name: str) -> JsonObject:
+        """Release the name of a VM on an unreachable node; the VM is a duplicate if it returns.
+
+        Raises VmNotFoundError if no VM has the name, VmConflictError if its node is reachable.
+        """
+        claims = await self._query_claims(name, self._cached_entry(name))
+        silent = {claim.vm_id: claim.node for claim in claims if claim.state == "silent"}
+        if not silent and claims and claims[0].state == "missing":
+            raise _name_taken_error(name, claims[0])
+        if not silent and (claims or self._inventory.vms_named(name)):
+            node = claims[0].node if claims else self._neighbours.own
+            raise VmConflictError(
+                f"cannot release the name {name}",
+                why=f"a VM on {node.name} has the name, and that node is up",
+                remedy=f"rename or delete the VM: novacron vm rename {name} NEW",
+            )
+        if not silent:
+            raise VmNotFoundError(f"cannot release the name {name}", why="no VM has this name")
+
+        def without_unreachable_holders(old: VmName | None) -> VmName | None:
+            """Return a VM name's record without the claims of VMs on unreachable nodes."""
+            holders = {} if old is None else old.vms
+            return _name_record_with_holders(
+                old,
+                {
+                    id: one
+                    for id, one in holders.items()
+                    if id not in silent or one.node != silent[id].id
+                },
+            )
+
+        self._released |= {(node.id, id) for id, node in silent.items()}
+        if self._service is not None:
+            collections, key = self._service.collections, name.lower()
+            try:
+                await collections.update(
+                    VM_NAMES, key, without_unreachable_holders, within=RESERVE_SECONDS
+                )
+            except NovaCronError:
+                collections.publish(VM_NAMES, key, without_unreachable_holders)
+        return {"name": name, "vms": [{"id": id, "node": one.name} for id, one in silent.items()]}
+
+    async def check_unambiguous(self, name: str) -> None:
+        """Raise VmInvalidError if several VMs have the name and not all are on this node."""
+        vms = [(vm.id, name, self._own.node_name) for vm in self._inventory.vms_named(name)]
+        suspects = self._possible_holders(name)
+        if suspects and len(vms) + len(suspects) > 1:
+            claims = await self._query_claims(name, self._cached_entry(name))
+            vms += [(one.vm_id, name, one.node.name) for one in claims if one.state != "reserving"]
+            if len(vms) > 1:
+                raise ambiguous_name(name, vms)
+
+    def still_has_name(self, silent: Neighbour, vm_id: str, name: str) -> bool:
+        """Return whether a VM in an unreachable node's last report still holds its name.
+
+        The VM may since have failed over and been deleted, or its name been released.
+        """
+        if self._has_quorum() and silent.host is not None and silent.host.reserves_names:
+            record = self._cached_entry(name)
+            holder = record.vms.get(vm_id) if record else None
+            return holder is not None and self._holds_name(vm_id, holder)
+        return (silent.node.id, vm_id) not in self._released
+
+    def _holds_name(self, vm_id: str, holder: Holder) -> bool:
+        """Return whether an entry keeps its name without confirmation from its node.
+
+        A VM missing from the catalog no longer exists, unless its node is just slow to publish it.
+        """
+        if (
+            self._service is None
+            or holder.node == self._own.node
+            or (holder.node, vm_id) in self._released
+        ):
+            return False
+        return (
+            vm_id in self._service.collections.view(VMS) or holder.node in self._peers.round_trips()
+        )
+
+    def _possible_holders(self, name: str) -> set[str]:
+        """Return the ids of remote VMs that may have the name, from cached entries and reports."""
+        record = self._cached_entry(name)
+        found = (
+            {id for id, one in record.vms.items() if self._holds_name(id, one)} if record else set()
+        )
+        found.update(self._claims_of_recoverable_vms(name))
+        for one in self._neighbours.cached():
+            for vm in one.vms.vms_named(name):
+                if one.state == "answers" or self.still_has_name(one, vm["id"], name):
+                    found.add(vm["id"])
+        return {id for id in found if id not in self._inventory.vms}
+
+    def _claims_of_recoverable_vms(self, name: str) -> dict[str, _Claim]:
+        """Return the claims to *name* by VMs that the catalog lists but their node has lost."""
+        records = self._service.collections.view(VMS) if self._service else {}
+        return {
+            id: _Claim(id, Node(record.node, record.node_name), "missing")
+            for id in self._missing
+            if (record := records.get(id)) and record.name.lower() == name.lower()
+        }
+
+    async def _query_claims(self, name: str, record: VmName | None) -> list[_Claim]:
+        """Query all nodes for claims to a name, since an entry's VM may have moved."""
+        search = await self._neighbours.search(name)
+        self._released = {pair for pair in self._released if pair[0] not in search.answered}
+        claims = self._claims_of_recoverable_vms(name)
+        for id, holder in record.vms.items() if record else ():
+            if holder.node not in search.answered and self._holds_name(id, holder):
+                node = Node(holder.node, holder.node_name or holder.node[:8])
+                claims[id] = _Claim(id, node, "silent")
+        for id, node in search.reserving.items():
+            claims[id] = _Claim(id, node, "reserving")
+        for id, (one, found_name) in search.found.items():
+            if found_name.lower() != name.lower():
+                continue
+            if one.state == "answers":
+                claims[id] = _Claim(id, one.node, "exists")
+            elif self.still_has_name(one, id, name):
+                claims.setdefault(id, _Claim(id, one.node, "silent"))
+        return [claim for id, claim in claims.items() if id not in self._inventory.vms]
+
+    def _cached_entry(self, name: str) -> VmName | None:
+        """Return the cached cluster record of which VMs hold a name, if any."""
+        if self._service is None:
+            return None
+        return self._service.collections.view(VM_NAMES).get(name.lower())
+
+    def _has_quorum(self) -> bool:
+        service = self._service
+        return (
+            service is not None
+            and service.in_cluster.is_set()
+            and service.collections.synchronized.is_set()
+            and not service.mode.gossip_reason
+        )
+
+    async def run(self, service: ClusterStateService) -> None:
+        """Keep this node's name entries in sync. Call after the inventory is loaded."""
+        collections = service.collections
+        self._service = service
+        collections.subscribe(VM_NAMES, self.reconcile)
+        collections.subscribe(VMS, self._track_missing_vm)
+        collections.subscribe_reload(self._reconcile_all_names)
+        self._inventory.observers.append(self._reconcile_on_name_change)
+        try:
+            self._missing = {id for id, record in collections.view(VMS).items() if record.missing}
+            if collections.synchronized.is_set():
+                self._reconcile_all_names()
+            await trio.sleep_forever()
+        finally:
+            self._inventory.observers.remove(self._reconcile_on_name_change)
+            for callback in (self.reconcile, self._track_missing_vm, self._reconcile_all_names):
+                collections.unsubscribe(callback)
+            self._service = None
+
+    def reconcile(self, name: str) -> None:
+        """Update the cluster's entry for *name* to match this node's VMs and reservations."""
+        if self._service is None:
+            return
+        key, known = name.lower(), self._cached_entry(name)
+        if self._desired_entry(key, known) == known:
+            self._arrived.pop(key, None)
+        else:
+            self._service.collections.publish(VM_NAMES, key, partial(self._desired_entry, key))
+
+    def _desired_entry(self, key: str, old: VmName | None) -> VmName | None:
+        """Return the name record *old* with this node's entries brought up to date."""
+        reserved, arrived = self._names.reserved_for(key), self._arrived.get(key, ())
+        vms = {
+            id: holder
+            for id, holder in (old.vms.items() if old else ())
+            if id == reserved or (holder.node != self._own.node and id not in arrived)
+        }
+        for vm in filter(_is_here, self._inventory.vms_named(key)):
+            vms.setdefault(vm.id, self._own)
+        return _name_record_with_holders(old, vms)
+
+    def _reconcile_all_names(self) -> None:
+        assert self._service is not None
+        for vm in self._inventory.vms.values():
+            self._reconcile_on_name_change(None, vm)
+        for key in list(self._service.collections.view(VM_NAMES)):
+            self.reconcile(key)
+
+    def _track_missing_vm(self, vm_id: str) -> None:
+        """Update the set of VMs that the catalog lists but their node has no record of."""
+        assert self._service is not None
+        record = self._service.collections.view(VMS).get(vm_id)
+        if record is not None and record.missing:
+            self._missing.add(vm_id)
+        else:
+            self._missing.discard(vm_id)
+
+    def _reconcile_on_name_change(self, before: Vm | None, after: Vm | None) -> None:
+        old, new = (vm.name.lower() if vm and _is_here(vm) else None for vm in (before, after))
+        if old == new:
+            return
+        if old is not None:
+            self.reconcile(old)
+        if new is not None and after is not None:
+            self._arrived.setdefault(new, set()).add(after.id)
+            self.reconcile(new)
+
+
+def _is_here(vm: Vm) -> bool:
+    """Return whether a VM's name belongs to this node: a migration's source keeps it."""
+    return vm.move is None or vm.move.state != "arriving"
+
+
+def _name_record_with_holders(old: VmName | None, vms: dict[str, Holder]) -> VmName | None:
+    """Return a VM name's record with the given VMs holding the name; None if none do."""
+    if not vms:
+        return None
+    return VmName(vms=vms) if old is None else old.model_copy(update={"vms": vms})
+
+
+def _name_taken_error(name: str, claim: _Claim) -> VmConflictError:
+    what, node = f"VM {name} already exists", claim.node.name
+    if claim.state == "missing":
+        return VmConflictError(
+            what,
+            why=f"{node} has lost the VM's record, but the VM can be recovered",
+            remedy=f"choose another name, or free this one: novacron vm recover {name} --forget",
+        )
+    if claim.state != "silent":
+        return VmConflictError(what, why=f"the VM is on {node}", remedy="choose another name")
+    return VmConflictError(
+        what,
+        why=f"the VM is on {node}, which is unreachable",
+        remedy=f"choose another name, see `novacron vm show {name}` for how to recover the VM, or release the name: novacron vm release-name {name}",
+    )

@@ -1,0 +1,474 @@
+"""Tracks the cluster's other hosts and locates VMs.
+
+A VM's node is the authority on it, so peers are queried when it matters. Otherwise, and when they
+do not respond, their gossiped reports apply; nodes that send none are polled.
+"""
+
+from __future__ import annotations
+
+import difflib
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import Final, Literal
+
+import trio
+
+from novacron.errors import NovaCronError
+from novacron.observe import Gauge
+from novacron.orchestration.nodes.calls import HOST_READ, ROOM, Hearsay, HostQuery, HostReport, Room
+from novacron.orchestration.nodes.status import HostStatus, read_host
+from novacron.orchestration.nodes.vm_list import VmList
+from novacron.orchestration.peer_calls import Empty
+from novacron.orchestration.peers import Node, Peers, UnknownRequestError
+from novacron.record import Record
+from novacron.tasks.references import MIN_ID_PREFIX_LENGTH
+from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
+
+QUERY_TIMEOUT_SECONDS: Final = 1.0
+SHORT_TIMEOUT_SECONDS: Final = 0.3
+"""For a node that missed the last query and has no session, so that commands stay fast."""
+POLL_TIMEOUT_SECONDS: Final = 5.0
+POLL_INTERVAL_SECONDS: Final = 15.0
+"""Background polling keeps a last known state for a node that fails."""
+START_SECONDS: Final = 60.0
+"""For this long after its start, the node may not know the VMs of all peers."""
+LEGACY_RELEASE: Final = "0.1.0"
+"""The last release without host reports."""
+
+State = Literal["answers", "silent", "older"]
+STATUS: Final[dict[State, str]] = {"answers": "up", "silent": "unknown", "older": "older"}
+"""The status that the API shows for each state."""
+NODES: Final = Gauge(
+    "novacron_cluster_nodes",
+    "Other nodes of the cluster, by status. up: reachable from this node. unknown: unreachable from this node, though others may reach them. older: their release does not report VMs.",
+    ("status",),
+)
+
+
+class Neighbour(Record):
+    """The last known state of another node."""
+
+    node: Node
+    state: State
+    why: str = ""
+    """Why there is no current report; otherwise empty."""
+    heard_at: float | None = None
+    """Time of the last response, in seconds since the epoch; None if none since startup."""
+    host: HostStatus | None = None
+    vms: VmList = VmList()
+    number: int = 0
+    """Version of the VM list; increases with every change."""
+
+    @property
+    def status(self) -> str:
+        """The node's status as the API shows it: up, unknown or older."""
+        return STATUS[self.state]
+
+
+class Search(Record):
+    """The VMs on other nodes that match a name or id."""
+
+    found: Mapping[str, tuple[Neighbour, str]]
+    """Node and name by VM id; from the last report if a node is unreachable."""
+    reserving: Mapping[str, Node]
+    """The nodes that are reserving the name, by VM id."""
+    answered: Collection[str]
+    """Ids of the nodes that responded."""
+
+
+class _Report(Record):
+    """A node's report by gossip, with all its VMs."""
+
+    host: HostStatus | str
+    """The host's status, or why it is invalid."""
+    number: int
+    vms: VmList
+
+
+QueryResult = HostReport | Room | NovaCronError
+
+
+class Neighbours:
+    """Queries the other nodes and caches their reports. *report* builds this node's own."""
+
+    def __init__(
+        self, own: Node, peers: Peers, report: Callable[[HostQuery], Awaitable[HostReport]]
+    ) -> None:
+        self.own = own
+        self._peers = peers
+        self._report = report
+        self._known: dict[str, Neighbour] = {}
+        self._reports: dict[str, _Report] = {}
+        self._started_at = time.monotonic()
+        HOST_READ.serve(peers, self._serve_host_query)
+
+    async def run(self) -> None:
+        """Poll the other nodes in the background to keep their cached state current."""
+        while True:
+            seen = self._peers.round_trips()
+            questions: dict[str, HostQuery] = {}
+            for one in self.cached():
+                id = one.node.id
+                reported = self._reports[id].number if id in self._reports else None
+                if one.state == "answers" and id in seen and reported == one.number:
+                    self._known[id] = one._replace(heard_at=time.time())
+                else:
+                    # Gossip carries the changes that raise no event.
+                    changes_only = True if id in self._reports else None
+                    questions[id] = HostQuery(number=one.number or None, changes_only=changes_only)
+            await self._refresh_node_states(POLL_TIMEOUT_SECONDS, questions)
+            await trio.sleep(POLL_INTERVAL_SECONDS)
+
+    def receive_report(self, id: str, report: HostReport | None) -> None:
+        """Store a node's gossiped report; None withdraws it."""
+        if report is None:
+            self._reports.pop(id, None)
+            return
+        vms = self._reports[id].vms if id in self._reports else VmList()
+        self._reports[id] = _parse_report(report, vms)
+        self._apply_gossiped_report(id)
+
+    def _apply_gossiped_report(self, id: str) -> None:
+        """Update the cached host status and VM list of a peer from its latest gossip."""
+        node = next((node for node in self._peers.all_nodes() if node.id == id), None)
+        if node is None:
+            return
+        before, report = self._known.get(id, Neighbour(node, "silent")), self._reports[id]
+        if report.number < before.number:
+            # A direct response was newer.
+            return
+        one = self._state_from_report(node, report)
+        if id not in self._peers.round_trips():
+            why = before.why or "no session with the node"
+            one = one._replace(state="silent", why=why, heard_at=before.heard_at)
+        self._known[id] = one
+
+    def pool_names(self) -> set[str]:
+        return {pool.name for one in self.cached() if one.host for pool in one.host.pools}
+
+    def cached(self) -> Sequence[Neighbour]:
+        """Return the last known state of the other nodes, sorted by name, without querying them."""
+        found = [
+            self._known.get(node.id, Neighbour(node, "silent", "not queried yet"))
+            for node in self._peers.all_nodes()
+        ]
+        return sorted(found, key=lambda one: (one.node.name.lower(), one.node.id))
+
+    def why_down(self, id: str) -> str:
+        """Return why a node is known to be down (no response, no session), or an empty string."""
+        one = self._known.get(id)
+        if one is None or one.state != "silent" or id in self._peers.round_trips():
+            return ""
+        return one.why or "no session with the node"
+
+    async def query_all(
+        self, timeout_seconds: float = QUERY_TIMEOUT_SECONDS
+    ) -> Sequence[Neighbour]:
+        """Query all other nodes and return their state, waiting at most *timeout_seconds*."""
+        await self._refresh_node_states(
+            timeout_seconds, {node.id: HostQuery() for node in self._peers.all_nodes()}
+        )
+        return self.cached()
+
+    async def query_changes(self) -> Sequence[Neighbour]:
+        """Query all other nodes for changed VMs only; figures such as uptime may be stale."""
+        questions = {
+            one.node.id: HostQuery(number=one.number or None, changes_only=True)
+            for one in self.cached()
+        }
+        await self._refresh_node_states(QUERY_TIMEOUT_SECONDS, questions)
+        return self.cached()
+
+    async def _refresh_node_states(
+        self, timeout_seconds: float, questions: Mapping[str, HostQuery]
+    ) -> None:
+        earlier = dict(self._reports)
+        # A delta applies to the version that was requested, whatever arrives meanwhile.
+        lists = {id: one.vms for id, one in self._known.items()}
+        responses = await self._query_nodes(questions, timeout_seconds)
+        self._known = {
+            node.id: self._state_from_response(
+                node, responses[node.id], lists.get(node.id, VmList())
+            )
+            if node.id in responses
+            else self._known[node.id]._replace(node=node)
+            for node in self._peers.all_nodes()
+            if node.id in responses or node.id in self._known
+        }
+        for id, one in self._known.items():
+            # Gossip that arrived during the wait may be newer than a response.
+            report = self._reports.get(id)
+            if report and report is not earlier.get(id) and report.number > one.number:
+                self._apply_gossiped_report(id)
+        states = Counter(one.state for one in self._known.values())
+        for state, status in STATUS.items():
+            NODES.set(states[state], status)
+        unheard = [id for id, one in self._known.items() if one.heard_at is None]
+        if unheard:
+            await self._query_indirectly(unheard)
+
+    def _state_from_response(self, node: Node, response: QueryResult, vms: VmList) -> Neighbour:
+        """Build a peer's state from its response to a host query, or from the query's error."""
+        before = self._known.get(node.id, Neighbour(node, "silent"))
+        if isinstance(response, NovaCronError):
+            why = response.why if isinstance(response, UnknownRequestError) else str(response)
+            return before._replace(node=node, state="silent", why=why)
+        if isinstance(response, Room):
+            return _neighbour_of_old_release(node, response)
+        return self._state_from_report(node, _parse_report(response, vms))
+
+    def _state_from_report(self, node: Node, report: _Report) -> Neighbour:
+        """Build a peer's cached state from the host status and VM list that it reported."""
+        if isinstance(report.host, str):
+            before = self._known.get(node.id, Neighbour(node, "silent"))
+            return before._replace(node=node, state="silent", why=report.host)
+        return Neighbour(node, "answers", "", time.time(), report.host, report.vms, report.number)
+
+    async def _query_indirectly(self, unheard: Sequence[str]) -> None:
+        """Ask reachable peers about the nodes that have not responded since this one started."""
+        others = [id for id, one in self._known.items() if one.state == "answers"]
+        question = HostQuery(about=tuple(unheard))
+        responses = await self._query_nodes(dict.fromkeys(others, question), SHORT_TIMEOUT_SECONDS)
+        reports = [answer for answer in responses.values() if isinstance(answer, HostReport)]
+        for heard in (heard for report in reports for heard in report.about or ()):
+            one = self._known.get(heard.id)
+            if one is not None and heard.heard_at > (one.heard_at or 0.0):
+                # A later release may describe hosts in another way; only this hint is lost by that.
+                with suppress(TypeError, ValueError, KeyError):
+                    if one.node.id not in self._reports:
+                        one = one._replace(host=read_host(heard.host), vms=VmList(heard.vms))
+                    self._known[one.node.id] = one._replace(heard_at=heard.heard_at)
+
+    async def _serve_host_query(self, node: str, query: HostQuery) -> HostReport:
+        """Answer a peer with this host's status and VMs, or with those cached of other nodes."""
+        if query.about is None:
+            return await self._report(query)
+        known = [self._known[id] for id in query.about if id in self._known]
+        return HostReport(
+            about=tuple(
+                Hearsay(
+                    id=one.node.id,
+                    heard_at=one.heard_at,
+                    host=one.host.to_wire(),
+                    vms=list(one.vms),
+                )
+                for one in known
+                if one.heard_at is not None and one.host is not None
+            )
+        )
+
+    async def _query_nodes(
+        self, questions: Mapping[str, HostQuery], timeout_seconds: float
+    ) -> dict[str, QueryResult]:
+        """Query nodes concurrently; return each one's response or error, by node id."""
+        responses: dict[str, QueryResult] = {}
+        seen = self._peers.round_trips()
+
+        async def query_with_timeout(id: str, question: HostQuery) -> None:
+            before = self._known.get(id)
+            is_down = before is not None and before.state == "silent" and id not in seen
+            limit_seconds = (
+                min(timeout_seconds, SHORT_TIMEOUT_SECONDS)
+                if is_down and timeout_seconds <= QUERY_TIMEOUT_SECONDS
+                else timeout_seconds
+            )
+            responses[id] = VmUnresponsiveError(f"no response within {limit_seconds:g} s")
+            with trio.move_on_after(limit_seconds):
+                try:
+                    responses[id] = await self._query_node(id, question)
+                except NovaCronError as exc:
+                    responses[id] = exc
+
+        async with trio.open_nursery() as nursery:
+            for id, question in questions.items():
+                nursery.start_soon(query_with_timeout, id, question)
+        return responses
+
+    async def _query_node(self, id: str, question: HostQuery) -> HostReport | Room:
+        """Ask a peer for its host status and VMs; fall back to asking for free capacity."""
+        try:
+            return await HOST_READ.call(self._peers, id, question)
+        except UnknownRequestError:
+            # A node that is still starting serves neither call.
+            return await ROOM.call(self._peers, id, Empty())
+
+    def find(self, reference: str) -> Node:
+        """Return the node, possibly this one, with that name, id or id prefix.
+
+        Raises VmNotFoundError if none matches, VmInvalidError if several do.
+        """
+        return find_node([self.own, *self._peers.all_nodes()], reference)
+
+    async def search(self, reference: str) -> Search:
+        """Query all nodes for the VMs that match a name or id."""
+        responses = await self._query_nodes(
+            {node.id: HostQuery(find=reference) for node in self._peers.all_nodes()},
+            QUERY_TIMEOUT_SECONDS,
+        )
+        found: dict[str, tuple[Neighbour, str]] = {}
+        reserving, answered = {}, set()
+        # A migrating VM may be on two nodes; the one that responds wins.
+        queried = [one for one in self.cached() if one.node.id in responses]
+        for one in sorted(
+            queried, key=lambda one: not isinstance(responses[one.node.id], NovaCronError)
+        ):
+            response = responses[one.node.id]
+            if isinstance(response, NovaCronError):
+                one = one._replace(state="silent", why=str(response))
+                matching = [vm for vm in one.vms if matches_vm(reference, vm)]
+            elif isinstance(response, Room):
+                matching = []
+            else:
+                one, matching = one._replace(state="answers"), response.vms or []
+                answered.add(one.node.id)
+                if response.reserving is not None:
+                    reserving[response.reserving] = one.node
+            found |= {vm["id"]: (one, vm["name"]) for vm in matching}
+        return Search(found, reserving, answered)
+
+    async def find_owner(
+        self,
+        reference: str,
+        still_has_name: Callable[[Neighbour, str, str], bool] = lambda *_: True,
+    ) -> Neighbour | None:
+        """Return the node that has the VM *reference*, or None if no VM has a similar name.
+
+        Args:
+          still_has_name: Whether a VM (id, name) on an unreachable node still holds its name.
+
+        Raises:
+          VmNotFoundError: No reachable node has the VM.
+          VmInvalidError: The name is ambiguous.
+          VmUnresponsiveError: The VM's node is unreachable, or this node has only just started.
+        """
+        for one in self.cached():
+            # A full id is unambiguous, so skip the search on this frequent path.
+            if one.state == "answers" and one.vms.get(reference) is not None:
+                return one
+        search = await self.search(reference)
+        found = search.found
+        lowered = reference.lower()
+        found = {id: pair for id, pair in found.items() if pair[1].lower() == lowered} or found
+        found = {
+            id: (one, name)
+            for id, (one, name) in found.items()
+            if one.state == "answers" or still_has_name(one, id, name)
+        } or found
+        if not found:
+            mute = [one for one in self.cached() if one.node.id not in search.answered]
+            unheard = [one.node.name for one in mute if one.host is None]
+            if unheard and time.monotonic() - self._started_at < START_SECONDS:
+                # A client that waits out a restart must not conclude that its VM is deleted.
+                raise VmUnresponsiveError(
+                    f"cannot find VM {reference} yet",
+                    why=f"this node has just started, and has not heard from {', '.join(unheard)}",
+                    remedy="try again; `novacron nodes` shows which nodes are up",
+                )
+            self._raise_not_found_hint(reference, [one.node.name for one in mute])
+            return None
+        if len(found) > 1:
+            vms = [(id, name, one.node.name) for id, (one, name) in found.items()]
+            raise ambiguous_name(reference, vms)
+        [(one, name)] = found.values()
+        if one.state != "answers" and one.node.id not in self._peers.round_trips():
+            # A busy node with a session still gets the call, which has a longer timeout.
+            raise VmUnresponsiveError(
+                f"{name} is on {one.node.name}, which is unreachable",
+                why=one.why,
+                remedy="check which peers reach that node with `novacron nodes`",
+            )
+        return one
+
+    def _raise_not_found_hint(self, reference: str, mute: Sequence[str]) -> None:
+        """Raise VmNotFoundError if there is a similar name or an unreachable node to mention."""
+        names = {
+            vm["name"].lower(): f"{vm['name']} on {one.node.name}"
+            for one in self.cached()
+            for vm in one.vms
+        }
+        near = difflib.get_close_matches(reference.lower(), names, 1)
+        if near or mute:
+            raise VmNotFoundError(
+                f"VM {reference} not found",
+                why=f"no reachable node has the VM; unreachable: {', '.join(mute)}" if mute else "",
+                remedy=f"did you mean {names[near[0]]}? List the VMs with `novacron vm list`"
+                if near
+                else "list the VMs with `novacron vm list`",
+            )
+
+
+def find_node(nodes: Sequence[Node], reference: str) -> Node:
+    """Return the one of *nodes* with that name, id or id prefix."""
+    lowered = reference.lower()
+    found = (
+        [node for node in nodes if node.id == lowered]
+        or [node for node in nodes if node.name.lower() == lowered]
+        or [
+            node
+            for node in nodes
+            if len(lowered) >= MIN_ID_PREFIX_LENGTH and node.id.startswith(lowered)
+        ]
+    )
+    if len(found) == 1:
+        return found[0]
+    if found:
+        raise VmInvalidError(
+            f"ambiguous node reference {reference}",
+            why=f"the reference matches the ids {', '.join(node.id for node in found)}",
+            remedy="use a unique id prefix",
+        )
+    raise VmNotFoundError(
+        f"node {reference} not found",
+        why=f"the known nodes are {', '.join(node.name for node in nodes)}",
+        remedy="list the nodes with `novacron nodes`",
+    )
+
+
+def matches_vm(reference: str, vm: Mapping[str, str]) -> bool:
+    """Return whether *reference* is the VM's name, id or id prefix."""
+    lowered = reference.lower()
+    return vm["name"].lower() == lowered or (
+        len(lowered) >= MIN_ID_PREFIX_LENGTH and vm["id"].startswith(lowered)
+    )
+
+
+def _parse_report(report: HostReport, vms: VmList) -> _Report:
+    """Parse a host report, applying its changes to the list *vms*."""
+    if report.vms is not None:
+        vms = VmList(report.vms)
+    elif report.changed or report.removed:
+        vms = vms.with_changes(report.changed or (), report.removed or ())
+    try:
+        return _Report(read_host(report.host or {}), report.number, vms)
+    except (TypeError, ValueError, KeyError) as exc:
+        return _Report(f"invalid host report: {exc}", report.number, vms)
+
+
+def _neighbour_of_old_release(node: Node, room: Room) -> Neighbour:
+    """Build the state of a peer whose old release reports only its cordon and free memory."""
+    host = HostStatus(
+        node.id,
+        node.name,
+        LEGACY_RELEASE,
+        cordoned=room.cordoned,
+        memory_limit_bytes=room.free_bytes,
+    )
+    why = f"release {LEGACY_RELEASE} does not report its VMs to other nodes"
+    return Neighbour(node, "older", why, time.time(), host)
+
+
+def ambiguous_name(reference: str, vms: Sequence[tuple[str, str, str]]) -> VmInvalidError:
+    """Build the error for a name that matches several *vms*, each given as (id, name, node)."""
+    places = {id: f"{name}@{node}" for id, name, node in vms}
+    counts = Counter(place.lower() for place in places.values())
+    choices = sorted(
+        place if counts[place.lower()] == 1 else f"{place} ({id[:8]})"
+        for id, place in places.items()
+    )
+    return VmInvalidError(
+        f"the VM name {reference} is ambiguous",
+        why=f"it matches {', '.join(choices)}",
+        remedy="specify the VM as NAME@NODE, or by its id",
+    )

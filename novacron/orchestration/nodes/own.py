@@ -1,0 +1,152 @@
+"""This node's report of its host and VMs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from novacron import __version__
+from novacron.component import JsonObject
+from novacron.environment.host_files import HostFiles
+from novacron.environment.probes.network import fastest_bps, probe_interfaces
+from novacron.errors import NovaCronError
+from novacron.orchestration.host import Host
+from novacron.orchestration.nodes.calls import HostQuery, HostReport
+from novacron.orchestration.nodes.status import (
+    CpuInfo,
+    HeldImage,
+    HostStatus,
+    PoolSpace,
+    parse_cpuinfo,
+)
+from novacron.orchestration.nodes.vm_list import VmList
+from novacron.orchestration.peers import Node, Peers
+from novacron.orchestration.vms.service import VmService
+from novacron.vm.qemu.installation import installed_packages
+from novacron.vm.storage.pool import Pool
+from novacron.vm.versions import SPEC_VERSION
+
+POOL_TIMEOUT_SECONDS: Final = 0.2
+"""Then a pool's last known usage is reported: a hung mount must not make the node look down."""
+
+_CPUINFO: Final = Path("/proc/cpuinfo")
+
+
+class OwnHost:
+    """Reports this host's status and VMs. *mode* returns the current network mode."""
+
+    def __init__(
+        self,
+        host: Host,
+        node: Node,
+        vms: VmService,
+        peers: Peers,
+        labels: Mapping[str, str],
+        mode: Callable[[], str],
+    ) -> None:
+        self._node = node
+        self._events = host.events
+        self._pools = host.pools
+        self._inventory = host.inventory
+        self._tasks = host.tasks
+        self._admission = host.admission
+        self._hypervisor = host.hypervisor
+        self._power = host.power
+        self._vm_service = vms
+        self._peers = peers
+        self._labels = dict(labels)
+        self._mode = mode
+        self._cpu: CpuInfo | None = None
+        self._network_bits_per_second = 0
+        self._spaces: dict[str, PoolSpace] = {}
+        self._vms, self._vms_number = VmList(), 0
+
+    async def report(self, query: HostQuery) -> HostReport:
+        """Build this node's response to a peer's query for its host status and VMs."""
+        if query.find is not None:
+            return HostReport(
+                vms=list(self._vm_service.summarize(self._inventory.matching(query.find))),
+                reserving=self._admission.names.reserved_for(query.find),
+            )
+        number = self._events.number
+        host = (await self.status()).to_wire()
+        if query.number == number:
+            return HostReport(host=host, number=number)
+        if query.changes_only and query.number and (changes := self._changes_since(query.number)):
+            return HostReport(
+                host=host, number=number, changed=list(changes[0]), removed=changes[1]
+            )
+        return HostReport(host=host, number=number, vms=list(self._vm_service.list()))
+
+    def vms(self) -> VmList:
+        """Return this node's VMs, each as of its last event."""
+        changes = self._changes_since(self._vms_number)
+        self._vms = self._vms.with_changes(*changes) if changes else VmList(self._vm_service.list())
+        self._vms_number = self._events.number
+        return self._vms
+
+    def _changes_since(self, number: int) -> tuple[Sequence[JsonObject], tuple[str, ...]] | None:
+        """Return the VMs changed and the ids removed since version *number*; None if unknown."""
+        if self._events.lost(number - 1):
+            return None
+        ids: set[str] = set()
+        for event in self._events.since(number - 1, "vm,task", None):
+            ids.update([event.subject] if event.kind == "vm" else self._tasks.holds(event.subject))
+        vms = self._inventory.vms
+        changed = self._vm_service.summarize(vms[id] for id in ids if id in vms)
+        return changed, tuple(id for id in ids if id not in vms)
+
+    async def status(self) -> HostStatus:
+        """Return this host's capacity, CPU, pools, images and reachable peers."""
+        if self._cpu is None:
+            self._cpu = parse_cpuinfo(await trio.to_thread.run_sync(_CPUINFO.read_text))
+            found = await trio.to_thread.run_sync(probe_interfaces, HostFiles())
+            self._network_bits_per_second = fastest_bps(found) or 0
+        with trio.move_on_after(POOL_TIMEOUT_SECONDS):
+            async with trio.open_nursery() as nursery:
+                for pool in self._pools.all():
+                    nursery.start_soon(self._measure_pool_space, pool)
+        pci_free = await self._hypervisor.pci.count_free()
+        return HostStatus(
+            id=self._node.id,
+            name=self._node.name,
+            version=__version__,
+            pools=[self._spaces[one.name] for one in self._pools.all() if one.name in self._spaces],
+            architecture=self._cpu.architecture,
+            cpu_model=self._cpu.model,
+            cpu_features=self._cpu.features,
+            accelerator=self._hypervisor.accelerator_name,
+            # Hundreds of details of nested virtualization would only swell every report.
+            kvm_features=sorted(
+                name for name in self._hypervisor.cpu.host_features if not name.startswith("vmx-")
+            ),
+            machine_types=self._hypervisor.last_qemu.machine_types
+            if self._hypervisor.last_qemu
+            else (),
+            packages=installed_packages(),
+            spec_version=SPEC_VERSION,
+            reserves_names=True,
+            networks=self._admission.networks.ready_networks(),
+            pci_free=pci_free,
+            has_qemu=not self._hypervisor.qemu_missing,
+            network_bps=self._network_bits_per_second,
+            labels=self._labels,
+            mode=self._mode(),
+            images=[
+                HeldImage(image.id, image.name, image.kind, image.sha256, image.file_bytes)
+                for image in self._inventory.images.values()
+            ],
+            sees=self._peers.round_trips(),
+            **self._admission.view(self._power.running()),
+        )
+
+    async def _measure_pool_space(self, pool: Pool) -> None:
+        try:
+            space = await self._pools.space(pool)
+        except NovaCronError:
+            self._spaces.pop(pool.name, None)
+        else:
+            self._spaces[pool.name] = PoolSpace(pool.name, pool.shared, *space)

@@ -1,0 +1,60 @@
+"""``node remove``: checks that a node is down, and removes it from the cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from novacron.component import JsonObject
+from novacron.network import Network
+from novacron.orchestration.nodes.neighbours import Neighbours
+from novacron.orchestration.peers import Node
+from novacron.vm.errors import VmConflictError, VmUnavailableError
+
+
+async def remove_node(
+    node: Node, network: Network, neighbours: Neighbours, fence: Callable[[str], Awaitable[None]]
+) -> list[JsonObject]:
+    """Remove a dead *node*; return its last reported VMs that no peer has taken over.
+
+    *fence* lets other nodes take its VMs over once its lease expires.
+
+    Raises:
+      VmConflictError: The node is still up.
+      VmUnavailableError: The removal cannot be saved.
+      StateError: The quorum was lost; nothing was removed.
+    """
+    if node.id == neighbours.own.id:
+        raise _still_up_error(node, "a node cannot remove itself")
+    witnesses = set(await network.find_witnesses(node.id))
+    others = {one.node.id: one for one in await neighbours.query_all()}
+    target = others.pop(node.id, None)
+    if neighbours.own.id in witnesses or (target is not None and target.state != "silent"):
+        raise _still_up_error(node, "the node still responds")
+    answering = [one for one in others.values() if one.state == "answers"]
+    # Nodes of an earlier release probe nothing, and report their sessions only.
+    witnesses |= {one.node.id for one in answering if one.host and node.id in one.host.sees}
+    if witnesses:
+        names = ", ".join(sorted(map(network.members.name_of, witnesses)))
+        raise _still_up_error(node, f"{names} can still reach the node")
+    await fence(node.id)
+    try:
+        removed = await network.remove_member(node.id)
+    except OSError as exc:
+        raise VmUnavailableError(
+            f"cannot save the removal of {node.name} on this node",
+            why=str(exc),
+            remedy="free up space in the data directory; if the node is listed after a restart, remove it again",
+        ) from exc
+    if not removed:
+        raise _still_up_error(node, "the node has just reconnected")
+    taken_over = {vm["id"] for one in answering for vm in one.vms}
+    return [vm for vm in (target.vms if target else ()) if vm["id"] not in taken_over]
+
+
+def _still_up_error(node: Node, why: str) -> VmConflictError:
+    """Build the error that refuses to remove a node that is still up."""
+    return VmConflictError(
+        f"cannot remove {node.name} while it is up",
+        why=why,
+        remedy=f"run `novacron node drain {node.name}`, stop the node, then remove it",
+    )

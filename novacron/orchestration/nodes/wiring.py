@@ -1,0 +1,68 @@
+"""Constructs the services that know the other nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+
+from novacron.orchestration.controller import BackgroundWork, Loop
+from novacron.orchestration.feature import FeatureServices
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.nodes.forwarder import Forwarder
+from novacron.orchestration.nodes.names import VmNameRegistry
+from novacron.orchestration.nodes.neighbours import Neighbours
+from novacron.orchestration.nodes.own import OwnHost
+from novacron.orchestration.nodes.renames import follow_renames
+from novacron.orchestration.spec_versions import serve_spec_version
+from novacron.orchestration.vms.wiring import VmServices
+
+
+class NodeServices(FeatureServices):
+    """*mode* returns the network mode; *wait_for_peer* returns once this node knows another."""
+
+    def __init__(
+        self,
+        host: Host,
+        context: NodeContext,
+        vms: VmServices,
+        mode: Callable[[], str],
+        wait_for_peer: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._host = host
+        self._state = context.state
+        self._wait_for_peer = wait_for_peer
+        peers = context.peers
+        self.local_vms = vms.vms
+        self.own = OwnHost(host, context.own, vms.vms, peers, context.settings.labels, mode)
+        self.neighbours = Neighbours(context.own, peers, self.own.report)
+        self.names = VmNameRegistry(host.inventory, host.admission.names, self.neighbours, peers)
+        self.forwarder = Forwarder(
+            peers, self.neighbours, self.names, vms.vms, host.tasks, vms.trash_store
+        )
+        serve_spec_version(peers)
+
+    def background_work(self) -> Sequence[BackgroundWork]:
+        return (
+            Loop("monitor the other nodes", self.neighbours.run),
+            Loop("exchange host reports", self._gossip),
+            Loop("publish VM names to the cluster", self._share_names),
+            Loop("update references to renamed VMs", self._follow_renames),
+        )
+
+    async def _gossip(self) -> None:
+        if self._state is None:
+            return
+        await self._wait_for_peer()
+        store = await self._state.store()
+        # Imported late: a standalone node does not need it.
+        from novacron.orchestration.nodes.reports import HostGossip
+
+        await HostGossip(store, self.neighbours, self._host.events, self.own.report).run()
+
+    async def _share_names(self) -> None:
+        if self._state is not None:
+            await self.names.run(await self._state.wait_started())
+
+    async def _follow_renames(self) -> None:
+        await self._wait_for_peer()
+        await follow_renames(self._host.inventory, self.neighbours)

@@ -1,1 +1,0 @@
-"""Storage pools at node level: their state, which nodes share them, and `pool check`."""

@@ -1,0 +1,41 @@
+"""The component that replicates this node's VMs, and holds the replicas of other nodes' VMs."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, ClassVar
+
+from novacron.orchestration.component import Orchestration
+from novacron.orchestration.feature import Feature
+from novacron.orchestration.images.component import VmImages
+from novacron.orchestration.nodes.component import Nodes
+from novacron.orchestration.vms.component import Vms
+
+if TYPE_CHECKING:
+    from novacron.orchestration.replication.wiring import ReplicationServices
+
+
+class VmReplication(Feature["ReplicationServices"]):
+    name: ClassVar[str] = "replication"
+    peer_calls: ClassVar[tuple[str, ...]] = ("replica.begin", "replica.find", "replica.drop")
+
+    def __init__(
+        self, orchestration: Orchestration, vms: Vms, nodes: Nodes, images: VmImages
+    ) -> None:
+        super().__init__(orchestration, vms, nodes, images)
+        self._vms = vms
+        self._nodes = nodes
+        self._images = images
+        orchestration.hooks.replication.provide(self, lambda services: services.replication)
+
+    async def has_records(self) -> bool:
+        vms = self._vms.services
+        return bool(vms.replica_index.by_vm or vms.replica_status.by_vm) or any(
+            vm.replicate_seconds for vm in self.host.inventory.vms.values()
+        )
+
+    def build(self) -> ReplicationServices:
+        from novacron.orchestration.replication.wiring import ReplicationServices
+
+        return ReplicationServices(
+            self.host, self.context, self._vms.services, self._nodes.services, self._images.services
+        )

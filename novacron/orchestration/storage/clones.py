@@ -1,0 +1,166 @@
+"""Clones of a VM as it is now, or as it was at a snapshot.
+
+A clone shares the original's image (if in the same pool) but no volume, so either can be deleted.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from pydantic import Field
+
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.requests import CloneVm
+from novacron.orchestration.storage.capture import Capture, capture
+from novacron.orchestration.storage.snapshots import Snapshots, vm_at_snapshot
+from novacron.orchestration.vms.blueprint import new_mac
+from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_clone
+from novacron.orchestration.vms.overlays import Overlays
+from novacron.orchestration.vms.provisioner import UndoCreate
+from novacron.orchestration.vms.views import summary
+from novacron.stored import new_id
+from novacron.tasks.queue import Task, TaskContext
+from novacron.tasks.record import TaskArguments
+from novacron.vm.devices import registry, state_files
+from novacron.vm.errors import VmNotFoundError
+from novacron.vm.spec import Disk, Nic, Snapshot, Vm, VmSpec
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.volumes import Volume
+
+
+class CreateClone(TaskArguments):
+    KIND = "vm.clone"
+    original: str
+    machine: Vm
+    """The clone as submitted. Only its id and name are used: the original may have changed."""
+    start: bool
+    snapshot: bool
+    snapshot_id: str | None = None
+    sources: dict[str, tuple[str, str | None]] = Field(default_factory=dict)
+    """Stored by earlier releases instead of the snapshot's id: pairs of disk id and volume."""
+
+
+class Clones:
+    def __init__(
+        self, host: Host, overlays: Overlays, snapshots: Snapshots, reservations: Reservations
+    ) -> None:
+        self._reservations = reservations
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._hypervisor = host.hypervisor
+        self._power = host.power
+        self._admission = host.admission
+        self._tasks = host.tasks
+        self._overlays = overlays
+        self._snapshots = snapshots
+        host.tasks.register(CreateClone, self._run_clone_task)
+
+    async def clone(self, request: CloneVm, caller: str) -> Task:
+        """Queue a task that clones a VM, with a new id, MACs and host name. Raises VmError."""
+        original = self._inventory.find_vm(request.vm)
+        snapshot = None
+        if request.snapshot is not None:
+            snapshot = self._snapshots.find(original, request.snapshot)
+        clone = clone_record(
+            vm_at_snapshot(original, snapshot) if snapshot else original, request.name
+        )
+        await self._admission.admit(clone, Purpose.CLONE, runs=request.start)
+        arguments = CreateClone(
+            original=original.id,
+            machine=clone,
+            start=request.start,
+            snapshot=snapshot is not None,
+            snapshot_id=snapshot.id if snapshot else None,
+        )
+        holds = [clone.id, original.id]
+        return await self._tasks.enqueue(arguments, clone.name, caller=caller, holds=holds)
+
+    async def _run_clone_task(self, task: TaskContext, arguments: CreateClone) -> None:
+        # First, because it completes an interrupted merge, which may change the record.
+        guest = (
+            None
+            if arguments.snapshot
+            else await self._overlays.reconciled_guest(arguments.original)
+        )
+        source = self._inventory.find_vm(arguments.original)
+        snapshot = _find_snapshot_to_clone(source, arguments) if arguments.snapshot else None
+        if snapshot is not None:
+            source = vm_at_snapshot(source, snapshot)
+        clone = clone_record(source, arguments.machine.name, arguments.machine.id)
+        await self._admission.admit(clone, Purpose.CLONE, runs=arguments.start)
+        clone = await self._reservations.adopt(clone)
+        async with self._admission.names.reserving(clone.name, clone.id):
+            await task.record_undo(UndoCreate(id=clone.id), self._inventory.to_record(clone))
+            self._inventory.cache(clone)
+        if guest is not None:
+            captured = await capture(task, self._pools, self._overlays, source, guest)
+        else:
+            copies = snapshot.state_files if snapshot else {}
+            captured = Capture(source, await state_files.read_all(self._pools, source, copies))
+        await registry.create_files(self._pools, clone)
+        await state_files.write_all(self._pools, clone, captured.state)
+        for disk, copy in zip(*map(registry.writable_disks, (source, clone)), strict=True):
+            await self._copy_disk(task, disk, copy)
+        if guest is not None:
+            await self._overlays.consolidate(source.id, task=task)
+        if arguments.start:
+            task.progress(f"starting {clone.name}")
+            await self._power.start(await self._inventory.update(clone.id, wanted="running"))
+        clone = self._inventory.find_vm(clone.id)
+        shown = summary(clone, self._power, "", self._hypervisor.accelerator_name)
+        warning = as_warning(notes_on_clone(source, clone) + notes_on_tpm(source))
+        await task.commit(result={"vm": shown, "frozen": captured.frozen} | warning)
+
+    async def _copy_disk(self, task: TaskContext, source: Disk, copy: Disk) -> None:
+        image = self._inventory.images.get(source.image) if source.image else None
+        volume = Volume(source.pool, source.file)
+        report = partial(_report_copy_progress, task, source.name)
+        await driver_for(self._pools, copy.pool).copy_disk_from(copy.file, volume, image, report)
+
+
+def notes_on_tpm(original: Vm) -> list[str]:
+    """With a blank TPM a clone could not unlock its disks, so it gets a copy. Say so."""
+    return (
+        [f"the clone's TPM holds the same keys as that of {original.name}"] if original.tpm else []
+    )
+
+
+def clone_record(vm: Vm, name: str, id: str = "") -> Vm:
+    """Return a stopped copy of *vm* with a new cloud-init identity and no published ports."""
+    id = id or new_id()
+    drives = (registry.drive_of(disk).spec_for_vm_copy(id, disk.pool) for disk in vm.disks)
+    own = {
+        "id": id,
+        "name": name,
+        "instance_id": None,
+        "protect": False,
+        "disks": [disk.model_copy(update={"id": new_id()}) for disk in drives if disk is not None],
+        "nics": [_nic_of_clone(nic) for nic in vm.nics],
+    }
+    return Vm.model_validate(vm.model_dump(include=set(VmSpec.model_fields)) | own)
+
+
+def _nic_of_clone(nic: Nic) -> Nic:
+    """Return a NIC with the same network and settings, whose addresses are yet to be reserved."""
+    unassigned = {"ipv4": None, "ipv6": None, "static": None, "publish": ()}
+    return nic.model_copy(update={"id": new_id(), "mac": new_mac(), **unassigned})
+
+
+def _find_snapshot_to_clone(vm: Vm, arguments: CreateClone) -> Snapshot:
+    sources = set(arguments.sources.values())
+    for snapshot in vm.snapshots:
+        if snapshot.id == arguments.snapshot_id:
+            return snapshot
+        if sources and sources.issuperset(snapshot.disks.items()):
+            return snapshot
+    raise VmNotFoundError(
+        f"cannot clone {vm.name}",
+        why="the snapshot was deleted while the task was queued",
+        remedy=f"choose another snapshot: novacron vm snapshots {vm.name}",
+    )
+
+
+def _report_copy_progress(task: TaskContext, disk_name: str, fraction: float) -> None:
+    task.progress(f"copying {disk_name}", round(fraction * 100), 100, "")

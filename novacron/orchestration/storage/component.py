@@ -1,0 +1,33 @@
+"""The component for disks, snapshots, clones, exports, the trash and the state of pools."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, ClassVar
+
+from novacron.orchestration.component import Orchestration
+from novacron.orchestration.feature import Feature
+from novacron.orchestration.vms.component import Vms
+
+if TYPE_CHECKING:
+    from novacron.orchestration.storage.wiring import StorageServices
+
+
+class Storage(Feature["StorageServices"]):
+    name: ClassVar[str] = "storage"
+    peer_calls: ClassVar[tuple[str, ...]] = ("pool.identity", "pool.probe")
+
+    def __init__(self, orchestration: Orchestration, vms: Vms) -> None:
+        super().__init__(orchestration, vms)
+        self._vms = vms
+
+    async def has_records(self) -> bool:
+        return (
+            len(self.host.pools.all()) > 1
+            or any(vm.snapshots for vm in self.host.inventory.vms.values())
+            or bool(self._vms.services.trash_store.entries())
+        )
+
+    def build(self) -> StorageServices:
+        from novacron.orchestration.storage.wiring import StorageServices
+
+        return StorageServices(self.host, self.context, self._vms.services)

@@ -1,0 +1,252 @@
+"""Moving a VM's disk to another pool, also while the VM runs.
+
+The guest is paused while its record changes, and the end of a move is the same as its rollback:
+keep the copy that the VM uses, and delete the other.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from functools import partial
+from typing import TypeVar
+
+import trio
+
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.storage.disks import (
+    check_writable,
+    find_disk,
+    find_disk_by_id,
+    with_disk,
+)
+from novacron.orchestration.storage.requests import MoveDisk
+from novacron.orchestration.storage.temporary_snapshots import check_not_being_read
+from novacron.orchestration.vms.overlays import Overlays
+from novacron.orchestration.vms.trash.entries import (
+    displaced_disk,
+    trash_entries_of_vm,
+    with_snapshot_added,
+)
+from novacron.orchestration.vms.trash.store import TrashStore
+from novacron.stored import new_id
+from novacron.tasks.queue import Task, TaskContext
+from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.rollback import Trashed
+from novacron.vm.devices import registry, state_files
+from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
+from novacron.vm.live import disk_move, disk_setup, overlays
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Disk, Hardware, Vm
+from novacron.vm.storage import block_nodes
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.transfer import owned_pools
+from novacron.vm.storage.volumes import Volume, new_name, volumes_of
+
+AnyHardware = TypeVar("AnyHardware", bound=Hardware)
+
+
+class MoveDiskTask(TaskArguments):
+    KIND = "vm.disk.move"
+    id: str
+    disk: str
+    pool: str
+
+
+class SettleDisk(UndoStep):
+    KIND = "settle_moved_disk"
+    id: str
+    old: Disk
+    new: Disk
+    qemu: int | None  # the start time of the process that mirrors
+
+
+class SettleFiles(UndoStep):
+    KIND = "settle_moved_files"
+    id: str
+    old: str
+    new: str
+    move: str
+    qemu: int | None
+
+
+class DiskMoves:
+    def __init__(self, host: Host, layers: Overlays, trash: TrashStore) -> None:
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._hypervisor = host.hypervisor
+        self._power = host.power
+        self._admission = host.admission
+        self._tasks = host.tasks
+        self._overlays = layers
+        self._trash = trash
+        host.tasks.register(MoveDiskTask, self._run)
+        host.tasks.register_undo(SettleDisk, self._settle_disk)
+        host.tasks.register_undo(SettleFiles, self._settle_files)
+
+    async def move(self, request: MoveDisk, caller: str) -> Task:
+        vm = self._inventory.find_vm(request.vm)
+        disk, pool = find_disk(vm, request.disk), self._pools.get(request.pool).name
+        await self._plan(vm, disk, pool)
+        arguments = MoveDiskTask(id=vm.id, disk=disk.id, pool=pool)
+        return await self._tasks.enqueue(
+            arguments, vm.name, caller=caller, holds=[vm.id], resumes=True
+        )
+
+    async def _plan(self, vm: Vm, disk: Disk, pool: str) -> Disk:
+        check_writable(vm, disk, "move")
+        check_not_being_read(vm, f"cannot move disk {disk.name} of {vm.name}")
+        await self._pools.require_present([disk.pool, pool])
+        new = disk.model_copy(
+            update={"pool": pool, "file": new_name(vm.id, disk.name), "image": None}
+        )
+        await self._admission.admit(with_disk(new, vm), Purpose.EDIT, before=vm)
+        return new
+
+    async def _run(self, task: TaskContext, arguments: MoveDiskTask) -> None:
+        guest = await self._overlays.reconciled_guest(arguments.id)
+        vm, pool = self._inventory.find_vm(arguments.id), arguments.pool
+        disk = find_disk_by_id(vm, arguments.disk)
+        new = await self._plan(vm, disk, pool)
+        if guest is not None:
+            await disk_setup.allow_pool(self._pools, guest, pool)
+        if disk.pool != pool:
+            await self._move_disk(task, vm, guest, disk, new)
+        # Too late to cancel: the disk has moved.
+        with trio.CancelScope(shield=True):
+            vm = self._inventory.find_vm(vm.id)
+            if all(one.pool != vm.pool for one in registry.writable_disks(vm)):
+                await self._move_files(task, vm, self._power.guests.get(vm.id), pool)
+            result = {"id": vm.id, "name": vm.name, "disk": disk.name, "pool": pool}
+            if disk.pool != pool and any(disk.id in one.disks for one in vm.snapshots):
+                result["warning"] = (
+                    "the disk's snapshots and trash entries stay in their pool, and restoring one takes the disk back there"
+                )
+            await task.commit(result=result)
+
+    async def _move_disk(
+        self, task: TaskContext, vm: Vm, guest: Guest | None, old: Disk, new: Disk
+    ) -> None:
+        source, target = driver_for(self._pools, old.pool), driver_for(self._pools, new.pool)
+        needed = await source.chain_bytes(old.file)
+        await self._pools.require_space(target.pool, needed, f"disk {old.name}", staged=False)
+        check = partial(disk_move.check_pools, self._pools, old, new)
+        await check()
+        step = SettleDisk(id=vm.id, old=old, new=new, qemu=guest.process.started if guest else None)
+        await task.record_undo(step)
+        await target.create(new.file, (await source.info(old.file)).size_bytes, exact=True)
+        record = partial(self._inventory.modify, vm.id, partial(_with_moved_disk, new))
+
+        def report(part: float) -> None:
+            task.progress(f"copying {old.name} to pool {new.pool}", round(part * 100), 100, "")
+
+        report(0)
+        if guest is None:
+            await disk_move.copy_stopped(self._pools, old, new, report)
+            await record()
+        else:
+            await disk_move.mirror(self._hypervisor, guest, vm, new, report, check, record)
+        with trio.CancelScope(shield=True):
+            await self._settle_disk(step)
+
+    async def _same_guest(self, id: str, qemu: int | None) -> Guest | None:
+        guest = self._power.guests.get(id)
+        if guest is None or guest.process.started != qemu:
+            return None
+        await guest.wait_connected(START_TIMEOUT_SECONDS)
+        return None if guest.ended.is_set() else guest
+
+    async def _settle_disk(self, step: SettleDisk) -> Trashed:
+        old, new, trashed = step.old, step.new, []
+        if (vm := self._inventory.vms.get(step.id)) is None:
+            # Another node may have recovered the VM, and use either copy.
+            return None
+        recorded = Volume(new.pool, new.file) in volumes_of(vm)
+        if (guest := await self._same_guest(vm.id, step.qemu)) is not None:
+            if not await disk_move.settle(guest, new) and recorded:
+                await self._inventory.modify(vm.id, partial(with_disk, old))
+            await overlays.recover_guest(guest)
+        elif recorded and step.qemu is not None and await self._is_left_behind(vm, old):
+            # Someone may have resumed the guest before QEMU had switched.
+            entry = displaced_disk(vm, old, new_id(), self._trash.new_marker("rollback"))
+            vm = await self._inventory.modify(vm.id, lambda now: with_snapshot_added(now, entry))
+            trashed = [trash_entries_of_vm(vm)[-1].summary()]
+        if step.qemu is None and not recorded:
+            # Ceph takes a cancelled qemu-img for a user of the copy, which would postpone this.
+            await driver_for(self._pools, new.pool).delete(new.file)
+        await self._overlays.consolidate(vm.id, [(old.pool, old.file), (new.pool, new.file)])
+        for pool in {old.pool, new.pool} - owned_pools(self._inventory.find_vm(vm.id)):
+            await driver_for(self._pools, pool).delete_empty_vm_directory(vm.id)
+        return trashed
+
+    async def _is_left_behind(self, vm: Vm, disk: Disk) -> bool:
+        unknown = Volume(disk.pool, disk.file) not in volumes_of(vm)
+        return unknown and await driver_for(self._pools, disk.pool).exists(disk.file)
+
+    async def _move_files(self, task: TaskContext, vm: Vm, guest: Guest | None, pool: str) -> None:
+        """Move what belongs to no disk, so that the VM no longer needs its former pool."""
+        task.progress(f"moving the other files of {vm.name}")
+        qemu = guest.process.started if guest else None
+        step = SettleFiles(id=vm.id, old=vm.pool, new=pool, move=new_id(), qemu=qemu)
+        await task.record_undo(step)
+        await disk_move.copy_idle_files(self._pools, vm, pool)
+        moved, guest = _with_home(pool, vm), guest if registry.state_files(vm) else None
+        async with (
+            self._pools.tpm_copies.lock(vm.id),
+            overlays.paused(guest) if guest else contextlib.nullcontext(),
+        ):
+            state = await state_files.read_all(self._pools, vm, {})
+            await state_files.write_all(self._pools, moved, state)
+            if guest is not None:
+                await disk_move.open_state_files(
+                    self._hypervisor, self._pools, guest, moved, step.move
+                )
+            await self._inventory.modify(vm.id, partial(_with_home, pool))
+            await self._settle_files(step)
+
+    async def _settle_files(self, step: SettleFiles) -> None:
+        if (vm := self._inventory.vms.get(step.id)) is None:
+            return
+        if (guest := await self._same_guest(vm.id, step.qemu)) is not None:
+            if vm.pool == step.new:
+                await disk_move.open_state_files(
+                    self._hypervisor, self._pools, guest, vm, step.move
+                )
+                await disk_move.switch_state_files(guest, vm, step.move)
+                for disk in _with_home_drives(vm.pool, await self._hypervisor.hardware(vm)).disks:
+                    await self._hypervisor.record_drive(vm, disk.id, disk)
+            await overlays.recover_guest(guest)
+            await block_nodes.close_unused_files(guest)
+        unused = driver_for(self._pools, step.old if vm.pool == step.new else step.new)
+        names = [disk.file for disk in vm.disks if disk.kind == "seed"]
+        names += [file.file for file in registry.state_files(vm)]
+        for name in names + [name for one in vm.snapshots for name in one.saved_files()]:
+            await unused.delete(name)
+        await unused.delete_records(vm.id)
+        await unused.delete_empty_vm_directory(vm.id)
+
+
+def _with_moved_disk(disk: Disk, vm: Vm) -> Vm:
+    # An earlier release's snapshot has no hardware of its own, and so no pools.
+    snapshots = (
+        one.model_copy(update={"hardware": one.hardware or vm.hardware()}) for one in vm.snapshots
+    )
+    return with_disk(disk, vm).model_copy(update={"snapshots": tuple(snapshots)})
+
+
+def _with_home_drives(pool: str, hardware: AnyHardware) -> AnyHardware:
+    disks = (
+        disk.model_copy(update={"pool": pool}) if disk.kind == "seed" or disk.ejected else disk
+        for disk in hardware.disks
+    )
+    return hardware.model_copy(update={"disks": tuple(disks)})
+
+
+def _with_home(pool: str, vm: Vm) -> Vm:
+    snapshots = (
+        one.model_copy(update={"hardware": one.hardware and _with_home_drives(pool, one.hardware)})
+        for one in vm.snapshots
+    )
+    return _with_home_drives(pool, vm).model_copy(
+        update={"pool": pool, "snapshots": tuple(snapshots)}
+    )

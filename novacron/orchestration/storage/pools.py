@@ -1,0 +1,195 @@
+"""Operations on pools: list, accept, check and repair."""
+
+from __future__ import annotations
+
+import json
+from functools import partial
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.errors import NovaCronError
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.host.pool_sharing import PoolSharing
+from novacron.orchestration.storage.pool_proofs import PoolSharingProofs
+from novacron.orchestration.vms.overlays import Overlays
+from novacron.orchestration.vms.trash.store import TrashStore
+from novacron.vm.errors import VmError
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.pool import Pool
+from novacron.vm.storage.pool_check import Finding, compare
+from novacron.vm.storage.pools import LOCAL, PoolUnavailableError
+from novacron.vm.storage.rbd.check import compare_rbd
+
+MERGE_WAIT_SECONDS = 20.0
+"""How long a repair waits for its merges; a longer one continues as a task."""
+
+
+class PoolService:
+    def __init__(
+        self,
+        host: Host,
+        context: NodeContext,
+        overlays: Overlays,
+        trash: TrashStore,
+        sharing: PoolSharing,
+        proofs: PoolSharingProofs,
+    ) -> None:
+        self._pools = host.pools
+        self._inventory = host.inventory
+        self._tasks = host.tasks
+        self._overlays = overlays
+        self._trash = trash
+        self._sharing = sharing
+        self._proofs = proofs
+        self._peers = context.peers
+        self._fence = Fence(context.hooks)
+
+    async def describe_pools(self) -> list[JsonObject]:
+        return [await self.describe_pool(pool) for pool in self._pools.all()]
+
+    async def accept(self, name: str) -> JsonObject:
+        """Accept the pool's current directory as its storage. Raises VmError."""
+        pool = self._pools.get(name)
+        await self._pools.accept(pool)
+        await self._proofs.accept(pool)
+        return await self.describe_pool(pool)
+
+    async def check(self, name: str | None = None, *, repair: bool = False) -> JsonObject:
+        """Compare the files in one pool, or all, with the records. Raises VmNotFoundError."""
+        reported: list[tuple[Finding, bool]] = []
+        for pool in [self._pools.get(name)] if name else self._pools.all():
+            findings = left = await self._find_confirmed_problems(pool)
+            if repair and findings:
+                await self._trash_orphans_and_merge(pool, findings)
+                left = await self._find_confirmed_problems(pool)
+            reported += [
+                (one, one not in left and not (repair and self._tasks.busy(one.owner)))
+                for one in dict.fromkeys(findings + left)
+            ]
+        return {
+            "clean": all(repaired for _, repaired in reported),
+            "findings": [self._finding_as_json(*one) for one in reported],
+        }
+
+    async def describe_pool(self, pool: Pool) -> JsonObject:
+        view: JsonObject = {"size_bytes": None, "free_bytes": None, "why": ""}
+        try:
+            view.update((await self._pools.space(pool))._asdict())
+        except PoolUnavailableError as exc:
+            view["why"] = str(exc)
+        status = self._pools.status(pool)
+        return {
+            "name": pool.name,
+            "path": str(pool.path) if pool.server is None else pool.server.location,
+            "driver": pool.driver,
+            "shared": pool.shared,
+            "state": status.state,
+            "id": status.id or None,
+            **view,
+        }
+
+    def _finding_as_json(self, finding: Finding, repaired: bool) -> JsonObject:
+        """Describe a problem found by a storage pool check, and whether it was repaired."""
+        view = finding._asdict()
+        vm = self._inventory.vms.get(view.pop("owner"))
+        return {**view, "vm": vm.name if vm else None, "repaired": repaired}
+
+    async def _find_confirmed_problems(self, pool: Pool) -> list[Finding]:
+        """Return the mismatches between a pool's files and the records that two scans find."""
+        try:
+            await self._pools.require_present([pool.name])
+            if not (first := await self._compare_files_with_records(pool)):
+                return []
+            found = await self._without_foreign(pool, first)
+            # A task may have started and ended during the scan: only what both scans find counts.
+            second = set(await self._compare_files_with_records(pool))
+            await self._pools.require_present([pool.name])
+        except PoolUnavailableError as exc:
+            return [Finding(pool.name, "absent", "", "", exc.why, exc.remedy)]
+        return [finding for finding in found if finding in second]
+
+    async def _compare_files_with_records(self, pool: Pool) -> list[Finding]:
+        inventory = self._inventory
+        vms, images, claimed = dict(inventory.vms), dict(inventory.images), self._busy_ids_text()
+        findings = await (
+            self._pools.in_thread(pool, partial(compare, [*vms.values()], [*images.values()]))
+            if pool.server is None
+            else compare_rbd([*vms.values()], [*images.values()], pool)
+        )
+        claimed += self._busy_ids_text()
+        return [
+            finding
+            for finding in findings
+            if finding.owner not in claimed
+            and vms.get(finding.owner) is inventory.vms.get(finding.owner)
+            and images.get(finding.owner) is inventory.images.get(finding.owner)
+        ]
+
+    def _busy_ids_text(self) -> str:
+        """Return text containing the ids of the VMs and images whose files are in flux."""
+        tasks = [
+            (task.holds, task.arguments, [step.arguments for step in task.undo])
+            for task in self._tasks.unfinished()
+        ]
+        migrating = [
+            vm.id
+            for vm in self._inventory.vms.values()
+            if vm.move is not None and vm.move.state != "arrived"
+        ]
+        return json.dumps([tasks, migrating, [one.id for one in self._inventory.unreadable]])
+
+    async def _without_foreign(self, pool: Pool, findings: list[Finding]) -> list[Finding]:
+        """Drop findings about files that another node may own, or that are backing files."""
+        if pool.shared:
+            moved = {id for id in {one.owner for one in findings} if await self._may_have_moved(id)}
+            findings = [one for one in findings if one.owner not in moved]
+        unowned = [
+            one for one in findings if one.kind == "orphan" and one.owner not in self._inventory.vms
+        ]
+        if unowned and await self.may_be_shared(pool):
+            foreign = set(unowned)
+        else:
+            foreign = {
+                one
+                for one in unowned
+                if one.file.startswith("images/")
+                and await driver_for(self._pools, pool.name).vms_using_image(one.file)
+            }
+        return [one for one in findings if one not in foreign]
+
+    async def _may_have_moved(self, vm_id: str) -> bool:
+        """Return whether another node may own the VM, so that the local record may be stale."""
+        try:
+            await self._fence.confirm_owner(vm_id)
+            self._fence.deadline(vm_id, vm_id)
+        except VmError:
+            return True
+        return False
+
+    async def may_be_shared(self, pool: Pool) -> bool:
+        """Return whether another node may share *pool*, even if vm.shared_pools omits it."""
+        if pool.shared or pool.name == LOCAL:
+            return pool.shared
+        for node in self._peers.all_nodes():
+            try:
+                if await self._sharing.probe(node.id, pool.name):
+                    return True
+            except NovaCronError:
+                return True
+        return False
+
+    async def _trash_orphans_and_merge(self, pool: Pool, findings: list[Finding]) -> None:
+        """Repair a pool: move orphaned files to the trash, and merge leftover overlays."""
+        if orphans := [one.file for one in findings if one.kind == "orphan"]:
+            await self._trash.add_orphans(pool.name, orphans)
+        unmerged = [one.owner for one in findings if one.kind == "unmerged"]
+        for id in unmerged:
+            if vm := self._inventory.vms.get(id):
+                await self._overlays.merge_later(vm, ())
+        with trio.move_on_after(MERGE_WAIT_SECONDS):
+            for id in unmerged:
+                while active := self._tasks.active(id):
+                    await self._tasks.wait_ended(active[0].id)

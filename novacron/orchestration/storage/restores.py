@@ -1,0 +1,325 @@
+"""Restoring a VM to a snapshot or trash entry. The replaced state goes to the trash."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable
+from functools import partial
+from typing import Final
+
+import trio
+
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_restore
+from novacron.orchestration.vms.overlays import MergeOverlays, Overlays
+from novacron.orchestration.vms.power_commands import StartTask
+from novacron.orchestration.vms.trash.entries import (
+    displaced_state,
+    trash_entries_of_vm,
+    with_snapshot_added,
+    without_snapshot,
+)
+from novacron.orchestration.vms.trash.store import TrashStore, log_new_trash_entry, pools_of_vm
+from novacron.stored import new_id
+from novacron.tasks.queue import TaskContext
+from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.rollback import Trashed
+from novacron.vm.devices import registry, state_files
+from novacron.vm.devices.registry import writable_disks
+from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmNotFoundError
+from novacron.vm.live import saved_memory
+from novacron.vm.spec import Hardware, Nic, Snapshot, Vm
+from novacron.vm.storage import trash
+from novacron.vm.storage.drivers import driver_for, trash_of
+
+MAX_TRASH_ENTRIES_PER_VM: Final = 500
+"""Entries are part of the VM's record, which must fit in one message to a peer."""
+
+
+class CleanUpTask(TaskArguments):
+    """Deletes the listed files that no record needs any more, and merges overlays."""
+
+    KIND = "vm.clean_up"
+    id: str
+    gone: tuple[tuple[str, str], ...] = ()
+    files: tuple[str, ...] = ()
+    """Saved memory and copies of state files, in the VM's pool."""
+
+
+class UndoRestore(UndoStep):
+    KIND = "return_to"
+    id: str
+    hardware: Hardware
+    current: str | None
+    wanted: str
+    made: tuple[tuple[str, str], ...]
+    """The overlays that the restore creates."""
+    entry: str = ""
+    """Id of the trash entry for the state that the restore replaces."""
+
+
+class VmRestores:
+    def __init__(
+        self, host: Host, overlays: Overlays, trash_store: TrashStore, reservations: Reservations
+    ) -> None:
+        self._reservations = reservations
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._hypervisor = host.hypervisor
+        self._power = host.power
+        self._admission = host.admission
+        self._tasks = host.tasks
+        self._overlays = overlays
+        self._trash = trash_store
+        host.tasks.register(CleanUpTask, self._run_clean_up_task, despite_rollback=True)
+        host.tasks.register_undo(UndoRestore, self._roll_back)
+
+    async def check(self, vm: Vm, target: Snapshot) -> None:
+        """Raise VmError if *vm* cannot be restored to *target* now."""
+        memory = target.memory is not None
+        try:
+            await self._admission.admit(
+                vm_at_snapshot(vm, target),
+                Purpose.RESTORE,
+                runs=memory or vm.wanted == "running",
+                saved_memory=memory,
+            )
+        except VmError as exc:
+            if not memory:
+                raise
+            clone = f"novacron vm clone {vm.name} NEW --snapshot {target.name}"
+            remedy = "; ".join(filter(None, (exc.remedy, f"or copy the snapshot's disks: {clone}")))
+            raise type(exc)(exc.what, why=exc.why, remedy=remedy, key=exc.key) from exc
+        if target.displaced is None and len(trash_entries_of_vm(vm)) >= MAX_TRASH_ENTRIES_PER_VM:
+            raise VmCapacityError(
+                f"cannot restore {vm.name}",
+                why=f"the trash has reached its limit of {MAX_TRASH_ENTRIES_PER_VM} earlier states of this VM",
+                remedy=f"purge them: novacron trash purge --vm {vm.name}; or shorten the retention period",
+                key="orchestration.trash_retention",
+            )
+        home = driver_for(self._pools, vm.pool)
+        for file in target.saved_files():
+            if not await home.exists(file):
+                raise VmNotFoundError(
+                    f"cannot restore {vm.name} to {target.name}",
+                    why=f"{file} is missing from pool {vm.pool}",
+                    remedy="run `novacron pool check`",
+                )
+
+    async def run(self, context: TaskContext, vm: Vm, target: Snapshot) -> None:
+        """Restore *vm* to *target* and commit the task. A restored trash entry is consumed."""
+        await self.check(vm, target)
+        earlier = await self._reserve_earlier_nics(vm, target)
+        lower = earlier.disks
+        context.progress("preparing disks")
+        upper = await self._overlays.name_overlays(vm, lower)
+        restored = earlier.model_copy(update={"disks": tuple(upper)})
+        undo = UndoRestore(
+            id=vm.id,
+            hardware=vm.hardware(),
+            current=vm.current,
+            wanted=vm.wanted,
+            made=tuple(_writable_volumes(restored)),
+            entry=new_id(),
+        )
+        await context.record_undo(undo)
+        await self._overlays.create(lower, upper)
+        await self._power.stop(vm, force=True, timeout_seconds=0)
+
+        copies = state_files.snapshot_copies(vm, undo.entry)
+        await state_files.save(self._pools, vm, copies)
+        entry = None
+        if await self._has_changes(vm, target):
+            entry = displaced_state(vm, undo.entry, self._trash.new_marker("restore"))
+            entry = entry.model_copy(update={"state_files": copies})
+        wanted = "running" if target.memory is not None else vm.wanted
+        hardware = restored.hardware()
+        restored = await self._inventory.modify(
+            vm.id,
+            lambda now: with_snapshot_added(now.with_hardware(hardware), entry).model_copy(
+                update={"current": target.id, "wanted": wanted, "restart_needed": False}
+            ),
+        )
+        await state_files.restore(self._pools, restored, target.state_files)
+        await self._start_restored_vm(context, restored, target)
+
+        unused = [] if entry else list(copies.values())
+        if target.displaced is not None:
+            unused += target.saved_files()
+        if unused or not entry or target.displaced is not None:
+            await self.clean_up_later(vm, [] if entry else _writable_volumes(vm), unused)
+        trashed = [one for one in trash_entries_of_vm(restored) if one.id == undo.entry]
+        remaining_ids = {disk.id for disk in hardware.disks}
+        result = {
+            "id": vm.id,
+            "name": vm.name,
+            "snapshot": None if target.displaced else target.name,
+            "removed_disks": [
+                one.name for one in writable_disks(vm) if one.id not in remaining_ids
+            ],
+            "trash": [one.summary() for one in trashed],
+        } | as_warning(notes_on_restore(vm, target.hardware or vm, restored))
+        await self._inventory.modify(
+            vm.id,
+            lambda now: without_snapshot(now, target.id) if target.displaced else now,
+            partial(context.commit, result=result),
+        )
+        for one in trashed:
+            log_new_trash_entry(one)
+
+    async def _reserve_earlier_nics(self, vm: Vm, target: Snapshot) -> Vm:
+        """Return *vm* as at *target*, with the NICs that were removed since reserved again."""
+        # A guest that resumes from memory would keep using its old addresses.
+        exactly = target.memory is not None
+        try:
+            return await self._reservations.adopt(vm_at_snapshot(vm, target), exactly=exactly)
+        except VmConflictError as exc:
+            raise VmConflictError(
+                f"cannot restore {vm.name} to {target.name}",
+                why=f"{exc.what}: {exc.why}",
+                remedy=f"free it, or copy the snapshot's disks: novacron vm clone {vm.name} NEW --snapshot {target.name}",
+            ) from exc
+
+    async def _start_restored_vm(self, context: TaskContext, vm: Vm, target: Snapshot) -> None:
+        if target.memory is not None:
+            context.progress("loading saved memory")
+            guest = await self._power.start(vm, incoming=True)
+            failure = partial(self._hypervisor.last_error, vm.id)
+            await saved_memory.load(guest, driver_for(self._pools, vm.pool), target.memory, failure)
+        elif vm.wanted == "running":
+            context.progress("starting the VM")
+            await self._power.start(vm)
+
+    async def _has_changes(self, vm: Vm, target: Snapshot) -> bool:
+        """Return whether restoring *target* would discard changes since the current snapshot."""
+        base = next((one for one in vm.visible_snapshots() if one.id == vm.current), None)
+        for disk in writable_disks(vm):
+            overlay = await trash_of(self._pools.get(disk.pool)).read_overlay(disk.file)
+            if base is None or overlay is None or overlay.written or disk.id not in base.disks:
+                return True
+            if overlay.backing_overlay != trash.base_name(base.disks[disk.id]):
+                return True
+        if not target.state_files:
+            return False
+        if base is None or not base.state_files:
+            return True
+        saved = state_files.as_saved(vm, base.state_files)
+        for file, copy in zip(registry.state_files(vm), saved, strict=True):
+            if await state_files.read(self._pools, file) != await state_files.read(
+                self._pools, copy
+            ):
+                return True
+        return False
+
+    async def _roll_back(self, undo: UndoRestore) -> Trashed:
+        """Roll back a restore, booting the VM afresh if the restore stopped it."""
+        vm = self._inventory.vms.get(undo.id)
+        if vm is None:
+            return None
+        await self._trash.require_pools(pools_of_vm(vm))
+        known = {snapshot.id for snapshot in vm.snapshots}
+        earlier = _writable_volumes(undo.hardware)
+        # A purge can run while this rollback is pending, and may have deleted the earlier state.
+        intact = all([await driver_for(self._pools, pool).exists(name) for pool, name in earlier])
+        if intact and set(_writable_volumes(vm)) == set(undo.made):
+            vm = await self._revert_vm_record(vm, undo)
+        if set(_writable_volumes(vm)) != set(earlier):
+            # The VM has changed since, so nothing of it belongs to this task any more.
+            return None
+        if vm.id not in self._power.guests and undo.entry:
+            copies = state_files.snapshot_copies(vm, undo.entry)
+            await state_files.restore_by_rename(self._pools, vm, copies)
+        await self.clean_up_later(vm, undo.made)
+        if vm.wanted == "running" and vm.id not in self._power.guests:
+            await self._tasks.enqueue(StartTask(id=vm.id), vm.name, holds=[vm.id], resumes=True)
+        return [entry.summary() for entry in trash_entries_of_vm(vm) if entry.id not in known]
+
+    async def _revert_vm_record(self, vm: Vm, undo: UndoRestore) -> Vm:
+        """Undo a snapshot restore: stop the VM, trash any new writes, and revert its record."""
+        await self._power.stop(vm, force=True, timeout_seconds=0)
+        entry = None
+        # The restored guest may have run for a long time if the node was killed mid-task.
+        if await self._trash.any_written(writable_disks(vm)):
+            entry = displaced_state(vm, new_id(), self._trash.new_marker("rollback"))
+            copies = state_files.snapshot_copies(vm, entry.id)
+            with contextlib.suppress(VmError):  # a rollback must also work in a full pool
+                await state_files.save(self._pools, vm, copies)
+                entry = entry.model_copy(update={"state_files": copies})
+
+        def with_pre_restore_state(now: Vm) -> Vm:
+            """Return the VM's record as it was before the snapshot restore."""
+            before = without_snapshot(now, undo.entry).with_hardware(undo.hardware)
+            changes = {"current": undo.current, "wanted": undo.wanted}
+            return with_snapshot_added(before, entry).model_copy(update=changes)
+
+        vm = await self._inventory.modify(vm.id, with_pre_restore_state)
+        if entry is not None:
+            log_new_trash_entry(trash_entries_of_vm(vm)[-1])
+        return vm
+
+    async def clean_up_later(
+        self, vm: Vm, discarded: Iterable[tuple[str, str]] = (), files: Iterable[str] = ()
+    ) -> None:
+        """Queue a :class:`CleanUpTask` behind the task that holds *vm*."""
+        arguments = CleanUpTask(id=vm.id, gone=tuple(discarded), files=tuple(files))
+        with trio.CancelScope(shield=True):
+            await self._tasks.enqueue(arguments, vm.name, holds=[vm.id], resumes=True)
+
+    async def clean_up_now(self, context: TaskContext, vm_id: str) -> None:
+        """Run the VM's queued clean-ups now, before the calling task moves the VM off this node."""
+        for task in self._tasks.active(vm_id):
+            if task.kind in (CleanUpTask.KIND, MergeOverlays.KIND):
+                # Leftovers must not block the move; `pool check` reports them.
+                with contextlib.suppress(VmError):
+                    await self._delete_unused_files(
+                        context, CleanUpTask.model_validate(task.arguments)
+                    )
+
+    async def _run_clean_up_task(self, context: TaskContext, arguments: CleanUpTask) -> None:
+        await self._delete_unused_files(context, arguments)
+        await context.commit()
+
+    async def _delete_unused_files(self, context: TaskContext, arguments: CleanUpTask) -> None:
+        vm = self._inventory.vms.get(arguments.id)
+        # A pending rollback needs the copies of the state files.
+        if vm is not None and self._tasks.pending_rollback(vm.id) is None:
+            await self._trash.require_pools([vm.pool])
+            needed = {file for snapshot in vm.snapshots for file in snapshot.saved_files()}
+            for file in set(arguments.files) - needed:
+                await driver_for(self._pools, vm.pool).delete(file)
+            await self._overlays.consolidate(vm.id, arguments.gone, context)
+
+
+def vm_at_snapshot(vm: Vm, snapshot: Snapshot) -> Vm:
+    """Return *vm* with the hardware and read-only disks of *snapshot*, and its NIC and disk limits."""
+    hardware = snapshot.hardware or vm.hardware()
+    current = {nic.id: nic for nic in vm.nics}
+    writable = {disk.id for disk in writable_disks(hardware)}
+    limits = {
+        one.id: one.model_dump(include={"limit_iops", "limit_bytes_per_second"}) for one in vm.disks
+    }
+    disks = [
+        disk.model_copy(update={"file": snapshot.disks[disk.id], **limits.get(disk.id, {})})
+        if disk.id in writable
+        else disk
+        for disk in hardware.disks
+        if disk.id not in writable or disk.id in snapshot.disks
+    ]
+    nics = [_with_current_settings(nic, current.get(nic.id)) for nic in hardware.nics]
+    changes = {"disks": tuple(disks), "nics": tuple(nics), "current": snapshot.id}
+    return vm.with_hardware(hardware).model_copy(update=changes)
+
+
+def _with_current_settings(nic: Nic, current: Nic | None) -> Nic:
+    """Return a snapshot's NIC with the host-side settings that the NIC has now."""
+    if current is None:
+        # Its ports were released with it, and may be published on another NIC by now.
+        return nic.model_copy(update={"publish": ()})
+    kept = ("publish", "anti_spoofing", "limit_bits_per_second", "host_loopback")
+    return nic.model_copy(update={name: getattr(current, name) for name in kept})
+
+
+def _writable_volumes(hardware: Hardware) -> list[tuple[str, str]]:
+    return [(disk.pool, disk.file) for disk in writable_disks(hardware)]

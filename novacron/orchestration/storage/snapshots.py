@@ -1,0 +1,281 @@
+"""Creating, restoring and deleting VM snapshots, also while the VM runs."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from functools import partial
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.orchestration.host import Host
+from novacron.orchestration.requests import DeleteSnapshot, RestoreSnapshot, TakeSnapshot
+from novacron.orchestration.storage.restores import VmRestores, vm_at_snapshot
+from novacron.orchestration.storage.temporary_snapshots import reader_of
+from novacron.orchestration.vms.overlays import Overlays
+from novacron.orchestration.vms.trash.entries import with_snapshot_added, without_snapshot
+from novacron.orchestration.vms.trash.store import pools_of_vm
+from novacron.stored import new_id
+from novacron.tasks.queue import Task, TaskContext
+from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.references import find
+from novacron.vm.devices import state_files
+from novacron.vm.devices.registry import check_state_can_be_saved, writable_disks
+from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
+from novacron.vm.live import attached_backup, saved_memory
+from novacron.vm.live import overlays as live_layers
+from novacron.vm.spec import Snapshot, Vm
+from novacron.vm.storage import volumes
+from novacron.vm.storage.drivers import driver_for
+
+__all__ = ["Snapshots", "vm_at_snapshot"]
+
+log = logging.getLogger("novacron.vm")
+
+
+class SnapshotTask(TaskArguments):
+    KIND = "vm.snapshot"
+    id: str
+    snapshot: str
+    name: str
+    memory: bool = True
+
+
+class RestoreTask(TaskArguments):
+    KIND = "vm.restore"
+    id: str
+    snapshot: str
+
+
+class DeleteSnapshotTask(TaskArguments):
+    KIND = "vm.snapshot.delete"
+    id: str
+    snapshot: str
+    gone: tuple[tuple[str, str], ...] = ()
+    """The snapshot's volumes; a resumed task can no longer find them in the VM's record."""
+
+
+class RemoveFile(UndoStep):
+    KIND = "remove_file"
+    pool: str
+    file: str
+    """Named after a snapshot's id, which is never reused."""
+
+
+class Snapshots:
+    def __init__(self, host: Host, overlays: Overlays, restores: VmRestores) -> None:
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._hypervisor = host.hypervisor
+        self._power = host.power
+        self._tasks = host.tasks
+        self._overlays = overlays
+        self._restores = restores
+        host.tasks.register(SnapshotTask, self._run_snapshot_task)
+        host.tasks.register(RestoreTask, self._run_restore_task)
+        host.tasks.register(DeleteSnapshotTask, self._run_delete_task, despite_rollback=True)
+        host.tasks.register_undo(RemoveFile, self._remove_saved_file, safe_later=True)
+
+    def find(self, vm: Vm, reference: str) -> Snapshot:
+        """Look up a snapshot of *vm* by name or id. Raises VmNotFoundError, VmInvalidError."""
+        return find(
+            reference,
+            {snapshot.id: snapshot for snapshot in vm.visible_snapshots()},
+            lambda one: one.name,
+            f"snapshot of {vm.name} called",
+            f"novacron vm snapshots {vm.name}",
+        )
+
+    async def create(self, request: TakeSnapshot, caller: str) -> Task:
+        """Queue a task that creates a snapshot, with memory if requested. Raises VmError."""
+        vm = self._inventory.find_vm(request.vm)
+        arguments = SnapshotTask(
+            id=vm.id, snapshot=new_id(), name=request.name, memory=request.memory
+        )
+        await self._check_can_create(vm, arguments)
+        return await self._tasks.enqueue(arguments, vm.name, caller=caller, holds=[vm.id])
+
+    async def _check_can_create(self, vm: Vm, arguments: SnapshotTask) -> None:
+        for snapshot in vm.visible_snapshots():
+            if snapshot.name.lower() == arguments.name.lower():
+                raise VmConflictError(
+                    f"{vm.name} already has a snapshot named {snapshot.name}",
+                    remedy=f"choose another name, or delete the snapshot: novacron vm snapshots {vm.name} --delete {snapshot.name}",
+                )
+        self._overlays.check_snapshot_limit(vm)
+        memory = arguments.memory and vm.id in self._power.guests
+        if memory:
+            check_state_can_be_saved(
+                await self._hypervisor.hardware(vm),
+                f"cannot save the memory of {vm.name}",
+                "snapshot only the disks with --no-memory",
+            )
+        if not memory and not writable_disks(vm):
+            raise VmConflictError(
+                f"cannot create a snapshot of {vm.name}",
+                why=f"{vm.name} has no disk, and only a running VM has memory to save",
+            )
+        pool = self._pools.get(vm.pool)
+        await self._pools.require_space(
+            pool, vm.memory_bytes if memory else 0, "a snapshot", staged=False
+        )
+
+    async def _run_snapshot_task(self, context: TaskContext, arguments: SnapshotTask) -> None:
+        guest = await self._overlays.reconciled_guest(arguments.id)
+        vm = self._inventory.find_vm(arguments.id)
+        await self._check_can_create(vm, arguments)
+        with_memory = guest is not None and arguments.memory
+        if guest is not None and with_memory:
+            await attached_backup.check_detached(guest, f"cannot save the memory of {vm.name}")
+        snapshot = Snapshot(
+            id=arguments.snapshot,
+            name=arguments.name,
+            parent=vm.current,
+            disks={disk.id: disk.file for disk in writable_disks(vm)},
+            hardware=await self._hypervisor.hardware(vm) if with_memory else vm.hardware(),
+            memory=_saved_memory_path(vm, arguments.snapshot) if with_memory else None,
+            state_files=state_files.snapshot_copies(vm, arguments.snapshot),
+        )
+        for file in snapshot.saved_files():
+            await context.record_undo(RemoveFile(pool=vm.pool, file=file))
+        context.progress("preparing disks")
+        overlays = await self._overlays.prepare(context, vm)
+
+        async def snapshot_disks_and_state() -> None:
+            if guest is not None:
+                await live_layers.switch_overlays(guest, overlays)
+            await state_files.save(self._pools, vm, snapshot.state_files)
+
+        if guest is None:
+            await snapshot_disks_and_state()
+        elif snapshot.memory is None:
+            async with guest.frozen():
+                await snapshot_disks_and_state()
+        else:
+            size = vm.memory_bytes
+            saved = await saved_memory.save(
+                guest,
+                driver_for(self._pools, vm.pool),
+                snapshot.memory,
+                snapshot_disks_and_state,
+                lambda part: context.progress("saving memory", int(part * size), size, "bytes"),
+            )
+            snapshot = snapshot.model_copy(
+                update={"memory_bytes": saved.bytes, "paused_seconds": saved.paused_seconds}
+            )
+        result = {
+            "id": vm.id,
+            "name": vm.name,
+            "snapshot": snapshot.name,
+            "memory_bytes": snapshot.memory_bytes,
+            "paused_seconds": round(snapshot.paused_seconds, 3),
+        }
+        await self._inventory.modify(
+            vm.id,
+            lambda now: with_snapshot_added(now, snapshot).model_copy(
+                update={"current": snapshot.id}
+            ),
+            partial(context.commit, result=result),
+        )
+
+    async def _remove_saved_file(self, step: RemoveFile) -> None:
+        """Delete a snapshot's saved memory or state file from its pool."""
+        await driver_for(self._pools, step.pool).delete(step.file)
+
+    async def restore(self, request: RestoreSnapshot, caller: str) -> Task:
+        """Queue a task that restores a snapshot; later writes go to the trash. Raises VmError."""
+        vm = self._inventory.find_vm(request.vm)
+        snapshot = self.find(vm, request.snapshot)
+        _check_not_export_snapshot(vm, snapshot, "restore")
+        await self._restores.check(vm, snapshot)
+        arguments = RestoreTask(id=vm.id, snapshot=snapshot.id)
+        return await self._tasks.enqueue(
+            arguments, vm.name, caller=caller, holds=[vm.id], resumes=True
+        )
+
+    async def _run_restore_task(self, context: TaskContext, arguments: RestoreTask) -> None:
+        vm = self._inventory.find_vm(arguments.id)
+        snapshot = next((one for one in vm.snapshots if one.id == arguments.snapshot), None)
+        if snapshot is None:
+            raise _snapshot_deleted_error(vm, "restore")
+        await self._restores.run(context, vm, snapshot)
+
+    async def delete(self, request: DeleteSnapshot, caller: str) -> Task:
+        """Queue a task that deletes a snapshot and merges its overlays while the VM runs."""
+        vm = self._inventory.find_vm(request.vm)
+        snapshot = self.find(vm, request.snapshot)
+        _check_not_export_snapshot(vm, snapshot, "delete")
+        arguments = DeleteSnapshotTask(
+            id=vm.id, snapshot=snapshot.id, gone=_volumes_of(vm, snapshot)
+        )
+        return await self._tasks.enqueue(
+            arguments, vm.name, caller=caller, holds=[vm.id], resumes=True
+        )
+
+    async def _run_delete_task(self, context: TaskContext, arguments: DeleteSnapshotTask) -> None:
+        vm = self._inventory.find_vm(arguments.id)
+        resumed = context.task.attempts > 1
+        if not resumed and all(one.id != arguments.snapshot for one in vm.snapshots):
+            raise _snapshot_deleted_error(vm, "delete")
+        await self.remove(context, vm, arguments.snapshot, arguments.gone)
+
+    async def remove(
+        self, context: TaskContext, vm: Vm, snapshot_id: str, discarded: Iterable[tuple[str, str]]
+    ) -> None:
+        """Delete a snapshot or trash entry of *vm* with its volumes, and commit the task.
+
+        Once the record is gone the task succeeds even if the merge fails: the snapshot is gone too.
+        """
+        for name in pools_of_vm(vm):
+            await self._pools.check(self._pools.get(name))
+        result: JsonObject = {"id": vm.id, "name": vm.name}
+        files = [_saved_memory_path(vm, snapshot_id)]
+        files += state_files.snapshot_copies(vm, snapshot_id).values()
+        # A merge may have renamed its volumes since the task was submitted.
+        current = [_volumes_of(vm, one) for one in vm.snapshots if one.id == snapshot_id]
+        discarded = list(current[0] if current else discarded)
+        await self._inventory.modify(vm.id, lambda now: without_snapshot(now, snapshot_id))
+        try:
+            for file in files:
+                await self._remove_saved_file(RemoveFile(pool=vm.pool, file=file))
+            if postponed := await self._overlays.consolidate(vm.id, discarded, context):
+                result["warning"] = f"the snapshot's space will be freed later: {postponed}"
+        except VmError as exc:
+            log.warning("cannot merge disk overlays now: %s", exc, extra={"vm": vm.name})
+            result["warning"] = f"the snapshot's space is not freed yet: {exc}"
+            await self._restores.clean_up_later(vm, discarded, files)
+        except trio.Cancelled:
+            if context.cancelled:
+                with trio.CancelScope(shield=True):
+                    await self._restores.clean_up_later(vm, discarded, files)
+                    late = "the snapshot was deleted before the cancellation; a new task frees its space"
+                    await context.commit(result=result | {"warning": late})
+            raise
+        await context.commit(result=result)
+
+
+def _volumes_of(vm: Vm, snapshot: Snapshot) -> tuple[tuple[str, str], ...]:
+    """Return the (pool, name) of each volume that holds a disk of *snapshot*."""
+    return tuple((disk.pool, disk.file) for disk in writable_disks(vm_at_snapshot(vm, snapshot)))
+
+
+def _check_not_export_snapshot(vm: Vm, snapshot: Snapshot, verb: str) -> None:
+    if snapshot.temporary:
+        raise VmConflictError(
+            f"cannot {verb} the snapshot {snapshot.name} of {vm.name}",
+            why=f"the running {reader_of(snapshot.name)} reads the snapshot and will delete it afterwards",
+            remedy="wait for its task, or cancel it: novacron task list",
+        )
+
+
+def _snapshot_deleted_error(vm: Vm, verb: str) -> VmNotFoundError:
+    return VmNotFoundError(
+        f"cannot {verb} the snapshot of {vm.name}",
+        why="an earlier task deleted the snapshot",
+        remedy=f"list the remaining snapshots: novacron vm snapshots {vm.name}",
+    )
+
+
+def _saved_memory_path(vm: Vm, snapshot_id: str) -> str:
+    return f"{volumes.directory_of(vm.id)}/{snapshot_id}.memory"

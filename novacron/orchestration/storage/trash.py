@@ -1,0 +1,225 @@
+"""Operations on the trash: list, restore, purge and expiry."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.database.host_records import Put
+from novacron.orchestration.containment import contained
+from novacron.orchestration.host import Host
+from novacron.orchestration.requests import OfTrashEntry, RestoreTrashEntry
+from novacron.orchestration.storage.trash_countdown import Countdown
+from novacron.orchestration.vms.trash.entries import TrashEntry, trash_entries_of_folder
+from novacron.orchestration.vms.trash.store import TrashStore, pools_of_entry
+from novacron.stored import new_id
+from novacron.tasks.queue import Task, TaskContext
+from novacron.tasks.record import TaskArguments
+from novacron.tasks.stored_records import load_records
+from novacron.vm.errors import VmConflictError, VmError, VmInvalidError
+from novacron.vm.storage import trash
+from novacron.vm.storage.drivers import driver_for, trash_of
+
+if TYPE_CHECKING:
+    from novacron.orchestration.storage.wiring import StorageServices
+
+log = logging.getLogger("novacron.trash")
+
+logging.getLogger("novacron.trash")
+
+COUNTDOWN_RECORD: Final = "trash_countdown"
+MAX_SWEEP_INTERVAL_SECONDS: Final = 60.0
+MIN_SWEEP_INTERVAL_SECONDS: Final = 0.1
+PURGE_RETRY_SECONDS: Final = 3600.0
+
+
+class RestoreEntryTask(TaskArguments):
+    KIND = "trash.restore"
+    entry: str
+    holder: str
+    """Id of the VM or folder that had the entry when the task was submitted."""
+    new_id: str
+    """The id to use if the entry is restored as a new VM."""
+    name: str | None = None
+
+
+class PurgeEntryTask(TaskArguments):
+    KIND = "trash.purge"
+    entry: str
+    holder: str
+    gone: tuple[tuple[str, str], ...] = ()
+    """The entry's volumes; a resumed task can no longer find them in a record."""
+
+
+class Trash:
+    def __init__(
+        self, host: Host, store: TrashStore, storage: StorageServices, node_name: str
+    ) -> None:
+        self._records = host.records
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._tasks = host.tasks
+        self._store = store
+        self._snapshots = storage.snapshots
+        self._restores = storage.restores
+        self._disks = storage.disks
+        self._revival = storage.folder_recovery
+        self._node_name = node_name
+        self._may_be_shared = storage.pools.may_be_shared
+        self._countdown = Countdown()
+        self._counted_at: float | None = None
+        self._retry_at: dict[str, float] = {}
+        host.tasks.register(RestoreEntryTask, self._run_restore_task)
+        host.tasks.register(PurgeEntryTask, self._run_purge_task, despite_rollback=True)
+
+    async def list(self) -> JsonObject:
+        """List the trash entries, oldest first."""
+        return {"entries": [await self._entry_as_json(entry) for entry in self._store.entries()]}
+
+    async def _entry_as_json(self, entry: TrashEntry) -> JsonObject:
+        view = entry.summary() | {"node": self._node_name, "used_bytes": None}
+        left = self._countdown.seconds_left.get(entry.id)
+        if left is not None and self._counted_at is not None:
+            view["expires_at"] = time.time() + left - (trio.current_time() - self._counted_at)
+        if self._pools.absence_error(pools_of_entry(entry)) is None:
+            with contextlib.suppress(VmError):
+                view["used_bytes"] = await self._entry_size_bytes(entry)
+        return view
+
+    async def _entry_size_bytes(self, entry: TrashEntry) -> int:
+        folder, used = entry.folder, 0
+        if folder is not None and len(trash_entries_of_folder(folder)) == 1:
+            for name, directory in folder.directories.items():
+                used += await trash_of(self._pools.get(name)).used_bytes(directory)
+            return used
+        for disk in entry.disks:
+            file = disk.file
+            if folder is not None:
+                file = trash.path_in_directory(folder.directories.get(disk.pool, ""), file)
+            used += await driver_for(self._pools, disk.pool).used_bytes([file])
+        return used
+
+    async def restore(self, request: RestoreTrashEntry, caller: str) -> Task:
+        """Queue a task that restores a trash entry. Raises VmError if that is not possible now."""
+        entry = self._store.find(request.entry)
+        arguments = RestoreEntryTask(
+            entry=entry.id, holder=entry.holder_id, new_id=new_id(), name=request.name
+        )
+        holds = [entry.holder_id]
+        if entry.kind == "vm":
+            await self._revival.check(entry, arguments.new_id, request.name)
+            holds.append(arguments.new_id)
+        elif entry.kind == "disk":
+            await self._disks.check_reattach(entry, request.name)
+        elif request.name is not None:
+            raise VmInvalidError(
+                f"cannot restore trash entry {entry.id[:8]} under a new name",
+                why="this entry is restored in place; only a removed disk or a deleted VM takes a name",
+                remedy="omit the name",
+            )
+        elif entry.vm is not None and entry.snapshot is not None:
+            await self._restores.check(entry.vm, entry.snapshot)
+        return await self._tasks.enqueue(
+            arguments, _entry_display_name(entry), caller=caller, holds=holds, resumes=True
+        )
+
+    async def _run_restore_task(self, context: TaskContext, arguments: RestoreEntryTask) -> None:
+        entry = self._find_entry_with_same_holder(arguments.entry, arguments.holder)
+        if entry.kind == "vm":
+            await self._revival.restore_as_vm(context, entry, arguments.new_id, arguments.name)
+        elif entry.kind == "disk":
+            await self._disks.reattach(context, entry, arguments.name)
+        elif entry.folder is not None:
+            await self._revival.restore_files(context, entry.folder)
+        else:
+            assert entry.vm is not None
+            assert entry.snapshot is not None
+            await self._restores.run(context, entry.vm, entry.snapshot)
+
+    def _find_entry_with_same_holder(self, entry_id: str, holder_id: str) -> TrashEntry:
+        """Return a trash entry; raise if it now belongs to a different VM or trash folder."""
+        entry = self._store.find(entry_id)
+        if entry.holder_id != holder_id:
+            raise VmConflictError(
+                f"trash entry {entry.id[:8]} changed while this task was queued",
+                why="an earlier task deleted the entry's VM, or restored it as a new VM",
+                remedy="check `novacron trash list`, then repeat the command",
+            )
+        return entry
+
+    async def purge(self, request: OfTrashEntry, caller: str) -> Task:
+        """Queue a task that permanently deletes a trash entry. Raises VmNotFoundError."""
+        return await self._enqueue_purge(self._store.find(request.entry), caller)
+
+    async def _enqueue_purge(self, entry: TrashEntry, caller: str) -> Task:
+        gone = tuple((disk.pool, disk.file) for disk in entry.disks)
+        arguments = PurgeEntryTask(entry=entry.id, holder=entry.holder_id, gone=gone)
+        return await self._tasks.enqueue(
+            arguments,
+            _entry_display_name(entry),
+            caller=caller,
+            holds=[entry.holder_id],
+            resumes=True,
+        )
+
+    async def _run_purge_task(self, context: TaskContext, arguments: PurgeEntryTask) -> None:
+        # A resumed task may have removed the record, and not yet the files.
+        if context.task.attempts == 1 or self._store.has_entry(arguments.entry):
+            entry = self._find_entry_with_same_holder(arguments.entry, arguments.holder)
+            log.info("purging %s", entry.describe())
+        if (vm := self._inventory.vms.get(arguments.holder)) is not None:
+            await self._snapshots.remove(context, vm, arguments.entry, arguments.gone)
+            return
+        with trio.CancelScope(shield=True):
+            if (folder := self._store.folders.get(arguments.holder)) is not None:
+                await self._store.purge(folder, arguments.entry)
+            await context.commit(result={"entry": arguments.entry})
+
+    async def run(self) -> None:
+        """Periodically purge expired trash entries."""
+        # If it is unreadable, every countdown restarts, so nothing is purged early.
+        stored, _ = await load_records(self._records, COUNTDOWN_RECORD, Countdown, "countdown")
+        self._countdown = stored[0] if stored else Countdown()
+        retention = self._store.retention_seconds
+        interval = min(MAX_SWEEP_INTERVAL_SECONDS, max(MIN_SWEEP_INTERVAL_SECONDS, retention / 10))
+        last_clock: float | None = None
+        while True:
+            with contained("scan the trash for unrecorded directories"):
+                await self._store.adopt_unrecorded(self._may_be_shared)
+            now, clock = trio.current_time(), time.time()
+            entries, before = self._store.entries(), self._countdown
+            self._countdown = before.advanced(
+                {entry.id: entry.displaced.expires_at - clock for entry in entries},
+                0.0 if self._counted_at is None else now - self._counted_at,
+                None if last_clock is None else clock - last_clock,
+                retention,
+            )
+            self._counted_at, last_clock = now, clock
+            self._retry_at = {id: at for id, at in self._retry_at.items() if at > now}
+            if self._countdown != before:
+                with contained("save the trash expiry countdown"):
+                    body = self._countdown.model_dump_json()
+                    await self._records.apply(Put(COUNTDOWN_RECORD, "node", None, body))
+            for entry in entries:
+                if self._should_purge(entry):
+                    self._retry_at[entry.id] = now + PURGE_RETRY_SECONDS
+                    with contained("purge an expired trash entry", _entry_display_name(entry)):
+                        await self._enqueue_purge(entry, "")
+            await trio.sleep(interval)
+
+    def _should_purge(self, entry: TrashEntry) -> bool:
+        if self._countdown.seconds_left[entry.id] > 0 or entry.id in self._retry_at:
+            return False
+        move = entry.vm.move if entry.vm and not entry.folder else None
+        migrating = move is not None and move.state != "arrived"
+        return not migrating and self._pools.absence_error(pools_of_entry(entry)) is None
+
+
+def _entry_display_name(entry: TrashEntry) -> str:
+    """Return a trash entry's label: its VM's name, or "orphaned files"."""
+    return entry.vm.name if entry.vm else "orphaned files"

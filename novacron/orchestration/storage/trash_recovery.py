@@ -1,0 +1,182 @@
+"""Restores a trash folder: as a new VM, or as files at their original paths."""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+import trio
+
+from novacron.database.host_records import Remove
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.storage.restores import VmRestores, vm_at_snapshot
+from novacron.orchestration.vms.blueprint import new_mac
+from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import
+from novacron.orchestration.vms.trash.entries import Folder, TrashEntry, without_snapshot
+from novacron.orchestration.vms.trash.store import FOLDER_RECORD, TrashStore
+from novacron.tasks.queue import TaskContext
+from novacron.tasks.record import UndoStep
+from novacron.vm.devices import registry, state_files
+from novacron.vm.errors import VmConflictError
+from novacron.vm.spec import Hardware, Snapshot, Vm
+from novacron.vm.storage import trash, volumes
+from novacron.vm.storage.drivers import trash_of
+
+AnyHardware = TypeVar("AnyHardware", bound=Hardware)
+
+
+class UndoRevival(UndoStep):
+    KIND = "return_to_trash"
+    folder: str
+    id: str
+
+
+class FolderRecovery:
+    def __init__(
+        self, host: Host, restores: VmRestores, store: TrashStore, reservations: Reservations
+    ) -> None:
+        self._reservations = reservations
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._admission = host.admission
+        self._restores = restores
+        self._store = store
+        host.tasks.register_undo(UndoRevival, self._return_files_to_trash)
+
+    async def check(self, entry: TrashEntry, vm_id: str, name: str | None) -> Vm:
+        """Check that *entry* can be restored as a new VM, and return that VM. Raises VmError."""
+        assert entry.vm is not None
+        assert entry.snapshot is not None
+        # After a fail-over the original runs elsewhere, under its name and with its addresses.
+        default = f"{entry.vm.name[:45].rstrip('.-')}-restored-{entry.id[:8]}"
+        vm = _as_new_vm(entry.vm, vm_id, name or default)
+        snapshot = next(one for one in vm.snapshots if one.id == entry.id)
+        vm = without_snapshot(vm_at_snapshot(vm, snapshot), entry.id)
+        await self._admission.admit(vm, Purpose.IMPORT)
+        return vm
+
+    async def restore_as_vm(
+        self, context: TaskContext, entry: TrashEntry, vm_id: str, name: str | None
+    ) -> None:
+        """Restore a folder as a new VM, with its snapshots and other entries; commit the task."""
+        folder = entry.folder
+        assert folder is not None
+        assert entry.snapshot is not None
+        pools = await self._store.require_pools(folder.directories)
+        unreserved = await self.check(entry, vm_id, name)
+        vm = await self._reservations.adopt(unreserved)
+        warning = as_warning(notes_on_import(unreserved, vm))
+        await context.record_undo(UndoRevival(folder=folder.id, id=vm.id))
+        home = volumes.directory_of(vm.id)
+        for pool in pools:
+            if not await trash_of(pool).move(folder.directories[pool.name], home):
+                raise VmConflictError(
+                    f"cannot restore the trash entry {entry.id[:8]}",
+                    why=f"{folder.directories[pool.name]} is missing from pool {pool.name}",
+                    remedy=f"purge the entry: novacron trash purge {entry.id[:8]}",
+                )
+            await trash_of(pool).relink(home)
+        own = _snapshot_for_new_vm(entry.snapshot, vm.id, {})
+        if own.state_files:
+            vm = await self._save_last_state_files(vm)
+            await state_files.restore(self._pools, vm, own.state_files)
+        await self._restores.clean_up_later(vm, files=own.saved_files())
+        async with self._admission.names.reserving(vm.name, vm.id):
+            with trio.CancelScope(shield=True):
+                await context.commit(
+                    self._inventory.to_record(vm),
+                    Remove(FOLDER_RECORD, folder.id),
+                    result={"id": vm.id, "name": vm.name, "trash": []} | warning,
+                )
+                self._inventory.cache(vm)
+                self._store.forget(folder.id)
+                for pool in pools:
+                    await trash_of(pool).remove(folder.directories[pool.name])
+
+    async def _save_last_state_files(self, vm: Vm) -> Vm:
+        """Copy the state files for the entry of the VM's last state, which has no copies."""
+        snapshots = []
+        for snapshot in vm.snapshots:
+            if snapshot.displaced is not None and not snapshot.state_files:
+                copies = state_files.snapshot_copies(vm, snapshot.id)
+                home = self._pools.get(vm.pool)
+                if not all([await trash_of(home).exists_in_pool(file) for file in copies.values()]):
+                    await state_files.save(self._pools, vm, copies)
+                snapshot = snapshot.model_copy(update={"state_files": copies})
+            snapshots.append(snapshot)
+        return vm.model_copy(update={"snapshots": tuple(snapshots)})
+
+    async def _return_files_to_trash(self, undo: UndoRevival) -> None:
+        """Roll back a restore from the trash by moving the new VM's directories back."""
+        folder = self._store.folders.get(undo.folder)
+        if folder is None or undo.id in self._inventory.vms:
+            return
+        for pool in await self._store.require_pools(folder.directories):
+            await trash_of(pool).move(volumes.directory_of(undo.id), folder.directories[pool.name])
+
+    async def restore_files(self, context: TaskContext, folder: Folder) -> None:
+        """Move orphaned files back to their original paths and commit the task."""
+        [pool] = await self._store.require_pools(folder.directories)
+        with trio.CancelScope(shield=True):
+            for file in folder.files:
+                await trash_of(pool).move(f"{folder.directories[pool.name]}/{file}", file)
+            await trash_of(pool).remove(folder.directories[pool.name])
+            # One transaction: a task resumed without its entry would fail despite succeeding.
+            await context.commit(
+                Remove(FOLDER_RECORD, folder.id),
+                result={"pool": pool.name, "files": list(folder.files)},
+            )
+            self._store.forget(folder.id)
+
+
+def _as_new_vm(old: Vm, vm_id: str, name: str) -> Vm:
+    """Return a stopped copy of *old* with a new identity that cannot clash with the original."""
+    every_hardware = [old, *(one.hardware for one in old.snapshots if one.hardware)]
+    macs = {nic.id: new_mac() for hardware in every_hardware for nic in hardware.nics}
+    changes = {
+        "id": vm_id,
+        "name": name,
+        # The disks are already provisioned: cloud-init must not run again.
+        "instance_id": old.instance_id or old.id,
+        "snapshots": tuple(_snapshot_for_new_vm(one, vm_id, macs) for one in old.snapshots),
+        "wanted": "stopped",
+        "autostart": "last",
+        "on_node_loss": "wait",
+        "replicate_seconds": 0,
+        "restart_needed": False,
+        "taken": None,
+        "earlier_takeover": None,
+        "move": None,
+    }
+    return _hardware_for_new_vm(old, vm_id, macs).model_copy(update=changes)
+
+
+def _snapshot_for_new_vm(snapshot: Snapshot, vm_id: str, macs: dict[str, str]) -> Snapshot:
+    """Return *snapshot* with the file paths and MACs of the VM restored from the trash."""
+    return snapshot.model_copy(
+        update={
+            "disks": {id: trash.path_in_vm(file, vm_id) for id, file in snapshot.disks.items()},
+            "memory": snapshot.memory and trash.path_in_vm(snapshot.memory, vm_id),
+            "state_files": {
+                name: trash.path_in_vm(file, vm_id) for name, file in snapshot.state_files.items()
+            },
+            "hardware": snapshot.hardware and _hardware_for_new_vm(snapshot.hardware, vm_id, macs),
+        }
+    )
+
+
+def _hardware_for_new_vm(hardware: AnyHardware, vm_id: str, macs: dict[str, str]) -> AnyHardware:
+    own = {disk.id for disk in registry.writable_disks(hardware)}
+    own |= {disk.id for disk in hardware.disks if disk.kind == "seed"}
+    disks = [
+        disk.model_copy(update={"file": trash.path_in_vm(disk.file, vm_id)})
+        if disk.id in own
+        else disk
+        for disk in hardware.disks
+    ]
+    nics = [
+        nic.model_copy(update={"mac": macs.get(nic.id, nic.mac), "publish": ()})
+        for nic in hardware.nics
+    ]
+    return hardware.model_copy(update={"disks": tuple(disks), "nics": tuple(nics)})

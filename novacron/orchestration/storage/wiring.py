@@ -1,0 +1,48 @@
+"""Constructs the services for disks, snapshots, the trash and pools."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from novacron.orchestration.controller import BackgroundWork, Loop
+from novacron.orchestration.feature import FeatureServices
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.host.pool_sharing import PoolSharing
+from novacron.orchestration.storage.clones import Clones
+from novacron.orchestration.storage.disk_moves import DiskMoves
+from novacron.orchestration.storage.disks import Disks
+from novacron.orchestration.storage.exports import VmExports
+from novacron.orchestration.storage.pool_proofs import PoolSharingProofs
+from novacron.orchestration.storage.pools import PoolService
+from novacron.orchestration.storage.restores import VmRestores
+from novacron.orchestration.storage.snapshots import Snapshots
+from novacron.orchestration.storage.temporary_snapshots import TemporarySnapshots
+from novacron.orchestration.storage.trash import Trash
+from novacron.orchestration.storage.trash_recovery import FolderRecovery
+from novacron.orchestration.vms.wiring import VmServices
+
+
+class StorageServices(FeatureServices):
+    def __init__(self, host: Host, context: NodeContext, vms: VmServices) -> None:
+        self.vms = vms
+        overlays, store, reservations = vms.overlays, vms.trash_store, Reservations(context.hooks)
+        self.sharing = PoolSharing(host.pools, context.peers)
+        self.proofs = PoolSharingProofs(host.records, host.pools, self.sharing, context.peers)
+        self.pools = PoolService(host, context, overlays, store, self.sharing, self.proofs)
+        self.restores = VmRestores(host, overlays, store, reservations)
+        self.snapshots = Snapshots(host, overlays, self.restores)
+        self.disks = Disks(host, overlays, self.restores, store)
+        self.disk_moves = DiskMoves(host, overlays, store)
+        self.clones = Clones(host, overlays, self.snapshots, reservations)
+        self.temporary_snapshots = TemporarySnapshots(host, overlays)
+        self.exports = VmExports(host, self.temporary_snapshots)
+        self.folder_recovery = FolderRecovery(host, self.restores, store, reservations)
+        self.trash = Trash(host, store, self, context.own.name)
+
+    def background_work(self) -> Sequence[BackgroundWork]:
+        return (
+            Loop("delete leftover temporary snapshots", self.temporary_snapshots.sweep),
+            Loop("purge expired trash entries", self.trash.run),
+        )

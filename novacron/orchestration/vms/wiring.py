@@ -1,0 +1,113 @@
+"""Constructs the services for this node's VMs, and adopts those that run."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Final
+
+import trio
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.containment import contained
+from novacron.orchestration.controller import BackgroundWork, Loop
+from novacron.orchestration.feature import FeatureServices
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.fence import Fence
+from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.vms.agent import Agent
+from novacron.orchestration.vms.capacity import HostCapacity
+from novacron.orchestration.vms.guest_access import GuestAccess
+from novacron.orchestration.vms.overlays import Overlays
+from novacron.orchestration.vms.power_commands import VmPowerCommands
+from novacron.orchestration.vms.provisioner import VmProvisioner
+from novacron.orchestration.vms.replica_index import ReplicaIndex
+from novacron.orchestration.vms.replica_status import ReplicationStatus
+from novacron.orchestration.vms.service import VmService
+from novacron.orchestration.vms.trash.store import TrashStore
+from novacron.vm.storage.pool import Pool
+from novacron.vm.storage.pools import pools_of
+
+POOL_WAIT_SECONDS: Final = 0.5
+"""How long the boot waits to report the pools' problems. A hung mount must not delay READY."""
+
+
+class VmServices(FeatureServices):
+    """*nursery* lasts as long as the host; *warn* shows notices in the node's status."""
+
+    def __init__(
+        self,
+        host: Host,
+        context: NodeContext,
+        nursery: trio.Nursery,
+        warn: Callable[[Iterable[str]], None],
+        wait_open: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._host = host
+        self._view = context.view
+        self._nursery = nursery
+        self._warn = warn
+        self._wait_open = wait_open
+        fence, reservations = Fence(context.hooks), Reservations(context.hooks)
+        self.trash_store = TrashStore(host, context.settings.trash_retention)
+        # Here, because images and the fence read them also while replication is down.
+        self.replica_index = ReplicaIndex(host.records)
+        self.replica_status = ReplicationStatus(host.records)
+        self.provisioner = VmProvisioner(host, self.trash_store, reservations)
+        self.overlays = Overlays(host)
+        self.commands = VmPowerCommands(host, fence)
+        self.access = GuestAccess(host)
+        self.vms = VmService(host, context, self.provisioner, self.commands)
+        self.capacity = HostCapacity(host)
+        self.agent = Agent(host, context.settings, fence)
+        self._pools_prepared = host.power.tpm_saver.pools_prepared
+
+    async def open(self) -> None:
+        await self.trash_store.open()
+        await self.replica_index.open()
+        await self.replica_status.open()
+        unreadable = (*self.trash_store.unreadable, *self.replica_index.unreadable)
+        self._warn(record.notice for record in unreadable)
+        await self._host.power.adopt_running(self._nursery)
+        await self._nursery.start(self._prepare_pools_and_run_tasks)
+        with trio.move_on_after(POOL_WAIT_SECONDS):
+            await self._pools_prepared.wait()
+
+    async def _prepare_pools_and_run_tasks(self, task_status: trio.TaskStatus[None]) -> None:
+        pools = self._host.pools
+        self._warn(map(str, await pools.prepare(task_status)))
+        self._pools_prepared.set()
+        for name, error in pools.unusable_at_start.items():
+            self._nursery.start_soon(self._clear_pool_warning, name, str(error))
+        await self._wait_open()
+        await self.agent.start(self._nursery)
+
+    async def _clear_pool_warning(self, pool: str, warning: str) -> None:
+        with contained("wait for a pool"):
+            await self._host.pools.wait_usable(pool)
+            self._view.withdraw_warning(warning)
+
+    def background_work(self) -> Sequence[BackgroundWork]:
+        return (
+            Loop("monitor the storage pools", self._monitor_pools),
+            Loop("resume VMs that ran out of space", self.agent.resume_out_of_space_vms),
+            Loop("trim the logs of VMs", self.agent.trim_logs),
+            Loop("retry postponed merges", self.overlays.retry_merges),
+            Loop("probe QEMU", self._probe_qemu),
+        )
+
+    async def _monitor_pools(self) -> None:
+        await self._pools_prepared.wait()
+        await self._host.pools.monitor(self._notify_vms_of_pool_change)
+
+    def _notify_vms_of_pool_change(self, pool: Pool) -> None:
+        inventory = self._host.inventory
+        for vm in inventory.vms.values():
+            if pool.name in pools_of(vm, inventory.images):
+                self._host.events.publish("vm", vm.id, vm.name)
+
+    async def _probe_qemu(self) -> None:
+        # A node without QEMU is healthy; VM requests report the error.
+        with contained("probe QEMU"), contextlib.suppress(NovaCronError):
+            await self._host.hypervisor.probe_host()
