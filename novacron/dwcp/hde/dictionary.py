@@ -1,4 +1,4 @@
-"""The file format of zstd message dictionaries; see ``docs/reference/peer-protocol.md``.
+"""The file format of zstd message dictionaries; see ``docs/reference/peer-requests.md``.
 
 zstd accepts a truncated or modified dictionary and decodes garbage, so files have a length and
 SHA-256.

@@ -1,4 +1,4 @@
-"""The tables of docs/reference/amst-protocol.md say what the code does."""
+"""The tables of docs/reference/amst-protocol.md and amst-links.md say what the code does."""
 
 from __future__ import annotations
 
@@ -65,8 +65,9 @@ def test_the_layout_of_an_acknowledgement_is_the_tables(page: str) -> None:
     assert sum(int(size) for _, size, *_ in rows) == wire.ACK_BYTES
 
 
-def test_the_layout_of_a_hello_is_the_tables(page: str) -> None:
-    sizes = [int(size) for _, size, _ in table(page, "## Hello")]
+def test_the_layout_of_a_hello_is_the_tables(repository: Path) -> None:
+    page = (repository / "docs" / "reference" / "amst-links.md").read_text()
+    sizes = [int(size) for _, size, _ in table(page, "### Hello")]
     assert sizes == [
         wire.HEADER_BYTES,
         wire.LINK_ID_BYTES,

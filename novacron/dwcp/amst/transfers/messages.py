@@ -1,4 +1,4 @@
-"""Transfer protocol requests and responses; see ``docs/reference/amst-protocol.md``.
+"""Transfer protocol requests and responses; see ``docs/reference/amst-links.md``.
 
 Each field is annotated with its check, and a peer's message is checked before anything acts on it.
 Annotations are objects here, not strings, so that a boot need not compile them.
