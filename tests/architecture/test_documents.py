@@ -23,7 +23,7 @@ NOT_A_SOURCE = re.compile(
     r"^(Python\.h|create\.py)$|\.(v?\d+|db|fish|img|json|log|proto|qcow2|service|yaml)\b(?!\.py)"
 )
 """Names that only look like ours: a system header, an example, data files, units, the gRPC package."""
-MOST_WORDS = 45_000
+MAX_PAGE_WORDS = 1_800
 
 DOCUMENTS = [path for path in files() if path.suffix == ".md"]
 
@@ -94,9 +94,11 @@ def hand_written(page: Path) -> str:
     return "" if GENERATED_PAGE.match(text) else text
 
 
-def test_the_manual_stays_short() -> None:
-    words = sum(len(hand_written(page).split()) for page in DOCUMENTS)
-    assert 0 < words <= MOST_WORDS
+def test_every_hand_written_page_stays_short() -> None:
+    words = {str(page): len(hand_written(page).split()) for page in DOCUMENTS}
+    assert words["README.md"], "a hand-written page was taken for a generated one"
+    too_long = {page: count for page, count in words.items() if count > MAX_PAGE_WORDS}
+    assert not too_long, f"split these pages by subject: {too_long}"
 
 
 @cache
