@@ -135,6 +135,9 @@ class Supervisor:
         _log.info("failed component restored", extra={"component": unit.name, "seconds": seconds})
         await self._on_restored(unit)
         await self._notify_dependents(unit)
+        self._restart_failed_dependents(unit)
+
+    def _restart_failed_dependents(self, unit: Unit) -> None:
         for dependent in unit.required_by:
             if (
                 dependent.state
@@ -196,12 +199,15 @@ class Supervisor:
     async def _restart_dependent_unit(self, unit: Unit) -> None:
         """Start a component again after the dependency that it needs was restarted."""
         if any(not dependency.serving for dependency in unit.requires):
+            # Whatever restores the dependency starts the components that were skipped.
+            unit.set_state(ComponentState.SKIPPED)
             started = False
         else:
             started = await self._start(unit, self._runtime.options.retry.attempts)
         if started:
             await self._on_restored(unit)
             await self._notify_dependents(unit)
+            self._restart_failed_dependents(unit)
         elif unit.criticality is Criticality.CRITICAL:
             self._stop_node_for_critical_failure(
                 unit, "did not start again after its dependency was restarted"

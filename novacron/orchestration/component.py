@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypeVar
 
 import trio
 
@@ -27,13 +27,31 @@ from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.peer_access import PeerAccess
 
 if TYPE_CHECKING:
-    from novacron.orchestration.feature import Feature
     from novacron.orchestration.host import Host
     from novacron.vm.storage.rbd.saved_pools import SavedRbdPools
 
 log = logging.getLogger("novacron.orchestration")
 
-F = TypeVar("F", bound="Feature[Any]")
+LOAD_WAIT_SECONDS = 3.0
+
+F = TypeVar("F")
+
+
+class _Feature(Protocol):
+    """See :class:`novacron.orchestration.feature.Feature`."""
+
+    name: ClassVar[str]
+    available: bool
+
+    @property
+    def loaded(self) -> object | None: ...
+
+    @property
+    def health_problem(self) -> str: ...
+
+    def attach(self, host: Host, context: NodeContext) -> None: ...
+
+    def request_load(self) -> None: ...
 
 
 class Orchestration(Announcer, ObservableComponent):
@@ -68,17 +86,21 @@ class Orchestration(Announcer, ObservableComponent):
         self._state = state
         self.peer_access = peer_access
         self.hooks = Hooks()
-        self.features: dict[type, Feature[Any]] = {}
+        self.features: dict[type, _Feature] = {}
         """Each feature enters itself when it is constructed."""
         self.imports = trio.CapacityLimiter(1)
         """Threads that import at the same time can see each other's half-initialised modules."""
         self._opened = trio.Event()
         self._has_host = False
+        self._load_deadline: float | None = None
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Open the records. Raises DatabaseError."""
         from novacron.orchestration.host.wiring import build_host, open_host
 
+        # Not at the shutdown: a task that fails then must not wait in its rollback.
+        if self._opened.is_set():
+            self._opened = trio.Event()
         self.nursery = nursery
         self.context = NodeContext(
             self.peer_access.own,
@@ -91,7 +113,7 @@ class Orchestration(Announcer, ObservableComponent):
             self.hooks,
         )
         self.host, self.rbd_pools = build_host(self.context, self._request_missing_handlers)
-        self._has_host = True
+        self._has_host, self._load_deadline = True, None
         for feature in self.features.values():
             feature.attach(self.host, self.context)
         self.warn(await open_host(self.host, self.rbd_pools))
@@ -101,6 +123,15 @@ class Orchestration(Announcer, ObservableComponent):
         for notice in notices:
             self._node.warn(notice)
             log.warning("%s", notice)
+
+    def load_deadline(self) -> float:
+        """Return until when READY waits for degradable features to load, counted from the first.
+
+        The lease is renewed only after READY, so one that hangs must not use it up.
+        """
+        if self._load_deadline is None:
+            self._load_deadline = trio.current_time() + LOAD_WAIT_SECONDS
+        return self._load_deadline
 
     def feature(self, kind: type[F]) -> F:
         found = self.features[kind]
@@ -126,7 +157,7 @@ class Orchestration(Announcer, ObservableComponent):
 
     @property
     def is_open(self) -> bool:
-        return self._opened.is_set()
+        return self._has_host and self._opened.is_set()
 
     async def wait_open(self) -> None:
         """Wait until the records are open, running VMs are adopted and the fence is up."""
@@ -135,8 +166,6 @@ class Orchestration(Announcer, ObservableComponent):
 
     async def shutdown(self) -> None:
         """Close the records. VMs keep running, and the node adopts them at its next start."""
-        if self._opened.is_set():
-            self._opened = trio.Event()
         if self._has_host:
             self._has_host = False
             self.host.tasks.close()
@@ -144,9 +173,9 @@ class Orchestration(Announcer, ObservableComponent):
             await self.host.records.close()
 
     async def health_check(self, depth: HealthDepth) -> Health:
-        """Report degraded health for an unavailable pool, or for any feature's problem.
+        """Report degraded health for an unavailable pool, or for a running feature's problem.
 
-        Operators' alert rules watch this component for the whole VM layer.
+        Released alert rules watch this component for networks and gateways too.
         """
         pools = self.host.pools
         if absent := pools.absence_error(pool.name for pool in pools.all()):

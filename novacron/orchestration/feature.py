@@ -7,6 +7,7 @@ Without any it loads on first use, and at the latest shortly after READY.
 
 from __future__ import annotations
 
+import math
 from abc import abstractmethod
 from collections.abc import Mapping, Sequence
 from importlib import import_module
@@ -21,6 +22,7 @@ from novacron.component import (
     Health,
     HealthDepth,
     HealthState,
+    NodeState,
     ObservableComponent,
     Phase,
 )
@@ -36,6 +38,7 @@ if TYPE_CHECKING:
 
 LOAD_DELAY_SECONDS: Final = 1.0
 """After READY. Imports hold the GIL, so they would delay the first requests."""
+START_POLL_SECONDS: Final = 0.05
 
 
 class FeatureServices:
@@ -83,6 +86,7 @@ class Feature(ObservableComponent, Generic[Services]):
         self._built: Services | None = None
         self._work: Sequence[BackgroundWork] = ()
         self._is_started = False
+        self._has_work = False
         self._wanted = trio.Event()
         self._changed = trio.Event()
         # Not at its start: a component that never starts must still be known to be missing.
@@ -105,11 +109,17 @@ class Feature(ObservableComponent, Generic[Services]):
     async def initialize(self, nursery: trio.Nursery) -> None:
         self._is_started = True
         # Any feature may have the handler of an interrupted task, or of one of its undo steps.
-        if self._wanted.is_set() or self.host.tasks.unfinished() or await self.has_records():
-            await self._build_and_open()
-        else:
-            nursery.start_soon(self._request_load_after_ready)
+        self._has_work = (
+            self._wanted.is_set() or bool(self.host.tasks.unfinished()) or await self.has_records()
+        )
         nursery.start_soon(self._run, nursery)
+        if not self._has_work:
+            nursery.start_soon(self._request_load_after_ready)
+            return
+        # A start after READY delays nothing, and must not count as done before it has loaded.
+        may_delay = self.criticality is Criticality.CRITICAL or self.orchestration.is_open
+        with trio.move_on_at(math.inf if may_delay else self.orchestration.load_deadline()):
+            await self.load()
 
     async def _request_load_after_ready(self) -> None:
         await self.orchestration.wait_open()
@@ -133,7 +143,13 @@ class Feature(ObservableComponent, Generic[Services]):
         if self._built is None:
             await self._import_wiring()
             self._built = self.build()
-        await self._built.open()
+        with trio.move_on_after(self.start_timeout) as scope:
+            await self._built.open()
+        if scope.cancelled_caught:
+            raise VmUnavailableError(
+                f"{self.name} did not load its records",
+                why=f"timed out after {self.start_timeout:g} s",
+            )
         self.loaded, self._work = self._built, self._built.background_work()
         self._notify_waiters()
         self.host.tasks.note_new_handlers()
@@ -157,11 +173,27 @@ class Feature(ObservableComponent, Generic[Services]):
     async def load(self) -> Services:
         """Return the feature's objects, loading them if necessary. Raises VmUnavailableError."""
         while self.loaded is None:
-            if not self._is_started:
+            if not self._is_started and not self._is_about_to_start():
                 raise self.unavailable_error()
             self.request_load()
-            await self._changed.wait()
+            with trio.move_on_after(math.inf if self._is_started else START_POLL_SECONDS):
+                await self._changed.wait()
         return self.loaded
+
+    def _is_about_to_start(self) -> bool:
+        """Return whether it is waiting for its turn in a restart of the whole VM layer."""
+        view = self.context.view
+        is_running = view.state in (NodeState.READY, NodeState.DEGRADED)
+        return is_running and view.component(self.name).state is ComponentState.STOPPED
+
+    @property
+    def has_no_records(self) -> bool:
+        """Whether it has started, and found nothing to do on this node."""
+        return self.available and not self._has_work
+
+    async def load_after_ready(self) -> Services:
+        await self.orchestration.wait_open()
+        return await self.load()
 
     async def use(self) -> Services:
         """Like :meth:`load`, for a request: wait for READY, and refuse while the component is down."""
@@ -216,6 +248,8 @@ class Feature(ObservableComponent, Generic[Services]):
 
     async def health_check(self, depth: HealthDepth) -> Health:
         if self.loaded is None:
+            if self._has_work:
+                return Health(HealthState.UNKNOWN, "still loading its records")
             return Health(HealthState.HEALTHY, "no records; loads on first use")
         problem = self.health_problem
         return Health(HealthState.DEGRADED, problem) if problem else HEALTHY

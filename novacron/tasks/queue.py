@@ -113,6 +113,7 @@ class Tasks:
         self._despite_rollback: set[str] = set()
         self.unreadable: Sequence[UnreadableRecord] = ()
         self._running = 0
+        self._started = trio.Event()
         self._nursery: trio.Nursery | None = None
         self._before: BeforeTask | None = None
 
@@ -261,6 +262,7 @@ class Tasks:
                 }
                 await self._mark_task_ended(entry, "failed", (), error=error)
         self._nursery = nursery
+        self._started.set()
         nursery.start_soon(self._retry_rollbacks)
         self._start_waiting_tasks()
 
@@ -300,6 +302,8 @@ class Tasks:
     async def cancel(self, reference: str) -> JsonObject:
         """Cancel a task and await its rollback, or abandon a failing one. Raises VmConflictError."""
         entry = self._find_task(reference)
+        if entry.task.state == "running" and entry.scope is None:
+            await self._started.wait()  # It was interrupted, and is about to be rolled back.
         if entry.task.state in ENDED and entry.task.rollback_error:
             await self._rollbacks.abandon(entry)
             return entry.view()
@@ -345,12 +349,15 @@ class Tasks:
             return
         # First in, first out: a waiting task blocks later ones from the resources it needs.
         needed = set(self._held)
+        stalled: set[str] = set()
         for entry in list(self._unfinished.values()):
             task = entry.task
             if task.state != "waiting" or entry.scope is not None or entry.cancel_requested:
                 continue
-            if task.kind not in self._handlers and self._missing_handlers():
-                needed.update(task.holds)
+            if task.kind not in self._handlers and (why := self._missing_handlers()):
+                stalled.update(task.holds)
+                if entry.progress.text != why:
+                    self._set_progress(entry, entry.progress._replace(text=why))
                 continue
             if task.overtakes:
                 entry.scope = trio.CancelScope()
@@ -360,6 +367,10 @@ class Tasks:
                 continue
             idle = task.kind in self._idle
             if self._running >= self._settings.parallel_tasks and not idle:
+                continue
+            may_pass = task.kind in self._despite_rollback or stalled.isdisjoint(task.holds)
+            if not may_pass:
+                stalled.update(task.holds)
                 continue
             if needed.isdisjoint(task.holds):
                 self._running += not idle

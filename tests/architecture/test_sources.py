@@ -235,7 +235,8 @@ TESTED_ELSEWHERE = {
     "cluster/tokens": "api/test_cluster_tokens.py",
     "database/migrations/versions": "database/test_migrations.py",
     "monitoring/alerts": "monitoring/test_rules.py",
-    "orchestration/metrics": "orchestration/hosts/test_history.py",
+    "orchestration/metrics": "orchestration/nodes/test_history.py",
+    "orchestration/vms/trash": "orchestration/storage/test_trash.py",
     "vm/passthrough": "orchestration/vms/test_pci_passthrough.py",
 }
 

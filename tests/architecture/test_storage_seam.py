@@ -14,7 +14,7 @@ from tests.architecture.tree import ROOT, python_files
 STORAGE_INTERNALS = ("novacron.vm.storage.directory", "novacron.vm.storage.qemu_img")
 DISK_PATHS = {"volume_file_paths", "new_temp_path", "path_of", "path", "vms", "images", "incoming"}
 HOLDERS = ("pool", "home", "hypervisor", "driver")
-REPORT_DIRECTORIES = {"doctor/pools.py", "pools/service.py"}
+REPORT_DIRECTORIES = {"doctor/pools.py", "storage/pools.py"}
 """They tell operators of a pool's own directory."""
 
 

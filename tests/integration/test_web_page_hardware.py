@@ -6,7 +6,7 @@ from tests.integration.test_web_page import browser as browser
 from tests.integration.test_web_page import done, log_in, look, submit, visit
 from tests.integration.test_web_page_networks import node as node
 from tests.lab.privilege import needs_lab
-from tests.orchestration.vms.test_copies import ISO
+from tests.orchestration.storage.test_copies import ISO
 
 pytestmark = [needs_lab, pytest.mark.slow]
 

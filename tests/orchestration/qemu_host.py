@@ -66,6 +66,8 @@ class Host:
         async with running_node(
             self.root, components=[Orchestration, *features], values=values
         ) as node:
+            for kind in FEATURES:
+                await node[kind].load()
             parts = parts_of(node)
             parts.stop_work = lambda *names: [scopes[name].cancel() for name in names]
             await parts.agent.started.wait()
@@ -83,8 +85,8 @@ class Host:
             async def has_records(self):
                 return True
 
-            async def initialize(self, nursery):
-                await super().initialize(nursery)
+            async def _build_and_open(self):
+                await super()._build_and_open()
                 for work in self._work:
                     scopes[work.name] = scope = trio.CancelScope()
                     # Not on the object itself: a test may run that by hand.

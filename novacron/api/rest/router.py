@@ -159,6 +159,9 @@ class Router:
             return stranded_vm_handler(stranded, id)
         owner = await forwarder.find_owner(request, caller.principal, node)
         if owner is None:
+            if may_be_stranded and not node and stranded is None:
+                # "Not found" would be wrong for the VM of a lost node.
+                raise orchestration.feature(VmFailover).unavailable_error()
             caller.here = bool(node)
             return operation.handler
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature
+from novacron.orchestration.networks.component import GuestNetworks
 
 if TYPE_CHECKING:
     from novacron.orchestration.doctor.wiring import DoctorServices
@@ -15,8 +16,9 @@ class HostDoctor(Feature["DoctorServices"]):
     name: ClassVar[str] = "doctor"
     peer_calls: ClassVar[tuple[str, ...]] = ("host.versions",)
 
-    def __init__(self, orchestration: Orchestration) -> None:
+    def __init__(self, orchestration: Orchestration, networks: GuestNetworks | None) -> None:
         super().__init__(orchestration)
+        self._networks = networks
 
     async def has_records(self) -> bool:
         return False
@@ -24,4 +26,4 @@ class HostDoctor(Feature["DoctorServices"]):
     def build(self) -> DoctorServices:
         from novacron.orchestration.doctor.wiring import DoctorServices
 
-        return DoctorServices(self.host, self.context)
+        return DoctorServices(self.host, self.context, self._networks)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Mapping
 
 from novacron.component import JsonObject
@@ -13,12 +12,12 @@ from novacron.orchestration.doctor.service import Doctor
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
-from novacron.vm.errors import VmUnavailableError
+from novacron.orchestration.networks.component import GuestNetworks
 
 
 class DoctorServices(FeatureServices):
-    def __init__(self, host: Host, context: NodeContext) -> None:
-        self._networks = context.hooks.networks
+    def __init__(self, host: Host, context: NodeContext, networks: GuestNetworks | None) -> None:
+        self._networks = networks
         self._doctor = Doctor(context, host.hypervisor, host.pools, self._network_checks)
 
     async def open(self) -> None:
@@ -27,12 +26,12 @@ class DoctorServices(FeatureServices):
 
     async def run_host_checks(self, timeout_seconds: float) -> JsonObject:
         # The check "node" reports a component that is down.
-        with contextlib.suppress(VmUnavailableError):
-            await self._networks.get()
+        if self._networks is not None:
+            await self._networks.use_if_up()
         return await self._doctor.run_host_checks(timeout_seconds)
 
     def _network_checks(self) -> Mapping[str, Check]:
-        if (networks := self._networks.loaded) is None:
+        if self._networks is None or (networks := self._networks.loaded) is None:
             return {}
         return GuestNetworkChecks(
             networks.catalog, networks.host_networks, networks.gateways, networks.tunnel_probe

@@ -20,6 +20,7 @@ from novacron.vm.storage.pools import Pools
 
 QUORUM_WAIT_SECONDS: Final = 20.0
 """How long a task waits to learn whether this node owns its VM."""
+ENGINE_POLL_SECONDS: Final = 1.0
 
 
 class _Mark(Stored):
@@ -87,8 +88,12 @@ class ClusterFence:
         """Wait until it is known whether this node owns the VM."""
         if id in self.marked:
             await self._connected.wait()
-            assert self.engine is not None
-            await self.engine.wait_settled(id)
+            while True:
+                assert self.engine is not None
+                # A restart of the fence replaces the engine.
+                with trio.move_on_after(ENGINE_POLL_SECONDS):
+                    await self.engine.wait_settled(id)
+                    return
 
     async def share(self, vm: Vm) -> None:
         """Wait until a fail-over VM's current spec is in the cluster state."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Final
 
 import trio
@@ -19,7 +19,8 @@ from novacron.orchestration.catalog.records import TAKEOVERS, VMS, Takeover, VmR
 from novacron.orchestration.catalog.service import VmCatalog
 from novacron.orchestration.containment import contained
 from novacron.orchestration.host import Host
-from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.nodes.neighbours import Neighbour
+from novacron.orchestration.peers import Node
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Vm
 
@@ -40,8 +41,9 @@ class VmOwnership:
     def __init__(
         self,
         host: Host,
-        context: NodeContext,
+        own: Node,
         catalog: VmCatalog,
+        query_neighbours: Callable[[], Awaitable[Sequence[Neighbour]]],
         marked: Callable[[], Collection[str]],
         drop: Callable[[str], Awaitable[None]],
     ) -> None:
@@ -49,11 +51,11 @@ class VmOwnership:
         self._inventory = host.inventory
         self._pools = host.pools
         self._tasks = host.tasks
-        self._nodes = context.hooks.nodes
-        self._own_name = context.own.name
+        self._query_neighbours = query_neighbours
+        self._own_name = own.name
         self._marked = marked
         self._drop = drop
-        self._own = context.own.id
+        self._own = own.id
         self._state_deadline = 0.0
         self._suspects: set[str] = set()
         self._wakeup = trio.Event()
@@ -103,7 +105,7 @@ class VmOwnership:
             await self._catalog.wait_synchronized()
         if self._catalog.is_synchronized() or vm.id in self._marked():
             return
-        for one in await (await self._nodes.get()).neighbours.query_all():
+        for one in await self._query_neighbours():
             listed = one.vms.get(vm.id) if one.state == "answers" else None
             if listed and listed.get("taken_from") == self._own_name:
                 raise VmConflictError(
@@ -236,11 +238,7 @@ class VmOwnership:
         if taken is not None and taken.node == self._own:
             await self.drop_vm(vm.id)
             return True
-        others = [
-            one
-            for one in await (await self._nodes.get()).neighbours.query_all()
-            if one.state == "answers"
-        ]
+        others = [one for one in await self._query_neighbours() if one.state == "answers"]
         if self._inventory.vms.get(vm.id) is not vm:
             return False
         for one in others:

@@ -21,6 +21,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.failover_checks import fencing_gaps
 from novacron.orchestration.host.power import check_not_handed_over
+from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.tasks.queue import Task
 
@@ -33,6 +34,7 @@ class FenceServices(FeatureServices):
         host: Host,
         context: NodeContext,
         vms: VmServices,
+        query_neighbours: Callable[[], Awaitable[Sequence[Neighbour]]],
         wait_for_peer: Callable[[], Awaitable[None]],
     ) -> None:
         self._host = host
@@ -42,7 +44,12 @@ class FenceServices(FeatureServices):
         self.fence = ClusterFence(host.records, host.inventory, host.pools, status)
         self.catalog = VmCatalog(host, context.own, context.peers, status.holder, context.state)
         self.ownership = VmOwnership(
-            host, context, self.catalog, lambda: self.fence.marked, lambda id: self.hosted.drop(id)
+            host,
+            context.own,
+            self.catalog,
+            query_neighbours,
+            lambda: self.fence.marked,
+            lambda id: self.hosted.drop(id),
         )
         self.hosted: HostedVms = HostedVms(
             host, context, vms, self.fence, self.catalog, self.ownership

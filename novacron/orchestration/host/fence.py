@@ -15,43 +15,44 @@ class Fence:
     """Lets no VM start or change before READY, or if the fence has failed to start."""
 
     def __init__(self, hooks: Hooks) -> None:
-        self._hook = hooks.fence
+        self._hooks = hooks
+        self._hook = hooks.leases
 
     def deadline(self, id: str, name: str) -> float | None:
         """Return until when the VM may run here (CLOCK_BOOTTIME seconds), or None if unlimited.
 
         Raises VmUnavailableError: another node may run it.
         """
-        if self._hook.loaded is None and self._hook.is_up:
-            return None  # The fence would have loaded at its start if any VM had a lease.
-        return self._hook.require().fence.deadline(id, name)
+        if not self._hook.is_needed:
+            return None  # No VM has a lease.
+        return self._hook.require().deadline(id, name)
 
     async def confirm_owner(self, id: str, *, starting: bool = False) -> None:
         """Confirm that this node owns the VM, refreshing its record; call before any change.
 
         Raises VmError: another node owns the VM, or with *starting* that cannot be ruled out.
         """
-        await (await self._hook.get()).ownership.confirm(id, starting=starting)
+        await (await self._hooks.ownership.get()).confirm(id, starting=starting)
 
     async def before_task(self, task: Task) -> None:
         """Pause a VM's replication and fail-over, so no node starts it half-changed by *task*."""
-        await (await self._hook.get()).before_task(task)
+        await (await self._hooks.before_task.get())(task)
 
     async def wait_settled(self, id: str) -> None:
         """Wait until it is known whether this node owns the VM."""
-        await (await self._hook.get()).fence.wait_settled(id)
+        await (await self._hook.get()).wait_settled(id)
 
     async def share(self, vm: Vm) -> None:
         """Wait until the saved *vm* is in the cluster state. Raises VmUnavailableError."""
-        await (await self._hook.get()).fence.share(vm)
+        await (await self._hook.get()).share(vm)
 
     def exposed(self, vm: Vm) -> str:
         """Return why *vm* could not fail over right now despite its policy, or an empty string."""
-        if (services := self._hook.loaded) is not None:
-            return services.fence.exposed(vm)
+        if (leases := self._hook.loaded) is not None:
+            return leases.exposed(vm)
         return self._hook.unavailable_error().what if vm.on_node_loss == "restart" else ""
 
     def replica(self, vm: Vm) -> JsonObject | None:
         """Return the location and age of the VM's replica, or None if it is not replicated."""
-        services = self._hook.loaded
-        return None if services is None else services.fence.replica(vm)
+        leases = self._hook.loaded
+        return None if leases is None else leases.replica(vm)

@@ -29,24 +29,24 @@ class Reservations:
     """Keeps the MACs, addresses and published ports of NICs unique in the cluster."""
 
     def __init__(self, hooks: Hooks) -> None:
-        self._hook = hooks.networks
+        self._hook = hooks.nic_claims
 
     async def with_default_network(self, request: CreateVm) -> CreateVm:
-        return await (await self._hook.get()).reservations.with_default_network(request)
+        return await (await self._hook.get()).with_default_network(request)
 
     async def check_request(self, request: CreateVm) -> None:
-        await (await self._hook.get()).reservations.check_request(request)
+        await (await self._hook.get()).check_request(request)
 
     def has_private_network(self, request: CreateVm) -> bool:
         """Call after :meth:`with_default_network`."""
-        return self._hook.require().reservations.has_private_network(request)
+        return self._hook.require().has_private_network(request)
 
     async def plan(self, vm: Vm, request: CreateVm) -> Vm:
-        return await (await self._hook.get()).reservations.plan(vm, request)
+        return await (await self._hook.get()).plan(vm, request)
 
     @contextlib.asynccontextmanager
     async def creating(self, vm: Vm, request: CreateVm) -> AsyncIterator[Vm]:
-        async with (await self._hook.get()).reservations.creating(vm, request) as reserved:
+        async with (await self._hook.get()).creating(vm, request) as reserved:
             yield reserved
 
     @contextlib.asynccontextmanager
@@ -54,63 +54,66 @@ class Reservations:
         if not networks_of(after):
             yield after
             return
-        async with (await self._hook.get()).reservations.editing(before, after) as reserved:
+        async with (await self._hook.get()).editing(before, after) as reserved:
             yield reserved
 
     async def adopt(self, vm: Vm, *, exactly: bool = False) -> Vm:
         if all(nic.kind == "user" for nic in vm.nics):
             return vm
-        return await (await self._hook.get()).reservations.adopt(vm, exactly=exactly)
+        return await (await self._hook.get()).adopt(vm, exactly=exactly)
 
     async def release_deleted(self, vm: Vm) -> None:
         if networks_of(vm):
             # The VM is gone already. A restored component releases what no VM holds.
             with contextlib.suppress(VmUnavailableError):
-                await (await self._hook.get()).reservations.release_deleted(vm)
+                await (await self._hook.get()).release_deleted(vm)
 
     async def release_forgotten(self, vm_id: str) -> None:
-        await (await self._hook.get()).reservations.release_forgotten(vm_id)
+        await (await self._hook.get()).release_forgotten(vm_id)
 
 
 class Availability:
     """Whether this node can connect a VM's NICs. The checks raise VmError."""
 
     def __init__(self, hooks: Hooks) -> None:
-        self._hook = hooks.networks
+        self._hook = hooks.network_checks
 
     def ready_networks(self) -> list[str]:
-        services = self._hook.loaded
-        return services.availability.ready_networks() if services and self._hook.is_up else []
+        checks = self._hook.loaded
+        return checks.ready_networks() if checks and self._hook.is_up else []
+
+    def is_down_for(self, vm: Vm) -> bool:
+        """Return whether *vm* needs the component, and that has failed."""
+        return bool(networks_of(vm)) and not self._hook.is_up and self._hook.loaded is None
 
     async def check(self, vm: Vm, what: str, *, arriving: bool) -> None:
         if networks_of(vm):
-            await (await self._hook.get()).availability.check(vm, what, arriving=arriving)
+            await (await self._hook.get()).check(vm, what, arriving=arriving)
 
     def check_now(self, vm: Vm, what: str, *, arriving: bool) -> None:
         if networks_of(vm):
-            self._hook.require().availability.check_now(vm, what, arriving=arriving)
+            self._hook.require().check_now(vm, what, arriving=arriving)
 
     def check_addresses(self, vm: Vm, what: str) -> None:
         if networks_of(vm):
-            self._hook.require().availability.check_addresses(vm, what)
+            self._hook.require().check_addresses(vm, what)
 
     def check_host_ports(self, vm: Vm, ports: list[Publish]) -> None:
-        # In a cluster, where a gateway may hold a port, the component loads at its start.
-        if ports and (self._hook.loaded or not self._hook.is_up):
-            self._hook.require().availability.check_host_ports(vm, ports)
+        if ports and self._hook.is_needed:
+            self._hook.require().check_host_ports(vm, ports)
 
 
 class Ports:
     """Opens the taps of NICs, and connections to guests."""
 
     def __init__(self, hooks: Hooks) -> None:
-        self._hook = hooks.networks
+        self._hooks = hooks
 
     async def open_port(self, vm: Vm, nic: Nic) -> PortDescriptors:
-        return await (await self._hook.get()).host_networks.open_port(vm, nic)
+        return await (await self._hooks.taps.get()).open_port(vm, nic)
 
     async def connect(self, vm: Vm, guest: Guest, port: int) -> trio.abc.HalfCloseableStream:
         """Connect to a TCP port of the guest, on whichever network it has."""
-        if guest.user_netdev is not None or not (networks_of(vm) or self._hook.is_up):
+        if guest.user_netdev is not None or not (networks_of(vm) or self._hooks.connect_port.is_up):
             return await guest.connect_port(port)
-        return await (await self._hook.get()).guest_ports.connect(vm, guest, port)
+        return await (await self._hooks.connect_port.get())(vm, guest, port)

@@ -1,44 +1,68 @@
 """Every call that goes up, from the host or a feature to a feature that builds on it.
 
-A feature fills its hooks in its component's constructor. Each caller decides what it does when
-that component is down. The imports of features here are for the type checker only.
+A feature fills its hooks in its component's constructor. Each caller decides what it does while
+that component is down.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 from novacron.vm.errors import VmUnavailableError
 
 if TYPE_CHECKING:
-    from novacron.orchestration.failover.takeovers import Takeovers
-    from novacron.orchestration.feature import Feature, Services
-    from novacron.orchestration.fence.wiring import FenceServices
-    from novacron.orchestration.networks.wiring import NetworkServices
-    from novacron.orchestration.nodes.wiring import NodeServices
-    from novacron.orchestration.replication.service import Replication
-    from novacron.orchestration.vms.trash.store import TrashStore
-    from novacron.vm.spec import Vm
+    import trio
+
+    from novacron.component import JsonObject
+    from novacron.orchestration.requests import CreateVm
+    from novacron.tasks.queue import Task
+    from novacron.vm.networks.driver import PortOpener
+    from novacron.vm.qemu.guest import Guest
+    from novacron.vm.spec import Publish, Vm
+
+    ConnectPort = Callable[[Vm, Guest, int], Awaitable[trio.abc.HalfCloseableStream]]
 
 T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+
+
+class Provider(Protocol[T_co]):
+    """A feature's component, as a hook sees it."""
+
+    available: bool
+
+    @property
+    def loaded(self) -> T_co | None: ...
+
+    @property
+    def has_no_records(self) -> bool: ...
+
+    async def load_after_ready(self) -> T_co: ...
+
+    def unavailable_error(self) -> VmUnavailableError: ...
 
 
 class Hook(Generic[T]):
-    """An object of the component *name*."""
+    """One object of a feature."""
 
-    def __init__(self, name: str) -> None:
-        self._name = name
-        self._feature: Feature[Any] | None = None
+    def __init__(self) -> None:
+        self._feature: Provider[Any] | None = None
         self._select: Callable[[Any], T]
 
-    def provide(self, feature: Feature[Services], select: Callable[[Services], T]) -> None:
+    def provide(self, feature: Provider[T_co], select: Callable[[T_co], T]) -> None:
         self._feature, self._select = feature, select
 
     @property
     def is_up(self) -> bool:
         """Whether the component has started; without records it may not be loaded yet."""
         return self._feature is not None and self._feature.available
+
+    @property
+    def is_needed(self) -> bool:
+        """False only if the component is not loaded, and has found no records on this node."""
+        return self._feature is None or self.loaded is not None or not self._feature.has_no_records
 
     @property
     def loaded(self) -> T | None:
@@ -50,8 +74,7 @@ class Hook(Generic[T]):
         """Return the object, after READY and loading it if necessary. Raises VmUnavailableError."""
         if self._feature is None:
             raise self.unavailable_error()
-        await self._feature.orchestration.wait_open()
-        return self._select(await self._feature.load())
+        return self._select(await self._feature.load_after_ready())
 
     def require(self) -> T:
         """Return the object without waiting. Raises VmUnavailableError if it is not loaded."""
@@ -61,23 +84,113 @@ class Hook(Generic[T]):
 
     def unavailable_error(self) -> VmUnavailableError:
         if self._feature is None:
-            return VmUnavailableError(f"this node has no component {self._name}")
+            return VmUnavailableError("this node was composed without a component that VMs need")
         return self._feature.unavailable_error()
 
 
+class Leases(Protocol):
+    """Documented in :class:`novacron.orchestration.host.fence.Fence`."""
+
+    def deadline(self, id: str, name: str) -> float | None: ...
+
+    async def wait_settled(self, id: str) -> None: ...
+
+    async def share(self, vm: Vm) -> None: ...
+
+    def exposed(self, vm: Vm) -> str: ...
+
+    def replica(self, vm: Vm) -> JsonObject | None: ...
+
+
+class Ownership(Protocol):
+    async def confirm(self, id: str, *, starting: bool) -> None: ...
+
+
+class ClusterVmNames(Protocol):
+    """Cluster-wide VM names. ``check`` and ``reserve`` raise VmConflictError for a taken name."""
+
+    async def check(self, name: str, vm_id: str) -> None: ...
+
+    async def reserve(self, name: str, vm_id: str) -> None: ...
+
+    def reconcile(self, name: str) -> None:
+        """Update the cluster's claim on *name* after a local reservation has ended."""
+
+
+class NicClaims(Protocol):
+    """Keeps the MACs, addresses and published ports of NICs unique in the cluster."""
+
+    async def with_default_network(self, request: CreateVm) -> CreateVm: ...
+
+    async def check_request(self, request: CreateVm) -> None: ...
+
+    def has_private_network(self, request: CreateVm) -> bool: ...
+
+    async def plan(self, vm: Vm, request: CreateVm) -> Vm: ...
+
+    def creating(self, vm: Vm, request: CreateVm) -> AbstractAsyncContextManager[Vm]: ...
+
+    def editing(self, before: Vm, after: Vm) -> AbstractAsyncContextManager[Vm]: ...
+
+    async def adopt(self, vm: Vm, *, exactly: bool = False) -> Vm: ...
+
+    async def release_deleted(self, vm: Vm) -> None: ...
+
+    async def release_forgotten(self, vm_id: str) -> None: ...
+
+
+class NetworkChecks(Protocol):
+    """Whether this node can connect a VM's NICs. The checks raise VmError."""
+
+    def ready_networks(self) -> list[str]: ...
+
+    async def check(self, vm: Vm, what: str, *, arriving: bool) -> None: ...
+
+    def check_now(self, vm: Vm, what: str, *, arriving: bool) -> None: ...
+
+    def check_addresses(self, vm: Vm, what: str) -> None: ...
+
+    def check_host_ports(self, vm: Vm, ports: list[Publish]) -> None: ...
+
+
+class ReplicationRounds(Protocol):
+    """Interrupts a VM's replication for a task, or when the VM has gone to another node."""
+
+    async def pause_for_task(self, id: str) -> None: ...
+
+    def interrupted(self, id: str) -> AbstractAsyncContextManager[None]: ...
+
+
+class Takeover(Protocol):
+    """Takes over the VMs of a node that the fence has found lost."""
+
+    async def rank_vms(
+        self, described: Mapping[str, bytes], lost: Collection[str]
+    ) -> Mapping[str, int | str]: ...
+
+    async def adopt(self, id: str, description: bytes, lost: str) -> None: ...
+
+
 class Hooks:
+    """By the component that provides them."""
+
     def __init__(self) -> None:
+        # orchestration: from admission to power, which asks admission before each start
         self.running_vms: Callable[[], Sequence[Vm]] = tuple
-        """From admission to power, which asks admission before each start."""
-        self.trash: Hook[TrashStore] = Hook("vms")
-        """Counts what the trash could free in a full pool."""
-        self.fence: Hook[FenceServices] = Hook("fence")
-        """Decides whether a VM may run and change here; see :class:`.fence.Fence`."""
-        self.nodes: Hook[NodeServices] = Hook("nodes")
-        """Keeps VM names unique in the cluster, and asks other nodes for their VMs."""
-        self.networks: Hook[NetworkServices] = Hook("guest_networks")
-        """Reserves, admits and connects NICs; see :mod:`.guest_networks`."""
-        self.replication: Hook[Replication] = Hook("replication")
-        """Interrupts a VM's replication for a task, or when the VM has gone to another node."""
-        self.takeovers: Hook[Takeovers] = Hook("failover")
-        """Takes over the VMs of a node that the fence has found lost."""
+        # vms
+        self.count_trash_entries: Hook[Callable[[str], int]] = Hook()
+        # fence
+        self.leases: Hook[Leases] = Hook()
+        self.ownership: Hook[Ownership] = Hook()
+        self.before_task: Hook[Callable[[Task], Awaitable[None]]] = Hook()
+        # nodes
+        self.vm_names: Hook[ClusterVmNames] = Hook()
+        # guest_networks
+        self.nic_claims: Hook[NicClaims] = Hook()
+        self.network_checks: Hook[NetworkChecks] = Hook()
+        self.taps: Hook[PortOpener] = Hook()
+        self.connect_port: Hook[ConnectPort] = Hook()
+        # replication
+        self.replication: Hook[ReplicationRounds] = Hook()
+        # failover
+        self.takeovers: Hook[Takeover] = Hook()

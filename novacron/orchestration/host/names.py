@@ -14,7 +14,7 @@ class VmNameGuard:
     """Ensures that newly assigned VM names are unique. A VM that moves retains its name anyway."""
 
     def __init__(self, inventory: Inventory, hooks: Hooks) -> None:
-        self._nodes = hooks.nodes
+        self._cluster = hooks.vm_names
         self._inventory = inventory
         self._reserved: dict[str, str] = {}
 
@@ -27,7 +27,7 @@ class VmNameGuard:
         if self._vm_already_has_name(name, vm_id):
             return
         self._check_name_free_locally(name)
-        await (await self._nodes.get()).names.check(name, vm_id)
+        await (await self._cluster.get()).check(name, vm_id)
 
     @contextlib.asynccontextmanager
     async def reserving(self, name: str, vm_id: str) -> AsyncIterator[None]:
@@ -35,7 +35,7 @@ class VmNameGuard:
         if self._vm_already_has_name(name, vm_id):
             yield
             return
-        cluster = (await self._nodes.get()).names
+        cluster = await self._cluster.get()
         self._check_name_free_locally(name)
         self._reserved[name.lower()] = vm_id
         try:

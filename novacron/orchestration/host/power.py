@@ -121,9 +121,15 @@ class VmPower:
         """Adopt every running VM, whoever started it, and supervise VMs in *nursery* from now on."""
         self._nursery = nursery
         found = await self._hypervisor.find_all()
-        for id, process in found.items():
+
+        async def adopt(id: str, process: Process) -> None:
             with contained("adopt a running VM", id):
                 await self._adopt_qemu_process(id, process)
+
+        # Together, so that one QEMU that does not answer holds up no other.
+        async with trio.open_nursery() as adopting:
+            for id, process in found.items():
+                adopting.start_soon(adopt, id, process)
         for vm in self._inventory.vms.values():
             if vm.tpm and vm.id not in self.guests:
                 nursery.start_soon(self.tpm_saver.catch_up, vm.id)
@@ -433,6 +439,8 @@ class VmPower:
         """Return whether the start of *vm* is blocked, and publish why in :attr:`waiting`."""
         if absent := self._pools.absence_error(pools_of(vm, self._inventory.images)):
             why = f"waiting for a storage pool: {absent.what}"
+        elif self._admission.networks.is_down_for(vm):
+            why = "waiting for the component guest_networks"
         elif kind := self._tasks.busy(vm.id):
             why = f"waiting for task {kind}"
         elif task := self._tasks.pending_rollback(vm.id):

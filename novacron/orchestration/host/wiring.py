@@ -25,7 +25,7 @@ def build_host(
     data, hooks, vm_settings = context.data, context.hooks, context.vm_settings
 
     def count_trash_entries(pool: str) -> int:
-        return hooks.trash.loaded.count_in(pool) if hooks.trash.loaded else 0
+        return count(pool) if (count := hooks.count_trash_entries.loaded) else 0
 
     records = HostRecords(data.root / "vm" / "state.db", data)
     events = Events()

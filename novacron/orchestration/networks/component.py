@@ -27,7 +27,12 @@ class GuestNetworks(Feature["NetworkServices"]):
     def __init__(self, orchestration: Orchestration, vms: Vms) -> None:
         super().__init__(orchestration, vms)
         self._vms = vms
-        orchestration.hooks.networks.provide(self, lambda services: services)
+        orchestration.hooks.nic_claims.provide(self, lambda services: services.reservations)
+        orchestration.hooks.network_checks.provide(self, lambda services: services.availability)
+        orchestration.hooks.taps.provide(self, lambda services: services.host_networks)
+        orchestration.hooks.connect_port.provide(
+            self, lambda services: services.guest_ports.connect
+        )
 
     async def has_records(self) -> bool:
         return await super().has_records() or any(

@@ -23,7 +23,7 @@ class Nodes(Feature["NodeServices"]):
         super().__init__(orchestration, vms)
         self._vms = vms
         self._environment = environment
-        orchestration.hooks.nodes.provide(self, lambda services: services)
+        orchestration.hooks.vm_names.provide(self, lambda services: services.names)
 
     def build(self) -> NodeServices:
         from novacron.orchestration.nodes.wiring import NodeServices

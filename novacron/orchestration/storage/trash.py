@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
@@ -14,9 +14,13 @@ from novacron.database.host_records import Put
 from novacron.orchestration.containment import contained
 from novacron.orchestration.host import Host
 from novacron.orchestration.requests import OfTrashEntry, RestoreTrashEntry
+from novacron.orchestration.storage.disks import Disks
+from novacron.orchestration.storage.pools import PoolService
+from novacron.orchestration.storage.snapshots import Snapshots
 from novacron.orchestration.storage.trash_countdown import Countdown
+from novacron.orchestration.storage.trash_recovery import FolderRecovery
 from novacron.orchestration.vms.trash.entries import TrashEntry, trash_entries_of_folder
-from novacron.orchestration.vms.trash.store import TrashStore, pools_of_entry
+from novacron.orchestration.vms.trash.store import pools_of_entry
 from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
@@ -24,9 +28,6 @@ from novacron.tasks.stored_records import load_records
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError
 from novacron.vm.storage import trash
 from novacron.vm.storage.drivers import driver_for, trash_of
-
-if TYPE_CHECKING:
-    from novacron.orchestration.storage.wiring import StorageServices
 
 log = logging.getLogger("novacron.trash")
 
@@ -58,19 +59,25 @@ class PurgeEntryTask(TaskArguments):
 
 class Trash:
     def __init__(
-        self, host: Host, store: TrashStore, storage: StorageServices, node_name: str
+        self,
+        host: Host,
+        snapshots: Snapshots,
+        disks: Disks,
+        revival: FolderRecovery,
+        pools: PoolService,
+        node_name: str,
     ) -> None:
         self._records = host.records
         self._inventory = host.inventory
         self._pools = host.pools
         self._tasks = host.tasks
-        self._store = store
-        self._snapshots = storage.snapshots
-        self._restores = storage.restores
-        self._disks = storage.disks
-        self._revival = storage.folder_recovery
+        self._store = revival.store
+        self._snapshots = snapshots
+        self._restores = revival.restores
+        self._disks = disks
+        self._revival = revival
         self._node_name = node_name
-        self._may_be_shared = storage.pools.may_be_shared
+        self._may_be_shared = pools.may_be_shared
         self._countdown = Countdown()
         self._counted_at: float | None = None
         self._retry_at: dict[str, float] = {}

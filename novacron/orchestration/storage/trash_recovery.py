@@ -40,8 +40,8 @@ class FolderRecovery:
         self._inventory = host.inventory
         self._pools = host.pools
         self._admission = host.admission
-        self._restores = restores
-        self._store = store
+        self.restores = restores
+        self.store = store
         host.tasks.register_undo(UndoRevival, self._return_files_to_trash)
 
     async def check(self, entry: TrashEntry, vm_id: str, name: str | None) -> Vm:
@@ -63,7 +63,7 @@ class FolderRecovery:
         folder = entry.folder
         assert folder is not None
         assert entry.snapshot is not None
-        pools = await self._store.require_pools(folder.directories)
+        pools = await self.store.require_pools(folder.directories)
         unreserved = await self.check(entry, vm_id, name)
         vm = await self._reservations.adopt(unreserved)
         warning = as_warning(notes_on_import(unreserved, vm))
@@ -81,7 +81,7 @@ class FolderRecovery:
         if own.state_files:
             vm = await self._save_last_state_files(vm)
             await state_files.restore(self._pools, vm, own.state_files)
-        await self._restores.clean_up_later(vm, files=own.saved_files())
+        await self.restores.clean_up_later(vm, files=own.saved_files())
         async with self._admission.names.reserving(vm.name, vm.id):
             with trio.CancelScope(shield=True):
                 await context.commit(
@@ -90,7 +90,7 @@ class FolderRecovery:
                     result={"id": vm.id, "name": vm.name, "trash": []} | warning,
                 )
                 self._inventory.cache(vm)
-                self._store.forget(folder.id)
+                self.store.forget(folder.id)
                 for pool in pools:
                     await trash_of(pool).remove(folder.directories[pool.name])
 
@@ -109,15 +109,15 @@ class FolderRecovery:
 
     async def _return_files_to_trash(self, undo: UndoRevival) -> None:
         """Roll back a restore from the trash by moving the new VM's directories back."""
-        folder = self._store.folders.get(undo.folder)
+        folder = self.store.folders.get(undo.folder)
         if folder is None or undo.id in self._inventory.vms:
             return
-        for pool in await self._store.require_pools(folder.directories):
+        for pool in await self.store.require_pools(folder.directories):
             await trash_of(pool).move(volumes.directory_of(undo.id), folder.directories[pool.name])
 
     async def restore_files(self, context: TaskContext, folder: Folder) -> None:
         """Move orphaned files back to their original paths and commit the task."""
-        [pool] = await self._store.require_pools(folder.directories)
+        [pool] = await self.store.require_pools(folder.directories)
         with trio.CancelScope(shield=True):
             for file in folder.files:
                 await trash_of(pool).move(f"{folder.directories[pool.name]}/{file}", file)
@@ -127,7 +127,7 @@ class FolderRecovery:
                 Remove(FOLDER_RECORD, folder.id),
                 result={"pool": pool.name, "files": list(folder.files)},
             )
-            self._store.forget(folder.id)
+            self.store.forget(folder.id)
 
 
 def _as_new_vm(old: Vm, vm_id: str, name: str) -> Vm:

@@ -38,8 +38,8 @@ class StorageServices(FeatureServices):
         self.clones = Clones(host, overlays, self.snapshots, reservations)
         self.temporary_snapshots = TemporarySnapshots(host, overlays)
         self.exports = VmExports(host, self.temporary_snapshots)
-        self.folder_recovery = FolderRecovery(host, self.restores, store, reservations)
-        self.trash = Trash(host, store, self, context.own.name)
+        revival = FolderRecovery(host, self.restores, store, reservations)
+        self.trash = Trash(host, self.snapshots, self.disks, revival, self.pools, context.own.name)
 
     def background_work(self) -> Sequence[BackgroundWork]:
         return (

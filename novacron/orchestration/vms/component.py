@@ -18,7 +18,9 @@ class Vms(Feature["VmServices"]):
 
     def __init__(self, orchestration: Orchestration) -> None:
         super().__init__(orchestration)
-        orchestration.hooks.trash.provide(self, lambda services: services.trash_store)
+        orchestration.hooks.count_trash_entries.provide(
+            self, lambda services: services.trash_store.count_in
+        )
 
     async def has_records(self) -> bool:
         return True

@@ -8,6 +8,7 @@ from typing import Final
 
 import trio
 
+from novacron.database.store import DatabaseFullError
 from novacron.errors import NovaCronError
 from novacron.orchestration.containment import contained
 from novacron.orchestration.controller import BackgroundWork, Loop
@@ -29,8 +30,12 @@ from novacron.orchestration.vms.trash.store import TrashStore
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import pools_of
 
+ADOPTION_WAIT_SECONDS: Final = 10.0
+"""A launcher that hangs must not halt the boot. Tasks and automatic starts go on waiting."""
 POOL_WAIT_SECONDS: Final = 0.5
 """How long the boot waits to report the pools' problems. A hung mount must not delay READY."""
+DISK_FULL_RETRY_SECONDS: Final = 1.0
+STILL_ADOPTING: Final = "some running VMs are not adopted yet, and show as stopped; check the launcher with `novacron doctor`"
 
 
 class VmServices(FeatureServices):
@@ -61,6 +66,9 @@ class VmServices(FeatureServices):
         self.vms = VmService(host, context, self.provisioner, self.commands)
         self.capacity = HostCapacity(host)
         self.agent = Agent(host, context.settings, fence)
+        self._is_taking_over = False
+        self._adopted = trio.Event()
+        self._pools_checked = trio.Event()
         self._pools_prepared = host.power.tpm_saver.pools_prepared
 
     async def open(self) -> None:
@@ -69,19 +77,36 @@ class VmServices(FeatureServices):
         await self.replica_status.open()
         unreadable = (*self.trash_store.unreadable, *self.replica_index.unreadable)
         self._warn(record.notice for record in unreadable)
+        if not self._is_taking_over:
+            self._is_taking_over = True
+            self._nursery.start_soon(self._take_over)
+        with trio.move_on_after(ADOPTION_WAIT_SECONDS):
+            await self._pools_checked.wait()
+        if not self._adopted.is_set():
+            self._warn([STILL_ADOPTING])
+
+    async def _take_over(self) -> None:
+        """Adopt the running VMs and prepare the pools, then start the tasks at READY."""
         await self._host.power.adopt_running(self._nursery)
-        await self._nursery.start(self._prepare_pools_and_run_tasks)
+        self._adopted.set()
+        self._view.withdraw_warning(STILL_ADOPTING)
+        await self._nursery.start(self._prepare_pools)
         with trio.move_on_after(POOL_WAIT_SECONDS):
             await self._pools_prepared.wait()
+        self._pools_checked.set()
+        await self._wait_open()
+        while True:
+            # The rollback of an interrupted task has to be saved.
+            with contextlib.suppress(DatabaseFullError):
+                return await self.agent.start(self._nursery)
+            await trio.sleep(DISK_FULL_RETRY_SECONDS)
 
-    async def _prepare_pools_and_run_tasks(self, task_status: trio.TaskStatus[None]) -> None:
+    async def _prepare_pools(self, task_status: trio.TaskStatus[None]) -> None:
         pools = self._host.pools
         self._warn(map(str, await pools.prepare(task_status)))
         self._pools_prepared.set()
         for name, error in pools.unusable_at_start.items():
             self._nursery.start_soon(self._clear_pool_warning, name, str(error))
-        await self._wait_open()
-        await self.agent.start(self._nursery)
 
     async def _clear_pool_warning(self, pool: str, warning: str) -> None:
         with contained("wait for a pool"):

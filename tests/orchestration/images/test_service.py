@@ -312,7 +312,7 @@ async def test_an_archive_is_not_imported_without_the_image_that_it_reuses(open_
             await deleted(a, "setup")
 
         monkeypatch.setattr("novacron.vm.archive.unpack", unpack)
-        monkeypatch.setattr(a.admission.names.cluster, "reserve", reserve)
+        monkeypatch.setattr(a.names, "reserve", reserve)
         task = await a.tasks.wait_ended((await a.imports.receive("", 0, "test", chunks())).id)
         assert "was deleted" in task.error["why"]
         assert not a.inventory.vms

@@ -116,7 +116,7 @@ async def test_what_stands_on_an_image_brings_it_or_finds_it(hosts, tmp_path, kn
 
 
 async def test_an_older_node_is_not_given_what_it_would_lose(hosts, monkeypatch):
-    async with hosts[0].running() as a, hosts[1].running() as b:
+    async with hosts[0].running() as a, hosts[1].running():
         await create(a, "web", start=False)
         await take(a, "first")
         answer = hosts[1].peers.methods["vm.offer"]

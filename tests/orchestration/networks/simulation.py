@@ -26,7 +26,7 @@ from novacron.vm.errors import VmUnavailableError
 from novacron.vm.networks.description import HostDescription
 from novacron.vm.networks.kernel import beacons
 from novacron.vm.networks.messages import PortDescriptors, Status
-from tests.orchestration.failover.simulation import Memory
+from tests.orchestration.fence.simulation import Memory
 
 
 def private_network(number=1, **fields):

@@ -15,7 +15,7 @@ from novacron.orchestration.fence.engine import Failover
 from novacron.orchestration.host.hooks import Hooks
 from tests.cluster.state.nodes import state_nodes
 from tests.network.conftest import until
-from tests.orchestration.failover.simulation import World
+from tests.orchestration.fence.simulation import World
 
 
 @pytest.mark.slow
@@ -26,7 +26,7 @@ async def test_the_farewell_of_a_node_that_is_no_voter_arrives(tmp_path):
         [host] = World(0, nodes=1, machines=1).nodes
         engine = Failover(node.service.store, node.id, host, lambda: "", host.now)
         network = node.trust.network
-        fencing = Fencing(SimpleNamespace(features={}, hooks=Hooks()), None)
+        fencing = Fencing(SimpleNamespace(features={}, hooks=Hooks()), None, None)
         fencing.loaded = engine
         units = {
             one.name: SimpleNamespace(name=one.name, phase=one.phase, serving=True, component=one)

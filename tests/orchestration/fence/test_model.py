@@ -9,7 +9,7 @@ import trio
 
 from novacron.orchestration.fence.core import VmView, backoff_seconds, may_take_over
 from novacron.orchestration.fence.core import next_step as step
-from tests.orchestration.failover.simulation import World
+from tests.orchestration.fence.simulation import World
 from tests.sampling import share
 
 

@@ -29,8 +29,8 @@ from tests.orchestration.qemu_host import (
     take,
     until,
 )
+from tests.orchestration.storage.test_snapshots import die
 from tests.orchestration.vms.test_archives import idle, parts_of
-from tests.orchestration.vms.test_snapshots import die
 
 ISO = (bytes(32768) + b"\1CD001\1").ljust(MIB, b"\0")
 

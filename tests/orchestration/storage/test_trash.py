@@ -22,7 +22,7 @@ from novacron.stored import new_id
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmUnavailableError
 from tests.orchestration.qemu_host import MIB, bring, create, ended, failure, restore, take, until
 from tests.orchestration.replicas import content
-from tests.orchestration.vms.test_snapshots import die
+from tests.orchestration.storage.test_snapshots import die
 from tests.sampling import share
 
 
