@@ -10,10 +10,11 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 from typing import Any
 
+from bench.lab.netns import Namespace
 from tests.compat.enclosure import ROOT
 from tests.compat.rest import call
 from tests.integration.node_process import DEADLINE, REPOSITORY, NodeProcess, wait_until
@@ -35,6 +36,10 @@ class StoredNode:
         self.configuration = ROOT / f"{name}.json"
         self.process: NodeProcess | None = None
         self.addresses: dict[str, str] = {}
+        self.namespace: Namespace | None = None
+
+    def _on_its_host(self) -> AbstractContextManager[None]:
+        return self.namespace.entered() if self.namespace else nullcontext()
 
     @property
     def id(self) -> str:
@@ -42,9 +47,10 @@ class StoredNode:
         return found
 
     def start(self, *arguments: str) -> None:
-        self.process = NodeProcess(
-            self.data, "--config", str(self.configuration), *arguments, ports=()
-        )
+        with self._on_its_host():
+            self.process = NodeProcess(
+                self.data, "--config", str(self.configuration), *arguments, ports=()
+            )
         self.addresses = self.process.wait_ready()["addresses"]
 
     def stop(self) -> None:
@@ -60,13 +66,14 @@ class StoredNode:
 
     def run(self, *arguments: str) -> str:
         """What the command ``novacron`` prints."""
-        done = subprocess.run(
-            [sys.executable, "-m", "novacron", *arguments, "--config", str(self.configuration)],
-            capture_output=True,
-            text=True,
-            cwd=REPOSITORY,
-            timeout=DEADLINE,
-        )
+        with self._on_its_host():
+            done = subprocess.run(
+                [sys.executable, "-m", "novacron", *arguments, "--config", str(self.configuration)],
+                capture_output=True,
+                text=True,
+                cwd=REPOSITORY,
+                timeout=DEADLINE,
+            )
         assert done.returncode == 0, (arguments, done.stdout, done.stderr)
         return done.stdout.strip()
 
@@ -76,7 +83,8 @@ class StoredNode:
     def call(
         self, method: str, path: str, body: Any = None, token: str | None = None
     ) -> tuple[int, Any]:
-        return call(method, self.addresses["rest"], path, self.data, body, token)
+        with self._on_its_host():
+            return call(method, self.addresses["rest"], path, self.data, body, token)
 
     def ask(self, path: str) -> Any:
         status, answer = self.call("GET", path)
@@ -146,6 +154,11 @@ def set_aside() -> list[str]:
         for pattern in ("*/quarantine/*", "**/*.unreadable", "**/superseded/*")
         for path in ROOT.glob(pattern)
     ]
+
+
+def only(view: Known, *names: str) -> Known:
+    """A later release may answer with more."""
+    return {name: view[name] for name in names}
 
 
 def _authority(node: StoredNode) -> str:

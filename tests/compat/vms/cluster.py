@@ -12,11 +12,14 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any
 
+from tests.compat.enclosure import ROOT
 from tests.compat.stored_nodes import StoredNode
 from tests.integration.node_process import wait_until
 
 NAMES = ("node-a", "node-b", "node-c")
-"""The first has the authority and most VMs; the last has only the VM whose replica is cloned."""
+"""The first has the authority and most VMs; the last has the VM whose replica is cloned."""
+
+SITE_FILE = ROOT / "site.yaml"
 
 IMAGE_PORT = 7480
 _PARTITION = struct.pack("<4xB3xII", 0x83, 1, 2047)
@@ -65,7 +68,7 @@ def qemu_version() -> str:
 
 @contextmanager
 def image_server(*, stalls: bool) -> Iterator[None]:
-    """Serves :data:`IMAGE`; one that *stalls* sends only half of it."""
+    """Serves :data:`IMAGE` at every address of the enclosure; one that *stalls* sends only half of it."""
     ended = threading.Event()
 
     class Handler(http.server.BaseHTTPRequestHandler):
@@ -80,7 +83,7 @@ def image_server(*, stalls: bool) -> Iterator[None]:
         def log_message(self, format: str, *args: Any) -> None:
             """Requests are of no interest."""
 
-    with http.server.ThreadingHTTPServer(("127.0.0.1", IMAGE_PORT), Handler) as server:
+    with http.server.ThreadingHTTPServer(("", IMAGE_PORT), Handler) as server:
         threading.Thread(target=server.serve_forever).start()
         try:
             yield

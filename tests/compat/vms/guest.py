@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import re
 import socket
 import subprocess
+import tarfile
+import tempfile
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from novacron.units import MIB
+from tests.compat.stored_nodes import StoredNode
 from tests.integration.node_process import DEADLINE, wait_until
 
-_LINE = re.compile(rb"#([0-7]{5}) ([0-7]{5}) ([0-7]{5})\n")
+_LINE = re.compile(rb"#([0-7]{5}) ([0-7]{5}) ([0-7]{5})(?: ([0-7]{5}))?\n")
 _PCI_DEVICE = re.compile(
     r'device +(\d+), function (\d):\s+.*?PCI device (\w{4}:\w{4}).*?id "([^"]*)"', re.DOTALL
 )
@@ -24,6 +28,8 @@ class Report(NamedTuple):
     """Counted in memory since the guest booted."""
     boots: list[int]
     """How often the guest has booted with each of its first two disks, by what these hold."""
+    tpm_boots: int
+    """The same by its TPM; 0 without one, and from the guest of ca96932b."""
 
 
 def build_image(path: Path) -> Path:
@@ -45,8 +51,22 @@ def next_report(vm: dict[str, Any]) -> Report:
             return _LINE.search(printed) is not None
 
         wait_until(has_a_line, every=0.05)
-    ticks, *boots = (int(number, 8) for number in _LINE.findall(printed)[0])
-    return Report(ticks, boots)
+    ticks, *boots, tpm_boots = (int(number or b"0", 8) for number in _LINE.findall(printed)[0])
+    return Report(ticks, boots, tpm_boots)
+
+
+def disk_digests(node: StoredNode, vm: str) -> dict[str, str]:
+    """The SHA-256 of all that a stopped VM's guest would read from each of its disks."""
+    with tempfile.TemporaryDirectory() as name:
+        exported, image, raw = (Path(name, file) for file in ("vm.tar", "disk.qcow2", "disk.raw"))
+        node.run("vm", "export", vm, str(exported))
+        digests = {}
+        with tarfile.open(exported) as archive:
+            for disk in [one for one in archive.getnames() if one.endswith(".qcow2")]:
+                image.write_bytes(archive.extractfile(disk).read())
+                subprocess.run(["qemu-img", "convert", "-fqcow2", "-Oraw", image, raw], check=True)
+                digests[Path(disk).stem] = hashlib.sha256(raw.read_bytes()).hexdigest()
+    return digests
 
 
 def pci_devices(vm: dict[str, Any]) -> dict[str, str]:

@@ -15,7 +15,7 @@ import trio
 
 from novacron.cluster.state.etcd.connection import Address
 from novacron.cluster.state.etcd.member import Member
-from tests.compat.stored_nodes import Known, StoredNode, killed_at_the_end, set_aside
+from tests.compat.stored_nodes import Known, StoredNode, killed_at_the_end, only, set_aside
 from tests.compat.vms.cluster import (
     NAMES,
     image_server,
@@ -26,6 +26,8 @@ from tests.compat.vms.cluster import (
     start_together,
 )
 from tests.compat.vms.guest import next_report, pci_devices
+from tests.compat.vms.hosts import connect_hosts
+from tests.compat.vms.look_at_site import look_at_site
 from tests.integration.node_process import wait_until
 
 _SETTINGS = (
@@ -38,6 +40,8 @@ _BOOTED_BY_THE_RELEASE = ("web", "db", "mail")
 
 def look(made: Known) -> Known:
     with image_server(stalls=False), killed_at_the_end(*NAMES) as (a, b, c):
+        if "site" in made:
+            connect_hosts(a, b, c)
         # The third node stays down for now: it would renew the replica of its VM.
         start_together(a, b)
         found: Known = {"tasks": _finished_tasks(a, made["tasks"]), "replica": _replica(a, b)}
@@ -52,6 +56,8 @@ def look(made: Known) -> Known:
         }
         found["nodes"] = {node.name: _node(node) for node in (a, b, c)}
         found["etcd"] = trio.run(_etcd, a)
+        if "site" in made:
+            found |= look_at_site(a, b, c)
         run_task(a, "POST", "vms/web/restore", {"snapshot": "disks-only"})
         found["restored disks"] = _guest(a, "web")
         # The manual promises saved memory only to the QEMU that saved it.
@@ -79,11 +85,16 @@ def _replica(*nodes: StoredNode) -> Known:
         for one in node.ask("replicas")["replicas"]
         if one["name"] == "mail"
     ]
+    cordon = holder.ask("node/capacity")
+    if cordon["cordoned"]:
+        holder.run("node", "uncordon")
     run_task(holder, "POST", "replicas/mail/clone", {"name": "mail-2"})
     run_task(holder, "POST", "vms/mail-2/start", {})
     boots = next_report(running(holder, "mail-2")).boots
     run_task(holder, "DELETE", "vms/mail-2?force=true")
-    return {"on": holder.name, "boots": boots} | _only(replica, "id", "source", "copied_at")
+    if cordon["cordoned"]:
+        holder.run("node", "cordon", "--reason", cordon["reason"])
+    return {"on": holder.name, "boots": boots} | only(replica, "id", "source", "copied_at")
 
 
 def _guest(node: StoredNode, name: str) -> Known:
@@ -101,19 +112,19 @@ def _restored_memory(node: StoredNode, saved_ticks: int) -> Known:
 def _node(node: StoredNode) -> Known:
     return {
         "id": node.ask("status")["node_id"],
-        "cordon": _only(node.ask("node/capacity"), "cordoned", "reason"),
+        "cordon": only(node.ask("node/capacity"), "cordoned", "reason"),
         "images": {one["name"]: one["sha256"] for one in node.ask("images")["images"]},
         "vms": {one["name"]: _vm(node.ask(f"vms/{one['id']}")) for one in node.ask("vms")["vms"]},
     }
 
 
 def _vm(vm: Known) -> Known:
-    found = _only(vm, *_SETTINGS) | {
-        "disks": [_only(disk, "name", "kind", "pool", "size_bytes") for disk in vm["disks"]],
-        "snapshots": [_only(one, "name", "memory", "current") for one in vm["snapshots"]],
+    found = only(vm, *_SETTINGS) | {
+        "disks": [only(disk, "name", "kind", "pool", "size_bytes") for disk in vm["disks"]],
+        "snapshots": [only(one, "name", "memory", "current") for one in vm["snapshots"]],
     }
     if vm["name"] in _BOOTED_BY_THE_RELEASE:
-        found |= _only(vm, *_FIXED_AT_FIRST_START) | {"macs": [nic["mac"] for nic in vm["nics"]]}
+        found |= only(vm, *_FIXED_AT_FIRST_START) | {"macs": [nic["mac"] for nic in vm["nics"]]}
     return found
 
 
@@ -135,10 +146,6 @@ async def _etcd(node: StoredNode) -> Known:
             base64.b64decode(one["key"]).decode(): one["create_revision"] for one in answer["kvs"]
         },
     }
-
-
-def _only(view: Known, *names: str) -> Known:
-    return {name: view[name] for name in names}
 
 
 if __name__ == "__main__":

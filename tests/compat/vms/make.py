@@ -27,6 +27,7 @@ from tests.compat.stored_nodes import StoredNode, killed_at_the_end
 from tests.compat.vms.cluster import (
     IMAGE_PORT,
     NAMES,
+    SITE_FILE,
     image_server,
     qemu_version,
     running,
@@ -34,6 +35,8 @@ from tests.compat.vms.cluster import (
     start_together,
 )
 from tests.compat.vms.guest import build_image, next_report
+from tests.compat.vms.hosts import SWITCH_ADDRESS, connect_hosts, host_address
+from tests.compat.vms.make_site import apply_site, save_ceph_pool, use_vault
 from tests.integration.node_process import wait_until
 
 CENTURY_DAYS = 36500
@@ -42,16 +45,14 @@ SNAPSHOT_TICKS = 20
 """What the guest has counted at least when its memory is saved."""
 
 
-def configure(node: StoredNode) -> None:
-    first = 7400 + 10 * NAMES.index(node.name)
+def configure(node: StoredNode, seed: StoredNode) -> None:
+    listen = {"listen_address": host_address(node)}
     sections = {
         "system": {"data_dir": str(node.data), "name": node.name},
         "resources": {"enforce": "warn"},
         "security": {"certificate_days": 825, "ca_days": CENTURY_DAYS, "key_rotation_days": 3650},
-        "api": {"tls": "on", "port": first},
-        "network": {"port": first + 1, "seeds": [] if first == 7400 else ["127.0.0.1:7401"]},
-        "monitoring": {"port": first + 2},
-        "dwcp": {"amst": {"port": first + 3}, "ass": {"port": first + 4}},
+        "api": {"tls": "on", **listen},
+        "network": {"seeds": [] if node is seed else [f"{host_address(seed)}:7401"], **listen},
         "vm": {
             # Every host has emulation, and saved memory fits only the accelerator that saved it.
             "accelerator": "tcg",
@@ -68,7 +69,7 @@ def configure(node: StoredNode) -> None:
 
 def form_cluster(a: StoredNode, *others: StoredNode) -> None:
     for node in (a, *others):
-        configure(node)
+        configure(node, a)
     a.run("pki", "init", "--name", "cluster-a")
     a.start()
     for node in others:
@@ -113,10 +114,14 @@ def make_replicated(node: StoredNode, name: str, *options: str) -> None:
     node.run("vm", "edit", name, "--replicate", "1h")
 
 
+def pool_names(node: StoredNode) -> list[str]:
+    return [one["name"] for one in node.ask("pools")["pools"]]
+
+
 def leave_tasks(node: StoredNode) -> None:
     """A download that is under way, and tasks of other kinds that wait behind it. None may have a
     deadline, as `vm create` has: it would be over by the time the archive is opened."""
-    node.run("image", "import", f"http://127.0.0.1:{IMAGE_PORT}/fetched.raw", "--no-wait")
+    node.run("image", "import", f"http://{SWITCH_ADDRESS}:{IMAGE_PORT}/fetched.raw", "--no-wait")
     node.run("vm", "clone", "web", "web-2", "--snapshot", "disks-only", "--start", "--no-wait")
     node.run("vm", "disk", "resize", "idle", "root", "3M", "--no-wait")
     node.run("vm", "snapshot", "idle", "queued", "--no-wait")
@@ -149,12 +154,19 @@ def prolong_certificates(a: StoredNode, *others: StoredNode) -> None:
 def make() -> dict[str, Any]:
     """Use the release below ROOT. Its QEMUs and etcds end with the enclosure, as in a power cut."""
     with image_server(stalls=True), killed_at_the_end(*NAMES) as (a, b, c):
+        connect_hosts(a, b, c)
         form_cluster(a, b, c)
         image = build_image(ROOT / "guest.raw")
         for node in (a, b, c):
             node.run("image", "import", str(image), "--kind=disk")
+        apply_site(a, c)
         ticks = make_web(a)
+        site = use_vault(c)
         a.run("vm", "create", "idle", *SMALL, "--on", a.name, "--no-start", "--after", "web")
+        b.stop()
+        save_ceph_pool(b)
+        b.start()
+        wait_until(lambda: all("fast" in pool_names(node) for node in (a, b, c)), every=0.5)
         make_replicated(b, "db", "--on-node-loss", "restart")
         make_replicated(c, "mail")
         b.run("node", "cordon", "--reason", "new disks")
@@ -162,7 +174,8 @@ def make() -> dict[str, Any]:
         unfinished = [one for one in a.ask("tasks")["tasks"] if one["state"] != "done"]
         assert sorted(one["state"] for one in unfinished) == ["running", *["waiting"] * 3]
     prolong_certificates(a, b, c)
-    return {"qemu": qemu_version(), "ticks": ticks, "tasks": [one["id"] for one in unfinished]}
+    tasks = [one["id"] for one in unfinished]
+    return {"qemu": qemu_version(), "ticks": ticks, "tasks": tasks, "site": site}
 
 
 def drop_logs(directory: Path) -> None:
@@ -180,7 +193,8 @@ def main() -> None:
         directory = Path(name)
         made = json.loads(run_enclosed(directory, "tests.compat.vms.make", "--make", within=800))
         drop_logs(directory)
-        pack(archive, directory, sorted(path.name for path in directory.glob("node-*")))
+        nodes = sorted(path.name for path in directory.glob("node-*"))
+        pack(archive, directory, [*nodes, "safe", SITE_FILE.name])
     expected = expectations(archive)
     expected.write_text(json.dumps({"made": made}))
     known = run_on(archive, "tests.compat.vms.look")
