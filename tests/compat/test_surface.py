@@ -58,7 +58,7 @@ def test_every_example_of_the_released_help_still_parses(
 ) -> None:
     # The parser of `context add` looks for the files that its example names.
     monkeypatch.chdir(tmp_path)
-    for name in ("prod.token", "prod.pem"):
+    for name in ("prod.token", "prod.pem", "lab.token"):
         (tmp_path / name).touch()
     examples = sorted({example for release in recorded() for example in release["example"]})
     _all_kept(f"{example}: no longer parses" for example in examples if not parses(example))
