@@ -99,7 +99,7 @@ def _assert_tpm_trash_and_pools_are_kept(opened: Opened) -> None:
     vault = opened.unchanged("site VMs")["vault"]
     assert (vault["boots"], vault["TPM boots"]) == ([5, 5], 5)
     entries = {(one["vm"], one["reason"]) for one in opened.unchanged("trash")}
-    assert entries == {("vault", "restore")}
+    assert entries == {("vault", "restore"), ("shop", "disk-remove")}
     assert opened.unchanged("restored trash") == {"boots": [4, 4], "TPM boots": 4}
     assert ("fast", "rbd:vms") in {(one["name"], one["path"]) for one in opened.unchanged("pools")}
 

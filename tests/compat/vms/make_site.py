@@ -48,6 +48,7 @@ def apply_site(a: StoredNode, c: StoredNode) -> None:
     next_report(running(a, "shop"))
     assert next_report(running(c, "vault")).tpm_boots == 1
     _schedule_backup(c)
+    _trash_a_disk(a)
 
 
 def use_vault(c: StoredNode) -> Known:
@@ -61,17 +62,26 @@ def use_vault(c: StoredNode) -> Known:
     wait_until(has_applied_retention, every=0.5)
     # Or what a test finds would depend on the time of day.
     c.run("vm", "edit", "vault", "--tag", "prod")
-    _reboot(c)
+    _reboot(c, "vault")
     c.run("vm", "stop", "vault", "--force")
     c.run("backup", "create", "vault", "--to", "safe")
     digests = disk_digests(c, "vault")
     c.run("vm", "snapshot", "vault", "second-boot")
-    _boot(c)
+    _boot(c, "vault")
     c.run("vm", "stop", "vault", "--force")
     c.run("vm", "restore", "vault", "second-boot")
-    _boot(c)
-    _reboot(c)
+    _boot(c, "vault")
+    _reboot(c, "vault")
     return {"backed up": digests}
+
+
+def _trash_a_disk(node: StoredNode) -> None:
+    """The guest has to write to it first: a blank disk is deleted instead."""
+    node.run("vm", "disk", "add", "shop", "logs", "1M")
+    _reboot(node, "shop")
+    node.run("vm", "stop", "shop", "--force")
+    node.run("vm", "disk", "remove", "shop", "logs")
+    _boot(node, "shop")
 
 
 def _schedule_backup(node: StoredNode) -> None:
@@ -86,11 +96,11 @@ def _schedule_backup(node: StoredNode) -> None:
     )
 
 
-def _boot(node: StoredNode) -> None:
-    node.run("vm", "start", "vault")
-    next_report(running(node, "vault"))
+def _boot(node: StoredNode, vm: str) -> None:
+    node.run("vm", "start", vm)
+    next_report(running(node, vm))
 
 
-def _reboot(node: StoredNode) -> None:
-    node.run("vm", "stop", "vault", "--force")
-    _boot(node)
+def _reboot(node: StoredNode, vm: str) -> None:
+    node.run("vm", "stop", vm, "--force")
+    _boot(node, vm)
