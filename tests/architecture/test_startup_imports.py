@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from bench.boot.floor import filter_third_party
-from tests.integration.node_process import NodeProcess, boot_once, wait_until
+from tests.integration.node_process import NodeProcess, boot_once
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,8 @@ from novacron.config.schema import CacheSettings
 from novacron.errors import NetworkError
 from novacron.protocol.frames import encode_payload
 from tests.cache.redis_nodes import deadline
-from tests.network.conftest import Node, authority, certificates, make_node, until
+from tests.network.conftest import Node, authority, certificates, make_node
+from tests.waiting import until
 
 __all__ = ["authority", "certificates", "make_node"]
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.loop_waits import LoopWaits
-from tests.integration.node_process import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

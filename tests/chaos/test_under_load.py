@@ -17,7 +17,8 @@ from bench.backends.rest_load import READ_PATHS, Client, Load, Outcome, admin_to
 from tests.chaos.faults import POSTGRESQL, REDIS, Fault
 from tests.chaos.loop_waits import LoopWaits
 from tests.chaos.nodes import ATTENTIVE, start_node
-from tests.integration.node_process import NodeProcess, wait_until
+from tests.integration.node_process import NodeProcess
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

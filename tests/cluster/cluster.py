@@ -20,8 +20,9 @@ from novacron.security.pki.issuer import CertificateIssuer
 from novacron.security.pki.join_journal import GrantedJoin, PendingJoin
 from novacron.security.pki.requests import create_csr
 from tests.network.authority import Identity, node_id
-from tests.network.conftest import View, until
+from tests.network.conftest import View
 from tests.security.stand_ins import make_security, prepared
+from tests.waiting import until
 
 
 def new_key() -> tuple[ec.EllipticCurvePrivateKey, str]:

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from novacron.cluster.members import MEMBERS, MemberRecord, merge_member_records, to_member_record
 from novacron.network.members import Member
 from tests.cluster.state.nodes import StateNode, state_nodes
-from tests.network.conftest import until
+from tests.waiting import until
 
 ENTRIES = st.tuples(st.integers(1, 3), st.sampled_from(["", ":7401", "host:7401"]), st.booleans())
 

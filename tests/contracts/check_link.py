@@ -22,17 +22,8 @@ from tests.contracts import (
     check_link_pipes,
 )
 from tests.contracts.check_link_pipes import Pipes
-from tests.contracts.link_pair import (
-    CHUNK,
-    MAX_CHUNK,
-    SLOW,
-    WINDOW,
-    Case,
-    Pair,
-    content,
-    move,
-    until,
-)
+from tests.contracts.link_pair import CHUNK, MAX_CHUNK, SLOW, WINDOW, Case, Pair, content, move
+from tests.waiting import until
 
 __all__ = ["CASES", "MAX_CHUNK", "WINDOW", "Case", "Pair"]
 

@@ -21,8 +21,8 @@ from tests.contracts.link_pair import (
     link_works,
     opened,
     settled,
-    until,
 )
+from tests.waiting import until
 
 # --- Turns, pauses and limits -----------------------------------------------------------------
 

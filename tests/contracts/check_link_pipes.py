@@ -13,7 +13,8 @@ import trio
 
 from novacron.dwcp.errors import ObjectRefusedError, TargetWriteError
 from novacron.dwcp.link import Source, Target
-from tests.contracts.link_pair import CHUNK, SLOW, Case, Pair, content, finish, link_works, until
+from tests.contracts.link_pair import CHUNK, SLOW, Case, Pair, content, finish, link_works
+from tests.waiting import until
 
 # --- Byte streams -----------------------------------------------------------------------------
 

@@ -75,11 +75,6 @@ async def move(pair: Pair, source: Source, target: Target, number: int = 1, **op
     await finish(near, far)
 
 
-async def until(condition: Callable[[], Any]) -> None:
-    while not condition():
-        await trio.sleep(0.005)
-
-
 async def settled(moving: Transmission) -> int:
     """The done bytes, once they stay the same for a while."""
     before = -1

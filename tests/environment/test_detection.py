@@ -2,9 +2,9 @@ from __future__ import annotations
 
 import logging
 import threading
-import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any
 
 import pytest
@@ -19,6 +19,7 @@ from novacron.environment import Environment
 from novacron.environment.fact import GRACE_SECONDS, FactUnknownError, Probe
 from novacron.environment.host_files import HostFiles
 from novacron.environment.probes import PROBES
+from tests import waiting
 from tests.environment.conftest import FakeView
 
 NAMES = {
@@ -89,13 +90,7 @@ async def test_this_machines_facts_are_all_answered(make: Callable[..., Environm
     assert facts["tcp_congestion"]["state"] == "known"
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    """Wait, in real time, for what a worker thread does; the mock clock stands still meanwhile."""
-    for _ in range(5000):
-        if condition():
-            return
-        await trio.to_thread.run_sync(time.sleep, 0.002)
-    raise AssertionError("the condition never came true")
+until = partial(waiting.until, real_time=True)
 
 
 async def test_twenty_hanging_probes_cost_one_deadline_and_delay_nobody(

@@ -22,6 +22,7 @@ from typing import Any
 from guest.build import APPEND, READY, GuestError, build
 from guest.isolation import isolate_network
 from guest.node import TIMEOUT_SECONDS, Node, kill_processes
+from tests.waiting import wait_until
 
 GOOD = "good: "
 """Begins the names of what should be counted. Anything else fails the run."""
@@ -72,7 +73,10 @@ def _restart_node(node: Node, guests: int, restarts: int, counted: Counter[str])
         status = node.stop(number_sent)
         counted["stops of the node that failed"] += number_sent == signal.SIGTERM and status != 0
         node.start()
-        _until(lambda: all(vm["state"] == "running" for vm in _machines(node).values()))
+        wait_until(
+            lambda: all(vm["state"] == "running" for vm in _machines(node).values()),
+            within=TIMEOUT_SECONDS,
+        )
         after = _machines(node)
         counted[GOOD + "restarts of the node"] += 1
         counted["machines with another process"] += sum(
@@ -91,7 +95,7 @@ def _kill_machine(node: Node, starts: int, chance: random.Random, counted: Count
         pid = _machines(node)["victim"]["pid"]
         time.sleep(chance.random() / 2)
         os.kill(pid, signal.SIGKILL)
-        _until(lambda: _machines(node)["victim"]["state"] == "stopped")
+        wait_until(lambda: _machines(node)["victim"]["state"] == "stopped", within=TIMEOUT_SECONDS)
         counted[GOOD + "machines killed and seen as stopped"] += 1
         node.command("vm", "start", "victim")
         counted["starts without a new process"] += _machines(node)["victim"]["pid"] in (None, pid)
@@ -105,13 +109,6 @@ def _machines(node: Node) -> dict[str, dict[str, Any]]:
 
 def _memory(node: Node, name: str, *request: str) -> str:
     return node.command("vm", "exec", name, "--", "memory", *request)
-
-
-def _until(condition: Any) -> None:
-    give_up = time.monotonic() + TIMEOUT_SECONDS
-    while not condition():
-        if time.monotonic() > give_up:
-            raise GuestError("a machine did not get into the state it should be in")
 
 
 def _progress(what: str, done: int, total: int) -> None:

@@ -7,11 +7,10 @@ import os
 import shlex
 import signal
 import subprocess
-import time
 import uuid
 from abc import ABC, abstractmethod
-from collections.abc import Callable
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +20,7 @@ import yaml
 from bench.lab.netns import Namespace
 from tests.host import builds, manual
 from tests.host.builds import run
+from tests.waiting import wait_until
 
 DEADLINE_SECONDS = 600
 """Only against what hangs."""
@@ -33,13 +33,7 @@ SYSTEM_CALLS = "bpf landlock_create_ruleset landlock_add_rule landlock_restrict_
 """nspawn forbids them by default. Without bpf, DevicePolicy= would silently do nothing."""
 
 
-def wait_for(condition: Callable[[], Any], what: str, *, patience: int = 1) -> Any:
-    """A larger *patience* waits longer and polls less often, which leaves the CPU to a guest."""
-    deadline = time.monotonic() + DEADLINE_SECONDS * patience
-    while not (result := condition()):
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.5 * patience**2)
-    return result
+wait_for = partial(wait_until, within=DEADLINE_SECONDS, every=0.5)
 
 
 class Shell(ABC):

@@ -13,6 +13,7 @@ from novacron.environment.ports import Listener, open_listening
 from novacron.http import HttpLimits, HttpServer
 from novacron.http.asgi import AsgiApp, Receive, Scope, Send, respond
 from novacron.http.connection import HttpConnection
+from tests.waiting import until
 
 Dial = Callable[[int], Awaitable[trio.SocketStream]]
 
@@ -66,12 +67,6 @@ async def read_answer(stream: trio.SocketStream) -> bytes:
     while len(body) < int(length):
         body += await stream.receive_some(65536)
     return head + b"\r\n\r\n" + body
-
-
-async def until(holds: Callable[[], bool]) -> None:
-    # A connection's end is nothing a client can wait for.
-    while not holds():
-        await trio.sleep(0.01)
 
 
 GET = b"GET /a HTTP/1.1\r\nHost: x\r\n\r\n"

@@ -17,6 +17,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
+from tests.waiting import wait_until  # noqa: F401  (for tests/compat)
+
 DEADLINE = 120.0
 """Seconds for anything a node is waited for; a hundred times what it takes on a quiet machine."""
 FREE_PORTS = tuple(
@@ -252,11 +254,3 @@ def taken_port() -> Iterator[int]:
 def ask(address: str, path: str) -> tuple[int, Any]:
     with urllib.request.urlopen(f"http://{address}{path}", timeout=DEADLINE) as answer:
         return answer.status, answer.read()
-
-
-def wait_until(condition: Callable[[], bool], *, every: float = 0.01) -> None:
-    """*every*: seconds; more than the default where a node is asked, which limits its callers."""
-    give_up = time.monotonic() + DEADLINE
-    while not condition():
-        assert time.monotonic() < give_up
-        time.sleep(every)

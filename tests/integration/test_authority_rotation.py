@@ -13,9 +13,10 @@ import pytest
 
 from novacron.units import MIB
 from tests.integration.joining_nodes import Machine
-from tests.integration.node_process import DEADLINE, REPOSITORY, ask, wait_until
+from tests.integration.node_process import DEADLINE, REPOSITORY, ask
 from tests.integration.two_nodes import digest, sparse_image
 from tests.servers import Cluster, postgresql_cluster
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

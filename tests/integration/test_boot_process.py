@@ -27,8 +27,8 @@ from tests.integration.node_process import (
     kept_report,
     known_good,
     taken_port,
-    wait_until,
 )
+from tests.waiting import wait_until
 
 
 def test_the_ready_file_holds_exactly_what_scripts_are_promised_and_goes_with_the_node(

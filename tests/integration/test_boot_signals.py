@@ -24,8 +24,8 @@ from tests.integration.node_process import (
     ask,
     boot_once,
     checkpoint_of,
-    wait_until,
 )
+from tests.waiting import wait_until
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])

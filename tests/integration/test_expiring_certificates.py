@@ -18,7 +18,7 @@ from novacron.durable import write_durably
 from novacron.security.keys.keyring import Keyring
 from novacron.security.pki.authority import Authority
 from tests.integration.joining_nodes import Machine
-from tests.integration.node_process import wait_until
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -21,9 +21,10 @@ from novacron.data_directory import DataDirectory
 from novacron.units import KIB, MIB
 from tests import nginx
 from tests.api.json_schema import check_response
-from tests.integration.node_process import DEADLINE, wait_until
+from tests.integration.node_process import DEADLINE
 from tests.integration.two_nodes import LocalNode, local_nodes, start_both
 from tests.vm.launching import nothing_left
+from tests.waiting import wait_until
 
 PACKAGE = "generated_novacron"
 

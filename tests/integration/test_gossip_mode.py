@@ -11,8 +11,8 @@ import pytest
 
 from novacron.data_directory import DataDirectory
 from tests.integration.joining_nodes import Machine
-from tests.integration.node_process import wait_until
 from tests.vm.launching import nothing_left
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

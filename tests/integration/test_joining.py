@@ -15,8 +15,9 @@ from pathlib import Path
 import pytest
 
 from tests.integration.joining_nodes import Machine
-from tests.integration.node_process import DEADLINE, REPOSITORY, wait_until
+from tests.integration.node_process import DEADLINE, REPOSITORY
 from tests.sampling import stride
+from tests.waiting import wait_until
 
 
 @pytest.fixture

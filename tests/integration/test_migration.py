@@ -12,9 +12,9 @@ import pytest
 
 from guest.build import APPEND, build
 from novacron.data_directory import DataDirectory
-from tests.integration.node_process import wait_until
 from tests.integration.two_nodes import LocalNode, Pair
 from tests.vm.launching import nothing_left
+from tests.waiting import wait_until
 
 
 def names(node: LocalNode) -> dict[str, str]:

@@ -16,9 +16,9 @@ from bench.lab.netns import Lab, Veth
 from bench.nodes.lab_nodes import LabNode, NodeSpec, start_nodes
 from guest.build import APPEND, build
 from novacron.data_directory import DataDirectory
-from tests.integration.node_process import wait_until
 from tests.lab.privilege import needs_lab
 from tests.vm.launching import end_processes
+from tests.waiting import wait_until
 
 pytestmark = [needs_lab, pytest.mark.slow]
 

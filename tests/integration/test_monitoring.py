@@ -16,11 +16,12 @@ import pytest
 from guest.build import APPEND, build
 from novacron.api.operations import responses
 from novacron.data_directory import DataDirectory
-from tests.integration.node_process import REPOSITORY, wait_until
+from tests.integration.node_process import REPOSITORY
 from tests.integration.two_nodes import LocalNode, Pair
 from tests.monitoring import servers
 from tests.monitoring.servers import Inbox, attributes
 from tests.vm.launching import nothing_left
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

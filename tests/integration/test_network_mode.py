@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import json
 
-from tests.integration.node_process import ask, wait_until
+from tests.integration.node_process import ask
 from tests.integration.two_nodes import LocalNode, Pair, start_both
+from tests.waiting import wait_until
 
 
 def with_seed(one: LocalNode, two: LocalNode) -> None:

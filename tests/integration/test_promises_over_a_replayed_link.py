@@ -25,9 +25,9 @@ from guest.build import APPEND, build
 from novacron.dwcp.pba.traces import read_traces
 from novacron.units import MIB
 from tests.integration import test_migration_over_a_cut_link as moves
-from tests.integration.node_process import wait_until
 from tests.lab.privilege import needs_lab
 from tests.sampling import soak_only
+from tests.waiting import wait_until
 
 pytestmark = [needs_lab, soak_only, pytest.mark.slow]
 hosts, place = moves.hosts, moves.place

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.integration.joining_nodes import Machine
-from tests.integration.node_process import wait_until
+from tests.waiting import wait_until
 
 
 def test_the_second_node_gets_a_copy_and_says_what_the_loss_of_the_first_means(

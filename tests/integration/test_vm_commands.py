@@ -13,8 +13,9 @@ from guest.build import APPEND, build
 from novacron.data_directory import DataDirectory
 from tests.cli.vm.terminal import Terminal
 from tests.integration.commands import run_here
-from tests.integration.node_process import ANY_HOST, NodeProcess, wait_until
+from tests.integration.node_process import ANY_HOST, NodeProcess
 from tests.vm.launching import nothing_left
+from tests.waiting import wait_until
 
 Novacron = Callable[..., str]
 

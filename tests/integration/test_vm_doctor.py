@@ -11,8 +11,8 @@ from novacron.data_directory import DataDirectory
 from novacron.orchestration.doctor.trial_vm import ID_NAMESPACE
 from tests.integration.commands import run_here
 from tests.integration.joining_nodes import Machine
-from tests.integration.node_process import wait_until
 from tests.vm.launching import nothing_left
+from tests.waiting import wait_until
 
 
 def findings(node: Machine, *options: str) -> tuple[str, dict[str, str]]:

@@ -19,10 +19,10 @@ from guest.build import APPEND, READY, build
 from novacron.api.operations.responses import PredictedLink
 from novacron.data_directory import DataDirectory
 from tests.integration.accessibility import COLOUR_RULES, violations
-from tests.integration.node_process import wait_until
 from tests.integration.two_nodes import LocalNode, Pair, sparse_image
 from tests.prerequisites import unavailable
 from tests.vm.launching import nothing_left
+from tests.waiting import wait_until
 
 MARKUP = """=1+1 <img src=x> "it's" &amp;"""
 NODE_CELLS = """[...document.querySelectorAll('td')].map((cell) => cell.innerText)

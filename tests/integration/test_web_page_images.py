@@ -6,10 +6,10 @@ import lzma
 import pytest
 
 from tests.integration import test_web_page
-from tests.integration.node_process import wait_until
 from tests.integration.test_web_page import log_in, submit, visit
 from tests.vm.disk_files import qemu_img
 from tests.vm.publisher import mirror
+from tests.waiting import wait_until
 
 browser, hosts = test_web_page.browser, test_web_page.hosts
 

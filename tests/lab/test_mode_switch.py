@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -12,9 +13,9 @@ import pytest
 from bench.lab.netns import Namespace
 from bench.lab.relay import WanPath, wan
 from novacron.units import MIB
-from tests.integration.node_process import wait_until
 from tests.integration.two_nodes import LocalNode, digest, sparse_image, two_nodes
 from tests.lab.privilege import needs_lab
+from tests.waiting import wait_until
 
 pytestmark = [needs_lab, pytest.mark.slow]
 
@@ -26,8 +27,7 @@ SIZE = 64 * MIB
 """More than that rate carries while anything is waited for."""
 
 
-def eventually(condition: Callable[[], bool]) -> None:
-    wait_until(condition, every=0.05)
+eventually = partial(wait_until, every=0.05)
 
 
 class Distant:

@@ -13,6 +13,7 @@ import pytest
 
 from novacron.log import writer as module
 from novacron.log.writer import LogWriter
+from tests.waiting import wait_until
 
 DEADLINE = 120.0
 
@@ -190,9 +191,9 @@ def test_a_disk_that_refuses_is_told_once_and_tried_again_later(
     monkeypatch.setattr(os, "write", refusing)
     writer.put("lost")
     assert tried.acquire(timeout=DEADLINE)
-    wait_for(lambda: writer.dropped == 1)
+    wait_until(lambda: writer.dropped == 1)
     writer.put("lost as well")
-    wait_for(lambda: writer.dropped == 2)
+    wait_until(lambda: writer.dropped == 2)
     assert failures == [os.strerror(number)]
     assert writer.failure == os.strerror(number)
     refuse = False
@@ -202,16 +203,6 @@ def test_a_disk_that_refuses_is_told_once_and_tried_again_later(
     assert writer.close(DEADLINE)
     assert writer.failure is None
     assert lines(path)[0] == "back"
-
-
-def wait_for(condition: Callable[[], bool]) -> None:
-    """Another thread makes *condition* true; there is nothing else to wait on."""
-    ticks = threading.Event()
-    for _ in range(int(DEADLINE * 200)):
-        if condition():
-            return
-        ticks.wait(0.005)
-    raise AssertionError("waited in vain")
 
 
 def test_a_directory_that_cannot_be_made_is_told_and_lines_are_counted(

@@ -9,10 +9,10 @@ import ssl
 import subprocess
 import threading
 import time
-from collections.abc import Callable
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from novacron.data_directory import DataDirectory
 from tests.ceph import ceph_cluster
@@ -21,9 +21,9 @@ from tests.integration.node_process import ANY_HOST, DEADLINE, NodeProcess
 from tests.model.mounts import CEPH, NODES, POOLS, PoolMounts
 from tests.vm.backups.repositories import PASSWORD, quick_repository
 from tests.vm.launching import end_processes
+from tests.waiting import wait_until
 
 RESERVED_BYTES = 1024 * 1024
-T = TypeVar("T")
 
 
 class ApiError(Exception):
@@ -37,13 +37,7 @@ class ApiError(Exception):
 NO_ANSWER = (OSError, http.client.HTTPException)
 
 
-def wait_for(condition: Callable[[], T], what: object, seconds: float = DEADLINE) -> T:
-    give_up, pause = time.monotonic() + seconds, 0.01
-    while not (found := condition()):
-        assert time.monotonic() < give_up, f"waited in vain for {what}"
-        time.sleep(pause)
-        pause = min(0.5, pause * 1.5)
-    return found
+wait_for = partial(wait_until, up_to=0.5)
 
 
 class Node(Machine):

@@ -15,7 +15,8 @@ import httpx
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from bench.processes import free_port
-from tests.integration.node_process import DEADLINE, wait_until
+from tests.integration.node_process import DEADLINE
+from tests.waiting import wait_until
 
 
 class Inbox(HTTPServer):

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -21,9 +22,9 @@ from novacron.monitoring.alerts import service
 from novacron.monitoring.alerts.service import Alerting
 from novacron.node.ready import jobs
 from tests.api.stand_ins import IdentityStandIn, NodeStandIn
-from tests.integration.node_process import DEADLINE
 from tests.monitoring import servers
 from tests.monitoring.servers import Inbox
+from tests.waiting import wait_until
 
 CAUSE = observe.Gauge("novacron_test_cause", "For these tests.", ("kind", "empty"))
 
@@ -41,10 +42,7 @@ def causes(*kinds: str) -> None:
     CAUSE.values = {(kind, ""): 1.0 for kind in kinds}
 
 
-async def until(condition: Callable[[], object]) -> None:
-    with trio.fail_after(DEADLINE):
-        while not await trio.to_thread.run_sync(condition):
-            await trio.sleep(0.05)
+poll = partial(wait_until, every=0.05)
 
 
 @pytest.fixture(autouse=True)
@@ -162,9 +160,9 @@ async def test_prometheus_sees_the_same_labels_and_alertmanager_hears_of_the_end
             return {one["labels"]["alertname"]: one["labels"] | {"instance": ""} for one in found}
 
         async with node(tmp_path, port, **alerts):
-            await until(lambda: len(of_node()) == len(of_prometheus()) == 2)
+            await trio.to_thread.run_sync(poll, lambda: len(of_node()) == len(of_prometheus()) == 2)
             assert labels(of_node()) == labels(of_prometheus())
             assert labels(of_node())["JobRan"]["exported_job"] == "sweep"
         causes()
         async with node(tmp_path, port, **alerts):
-            await until(lambda: labels(of_node()).keys() == {"JobRan"})
+            await trio.to_thread.run_sync(poll, lambda: labels(of_node()).keys() == {"JobRan"})

@@ -14,6 +14,7 @@ from novacron.config.schema import NetworkSettings
 from novacron.data_directory import DataDirectory
 from novacron.network.component import Network
 from tests.network.authority import Authority, Certificates, Identity, Security, node_id
+from tests.waiting import until
 
 
 @pytest.fixture(scope="session")
@@ -46,14 +47,6 @@ def reserved_port() -> Iterator[int]:
         holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         holder.bind(("127.0.0.1", 0))
         yield holder.getsockname()[1]
-
-
-async def until(condition: Callable[[], Any], within: float = 120) -> Any:
-    """What *condition* returns once it is true. For states that have no event to wait for."""
-    with trio.fail_after(within):
-        while not (value := condition()):
-            await trio.sleep(0.002)
-    return value
 
 
 class View:

@@ -30,7 +30,8 @@ from novacron.protocol.session import LocalParty
 from novacron.protocol.states import Role
 from novacron.security import Security
 from tests.network.authority import Authority, Certificates, node_id
-from tests.network.conftest import MakeNode, Node, until
+from tests.network.conftest import MakeNode, Node
+from tests.waiting import until
 
 
 @pytest.fixture(autouse=True)

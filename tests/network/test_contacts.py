@@ -25,7 +25,8 @@ from novacron.network.registry import SessionRegistry
 from novacron.network.seeds import SelfDialledError
 from novacron.network.session import PeerSession
 from novacron.protocol.states import State
-from tests.network.conftest import MakeNode, until
+from tests.network.conftest import MakeNode
+from tests.waiting import until
 
 OWN = "aaaa0000-0000-4000-8000-000000000000"
 FIRST = "bbbb1111-0000-4000-8000-000000000000"

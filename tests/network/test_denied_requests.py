@@ -15,7 +15,8 @@ from novacron.network.session import STATUS_DENIED, PeerSession
 from novacron.security import Role, Rule
 from novacron.security.access.policy import RULES
 from tests.network.authority import Authority, Certificates, node_id
-from tests.network.conftest import MakeNode, Node, until
+from tests.network.conftest import MakeNode, Node
+from tests.waiting import until
 
 
 async def test_a_denied_request_is_answered_with_a_status_of_its_own_and_recorded(

@@ -11,7 +11,8 @@ from novacron.component import HealthDepth, HealthState
 from novacron.network import id_conflicts
 from novacron.network.errors import NodeIdInUseError, RequestFailedError
 from novacron.network.session import PeerSession
-from tests.network.conftest import MakeNode, Node, until
+from tests.network.conftest import MakeNode, Node
+from tests.waiting import until
 
 
 @pytest.fixture(autouse=True)

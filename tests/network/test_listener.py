@@ -14,8 +14,9 @@ from novacron.network.listener import AcceptLoop
 from novacron.network.metrics import REFUSED
 from novacron.network.tcp_tls import TlsDialer, TlsIncoming
 from tests.network.authority import Certificates
-from tests.network.conftest import MakeNode, until
+from tests.network.conftest import MakeNode
 from tests.network.memory import MemoryIncoming, MemoryListener, MemoryNetwork
+from tests.waiting import until
 
 
 class Crowd:

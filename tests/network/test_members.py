@@ -11,7 +11,8 @@ import trio
 from novacron.component import HealthDepth, HealthState
 from novacron.network.errors import NodeIdInUseError, PeerAmbiguousError, PeerIsSelfError
 from tests.network.authority import Authority, node_id
-from tests.network.conftest import MakeNode, Node, until
+from tests.network.conftest import MakeNode, Node
+from tests.waiting import until
 
 
 def names(node: Node) -> list[str]:

@@ -6,7 +6,8 @@ import pytest
 import trio
 
 from novacron.security.errors import PeerRejectedError
-from tests.network.conftest import MakeNode, Node, until
+from tests.network.conftest import MakeNode, Node
+from tests.waiting import until
 
 
 async def test_a_revoked_node_says_that_it_was_since_when_and_what_to_do(

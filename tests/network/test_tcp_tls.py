@@ -21,7 +21,8 @@ from novacron.network.tcp_tls import TlsDialer, open_tls_listener
 from novacron.protocol.events import ConnectionLostError
 from tests.clocks import slowed
 from tests.network.authority import Authority, Certificates, node_id
-from tests.network.conftest import MakeNode, Node, until
+from tests.network.conftest import MakeNode, Node
+from tests.waiting import until
 
 
 def failures(reason: str) -> float:

@@ -12,8 +12,9 @@ from novacron.component import HealthDepth, HealthState
 from novacron.config.schema import NetworkSettings
 from novacron.network import Network
 from tests.network.authority import Authority, Identity, node_id
-from tests.network.conftest import View, until
+from tests.network.conftest import View
 from tests.security.stand_ins import make_security
+from tests.waiting import until
 
 
 class RealNode:

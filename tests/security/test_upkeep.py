@@ -7,6 +7,7 @@ import os
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +27,7 @@ from novacron.security.component import (
 )
 from novacron.security.errors import ClockSetBackError, StorageFailedError
 from tests.security.stand_ins import StandInNode, make_security, verified
+from tests.waiting import until
 
 DAY = 86400.0
 
@@ -66,13 +68,7 @@ async def health(security: Security) -> HealthState:
     return (await security.health_check(HealthDepth.DEEP)).state
 
 
-async def eventually(condition: Any) -> None:
-    """Wait in real time for worker threads; the component's own clock stands still meanwhile."""
-    for _ in range(5000):
-        if condition():
-            return
-        await trio.to_thread.run_sync(time.sleep, 0.002)
-    pytest.fail("it never happened")
+eventually = partial(until, real_time=True)
 
 
 async def test_a_certificate_is_renewed_and_a_key_rotated_while_the_node_runs(

@@ -14,9 +14,10 @@ import pytest
 from bench.harness import BenchError
 from novacron.cli import main
 from novacron.data_directory import DataDirectory
-from tests.integration.node_process import ANY_HOST, REPOSITORY, NodeProcess, wait_until
+from tests.integration.node_process import ANY_HOST, REPOSITORY, NodeProcess
 from tests.security.rewriting import cut, records, rewrite
 from tests.servers import Cluster
+from tests.waiting import wait_until
 
 NODES = "novacron_nodes"
 """The role of the nodes here: in the tests' server novacron is the superuser."""

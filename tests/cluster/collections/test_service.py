@@ -12,7 +12,7 @@ from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.errors import StateInvalidError, VoterRequiredError
 from novacron.data_directory import DataDirectory
 from tests.cluster.state.stores import asking
-from tests.network.conftest import until
+from tests.waiting import until
 
 
 class Counter(SharedRecord):

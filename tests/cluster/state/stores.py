@@ -24,7 +24,8 @@ from novacron.config.schema import NetworkSettings
 from novacron.network import Network
 from novacron.network.session import PeerSession
 from tests.network.authority import Authority, Certificates, node_id
-from tests.network.conftest import Node, until
+from tests.network.conftest import Node
+from tests.waiting import until
 
 FRAME = NetworkSettings().max_frame_bytes
 """The largest that nodes say to each other."""

@@ -15,7 +15,7 @@ from novacron.cluster.state.service import ClusterStateService
 from novacron.cluster.state.store import STARTED_OVER_KEY
 from novacron.orchestration.networks.restored_networks import without_conflicts
 from tests.cluster.state.nodes import state_nodes
-from tests.network.conftest import until
+from tests.waiting import until
 
 SAVED = {
     "c/vms/gone": b'{"node": "a", "missing": true}',

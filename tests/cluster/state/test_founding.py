@@ -46,7 +46,7 @@ from novacron.cluster.state.voters.recovery import recover
 from novacron.config.dwcp import AssSettings
 from novacron.data_directory import DataDirectory
 from tests.cluster.state.nodes import StateNode, state_nodes
-from tests.network.conftest import until
+from tests.waiting import until
 
 
 @pytest.fixture(autouse=True)

@@ -19,7 +19,7 @@ from novacron.cluster.state.messages import READ, WRITE
 from novacron.cluster.state.status import build_cluster_status
 from novacron.cluster.state.store import Put
 from tests.cluster.state.nodes import state_nodes
-from tests.network.conftest import until
+from tests.waiting import until
 
 PAGE = Path(__file__).parents[3] / "docs" / "internals" / "state.md"
 

@@ -13,7 +13,7 @@ from novacron.security.pki.own_material import OwnMaterial
 from novacron.security.pki.revocations import Revocations
 from novacron.security.pki.rotation import CaRotation, RotationProgress
 from tests.cluster.cluster import TrustNode
-from tests.network.conftest import until
+from tests.waiting import until
 
 
 def rotation_of(node: TrustNode) -> CaRotation:

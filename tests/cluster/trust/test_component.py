@@ -23,7 +23,7 @@ from novacron.security.errors import PeerRejectedError
 from novacron.security.pki.authority_copy import VoterAuthority
 from novacron.security.pki.inspection import load_certificates
 from tests.cluster.cluster import TrustNode
-from tests.network.conftest import until
+from tests.waiting import until
 
 Cluster = tuple[TrustNode, TrustNode, TrustNode]
 

@@ -25,8 +25,8 @@ from novacron.security.pki.rotation_status import RotationStatus
 from tests.cluster.cluster import TrustNode, join_directory
 from tests.cluster.trust.rotating import ready, rotation_of, step, trusting
 from tests.cluster.trust.test_component import chain, running
-from tests.network.conftest import until
 from tests.security.stand_ins import make_security
+from tests.waiting import until
 
 
 @pytest.fixture(autouse=True)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
@@ -27,7 +28,7 @@ from novacron.security.pki.issuer import CertificateGrant
 from novacron.security.pki.rotation import CaRotation
 from tests.cluster.cluster import TrustNode, request_for
 from tests.network.authority import Identity, node_id
-from tests.network.conftest import until
+from tests.waiting import until
 
 
 class Node(TrustNode):
@@ -94,10 +95,7 @@ class Node(TrustNode):
         return str((await (await self.trust.admission()).create_token(node_name, None)).token)
 
 
-async def eventually(condition: Any) -> None:
-    with trio.fail_after(300):
-        while not condition():
-            await trio.sleep(0.05)
+eventually = partial(until, within=300, every=0.05)
 
 
 @pytest.mark.slow

@@ -21,7 +21,8 @@ from novacron.network.session import RttSample
 from novacron.protocol.measure import PingTracker
 from tests.dwcp.amst.sides import Side, move, sides
 from tests.network.authority import Certificates
-from tests.network.conftest import MakeNode, Node, until
+from tests.network.conftest import MakeNode, Node
+from tests.waiting import until
 
 
 @pytest.fixture(autouse=True)

@@ -21,7 +21,8 @@ from novacron.dwcp.amst.transfers.transfers import Transfers
 from novacron.retry import RetryPolicy
 from tests.dwcp.amst.memory import Faults, MemoryLink, MemoryWire
 from tests.network.authority import Certificates
-from tests.network.conftest import Node, until
+from tests.network.conftest import Node
+from tests.waiting import until
 
 CHUNK = 65536
 

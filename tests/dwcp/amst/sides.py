@@ -21,7 +21,8 @@ from novacron.dwcp.amst.links.registry import LinkRegistry
 from novacron.dwcp.amst.links.v1.connections import V1Connections
 from novacron.dwcp.link import LANES, Source, Target
 from novacron.network.session import PeerSession
-from tests.network.conftest import Node, until
+from tests.network.conftest import Node
+from tests.waiting import until
 
 CHUNK = 65536
 

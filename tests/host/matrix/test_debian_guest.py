@@ -23,7 +23,7 @@ def ssh(host: Host, line: str) -> str:
         assert done.returncode == 0, done.stderr
         return [done.stdout.removeprefix("logged in").strip()]
 
-    return wait_for(attempt, "sshd in the guest", patience=4)[0]
+    return wait_for(attempt, "sshd in the guest", within=2400, every=8)[0]
 
 
 def boot_id(host: Host) -> str:

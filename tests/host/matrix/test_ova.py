@@ -24,7 +24,12 @@ def test_an_ova_with_sata_and_e1000e_imports_and_boots(site: Site) -> None:
     assert host.state("shop") is None
     assert "Sound" in host.novacron("vm import shop.ova --network lan")
     host.novacron("vm start shop")
-    wait_for(lambda: host.succeeds("sudo novacron vm exec shop -- true"), "the guest", patience=8)
+    wait_for(
+        lambda: host.succeeds("sudo novacron vm exec shop -- true"),
+        "the guest",
+        within=4800,
+        every=32,
+    )
 
     def in_guest(line: str) -> str:
         return host.novacron(f"vm exec --timeout 5m shop -- sh -c '{line}'")

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
+from tests import waiting
 from tests.lab.guest.commands import run
 from tests.lab.guest.veth import VethEnd, open_veth_pair
 
@@ -68,16 +69,8 @@ def open_rxe_pair() -> Iterator[RxePair]:
     wait_until(lambda: not pair.left.exists() and not pair.right.exists(), "both devices are gone")
 
 
-def wait_until(condition: Callable[[], bool], what: str) -> None:
-    """For what the kernel does in its own time. *what* says it for the message.
-
-    Raises:
-      AssertionError: not within `WAIT_SECONDS`.
-    """
-    deadline = time.monotonic() + WAIT_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, f"waited {WAIT_SECONDS:g} s in vain until {what}"
-        time.sleep(0.05)
+wait_until = partial(waiting.wait_until, within=WAIT_SECONDS, every=0.05)
+"""For what the kernel does in its own time."""
 
 
 def _wait_ready(device: str, veth: VethEnd) -> RxeEnd:

@@ -27,7 +27,8 @@ from tests.contracts.check_link import CASES, MAX_CHUNK, WINDOW, Case, Pair
 from tests.dwcp.amst.sides import Side, move, move_in_lanes, sides
 from tests.lab.guest.rxe import RxePair
 from tests.network.authority import Authority, Certificates, node_id
-from tests.network.conftest import Node, until
+from tests.network.conftest import Node
+from tests.waiting import until
 
 SLOTS = 4
 SLOT_BYTES = MAX_CHUNK + 4096

@@ -15,9 +15,9 @@ from novacron.vm.errors import VmInvalidError
 from novacron.vm.networks.bridges import Bridges
 from tests.integration.commands import run_here
 from tests.integration.joining_nodes import Machine
-from tests.integration.node_process import wait_until
 from tests.vm.launching import nothing_left
 from tests.vm.networks.links import add_bridge, ip, mtu_and_mac, service, taps
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("own_network")
 

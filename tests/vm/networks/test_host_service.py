@@ -9,12 +9,12 @@ import shutil
 import socket
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import psutil
 import pytest
-import trio
 
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
@@ -23,6 +23,7 @@ from novacron.vm.networks import host_service, messages, own_service
 from novacron.vm.networks.client import NetworkServiceClient
 from novacron.vm.networks.description import HostDescription, Lan, Port
 from novacron.vm.networks.host_service import NetworkService
+from tests import waiting
 from tests.vm.networks.links import add_bridge, ip, service
 from tests.vm.networks.reconciled_hosts import DEADLINE_SECONDS, Guest, port, private
 
@@ -56,10 +57,7 @@ def node(directory: Path, **settings: object) -> NetworkService:
     return NetworkService(VmSettings.model_validate(settings), DataDirectory(directory))
 
 
-async def until(condition: Callable[[], object]) -> None:
-    with trio.fail_after(DEADLINE_SECONDS):
-        while not condition():
-            await trio.sleep(0.2)
+until = partial(waiting.until, every=0.2)
 
 
 def links() -> set[str]:

@@ -16,7 +16,7 @@ from novacron.cluster.state.errors import (
 from novacron.cluster.state.store import Revision
 from novacron.cluster.state.voters.recovery import recover
 from tests.cluster.state.nodes import StateNode, state_nodes
-from tests.network.conftest import until
+from tests.waiting import until
 
 
 def serves(node: StateNode) -> bool:

@@ -24,7 +24,7 @@ from novacron.cluster.state.voters import addresses, exec_child, maintenance
 from novacron.cluster.state.voters.exit_reason import describe_exit
 from tests.cluster.cluster import TrustNode
 from tests.cluster.state.nodes import StateNode, state_nodes
-from tests.network.conftest import until
+from tests.waiting import until
 
 
 def accepts(voter: StateNode, peer: TrustNode) -> bool:

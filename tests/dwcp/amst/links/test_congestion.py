@@ -14,7 +14,8 @@ from novacron.dwcp.amst.links.congestion import CongestionChoice, CongestionCont
 from novacron.environment.path import PathMeasure
 from tests.dwcp.amst.sides import Side, move, sides
 from tests.network.authority import Certificates
-from tests.network.conftest import Node, until
+from tests.network.conftest import Node
+from tests.waiting import until
 
 
 def measured(min_rtt_us: float) -> Callable[[str], PathMeasure]:

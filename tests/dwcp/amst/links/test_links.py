@@ -19,7 +19,8 @@ from novacron.network.session import PeerSession
 from tests.clocks import slowed
 from tests.dwcp.amst.sides import Side, move, sides
 from tests.network.authority import Certificates
-from tests.network.conftest import Node, until
+from tests.network.conftest import Node
+from tests.waiting import until
 
 MakeSide = Callable[..., Side]
 

@@ -21,7 +21,8 @@ from novacron.dwcp.link import Source, Target
 from tests._native.conftest import fake_verbs as fake_verbs
 from tests.dwcp.amst.sides import CHUNK, Side, move, move_in_lanes, sides
 from tests.network.authority import Certificates
-from tests.network.conftest import Node, until
+from tests.network.conftest import Node
+from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("no_leaks")
 

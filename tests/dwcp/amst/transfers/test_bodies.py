@@ -28,7 +28,8 @@ from novacron.observe import Counter
 from tests.dwcp.amst.pair import pair, random_file
 from tests.dwcp.hde.samples import messages
 from tests.network.authority import Certificates
-from tests.network.conftest import Node, until
+from tests.network.conftest import Node
+from tests.waiting import until
 
 LONG = max(messages(50), key=len)
 

@@ -13,7 +13,7 @@ from novacron.dwcp.amst.transfers.byte_streams import MAX_STREAMS, ByteStream
 from novacron.dwcp.errors import TransferLimitError, TransferRefusedError
 from tests.dwcp.amst.pair import pair
 from tests.network.authority import Certificates
-from tests.network.conftest import until
+from tests.waiting import until
 
 MakeCertificates = Callable[[int], Certificates]
 

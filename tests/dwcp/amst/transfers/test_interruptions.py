@@ -20,8 +20,8 @@ from novacron.network.errors import PeerUnknownError
 from tests.dwcp.amst.memory import MemoryLink
 from tests.dwcp.amst.pair import CHUNK, OneSide, Pair, digest, pair, random_file, view_of
 from tests.network.authority import Certificates
-from tests.network.conftest import until
 from tests.sampling import share
+from tests.waiting import until
 
 MakeCertificates = Callable[[int], Certificates]
 

@@ -21,7 +21,8 @@ from novacron.dwcp.errors import StreamDeniedError, TransferRefusedError
 from novacron.dwcp.link import LANES, Coding
 from tests.dwcp.amst.sides import Side, sides
 from tests.network.authority import Certificates
-from tests.network.conftest import Node, until
+from tests.network.conftest import Node
+from tests.waiting import until
 
 MakeCertificates = Callable[[int], Certificates]
 TEXT = b"".join(b"line %d of a disk\n" % number for number in range(60_000))

@@ -38,7 +38,7 @@ from novacron.errors import NotFoundError
 from novacron.network.errors import RequestFailedError
 from tests.dwcp.amst.pair import CHUNK, Pair, digest, pair, random_file, view_of
 from tests.network.authority import Certificates
-from tests.network.conftest import until
+from tests.waiting import until
 
 MakeCertificates = Callable[[int], Certificates]
 

@@ -14,8 +14,8 @@ from novacron.dwcp.amst.transfers import targets
 from novacron.dwcp.errors import NoSpaceError, TargetWriteError
 from tests.dwcp.amst.pair import CHUNK, digest, pair, random_file, view_of
 from tests.network.authority import Certificates
-from tests.network.conftest import until
 from tests.prerequisites import tmpfs
+from tests.waiting import until
 
 MakeCertificates = Callable[[int], Certificates]
 

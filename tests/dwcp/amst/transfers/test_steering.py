@@ -17,7 +17,7 @@ from novacron.dwcp.pba.service import BandwidthService
 from tests.clocks import slowed
 from tests.dwcp.amst.pair import CHUNK, Pair, digest, pair, random_file, view_of
 from tests.network.authority import Certificates
-from tests.network.conftest import until
+from tests.waiting import until
 
 MakeCertificates = Callable[[int], Certificates]
 BY = pytest.mark.parametrize("by", ["sender", "receiver"])

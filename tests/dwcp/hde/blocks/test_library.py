@@ -18,7 +18,7 @@ from novacron.dwcp.hde.blocks.core import FileStamp
 from novacron.dwcp.hde.blocks.index import index_file_name
 from novacron.dwcp.hde.blocks.library import BlockLibrary
 from novacron.units import MIB
-from tests.network.conftest import until
+from tests.waiting import until
 
 
 @asynccontextmanager

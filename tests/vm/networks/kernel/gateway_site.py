@@ -6,6 +6,7 @@ import contextlib
 import socket
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ from novacron.vm.errors import VmError
 from novacron.vm.networks.description import HostDescription, PrivateNetwork, port_name
 from novacron.vm.networks.kernel import conntrack
 from novacron.vm.networks.kernel.gateway import Gateways
+from tests.waiting import wait_until
 
 PATIENCE_SECONDS = 60.0
 VERSIONS = (4, 6)
@@ -40,12 +42,7 @@ def now() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-def eventually(condition: Callable[[], Any]) -> Any:
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not (result := condition()):
-        assert time.monotonic() < deadline, "the condition never held"
-        time.sleep(0.02)
-    return result
+eventually = partial(wait_until, within=PATIENCE_SECONDS, every=0.02)
 
 
 def forward(version: int, port: int, guest: int, target_port: int, protocol: str = "tcp") -> dict:
