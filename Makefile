@@ -53,16 +53,20 @@ define pytest
 @$(BIN)/python -m guest || echo 'Tests that boot a guest cannot run.' >&2
 @PYTHONDONTWRITEBYTECODE= exec $(BIN)/python -m pytest -q -rsfE -n $(JOBS) $(1) $(ARGS)
 endef
-
-test: packages develop $(VENV)/.stamp-bytecode ## Run the quick tests, or all that ARGS names: make test ARGS="tests/boot -k rollback".
-	$(call pytest,--dist worksteal --quick)
-
-test-slow: packages develop $(VENV)/.stamp-bytecode ## Run the slow tests that make test skips.
-	$(call pytest,--dist worksteal -m slow)
-
 # Each file runs on one worker, so that its shared fixtures are set up once.
+BY_FILE := --dist loadfile --no-loadscope-reorder --slow-first
+# ARGS often names a single file.
+SPREAD = $(if $(ARGS),--dist worksteal,$(BY_FILE))
+
+# tests/suites.toml says which tests are quick.
+test: packages develop $(VENV)/.stamp-bytecode ## Run the quick tests and a main path of each feature, or all that ARGS names: make test ARGS="tests/boot -k rollback".
+	$(call pytest,--suite quick $(SPREAD))
+
+test-slow: packages develop $(VENV)/.stamp-bytecode ## Run the tests that make test leaves out.
+	$(call pytest,--suite slow $(SPREAD))
+
 test-all: packages develop $(VENV)/.stamp-bytecode ## Run the quick and slow tests together, which is faster than in sequence.
-	$(call pytest,--dist loadfile --no-loadscope-reorder --slow-first)
+	$(call pytest,$(BY_FILE))
 
 lab: packages develop ## Prepare the guest kernel of the tests (Debian; as root where packages are missing).
 	@tests/lab/prepare
@@ -92,7 +96,7 @@ test-matrix: export HOST_SUITE ?= trixie
 test-matrix: packages develop ## Like test-host on Debian 13, with a Debian guest, an upgrade and KVM (as root).
 	$(pytest_on_hosts)
 
-soak: packages develop ## Kill the node, restart it, and kill hundreds of VMs. ARGS="--restarts 100 --starts 300".
+soak: packages develop ## Run all repetitions and the tests of the benchmarks, and kill nodes and VMs by the hundred. ARGS="--restarts 100 --starts 300".
 	@$(MAKE) native-test fuzz ARGS=
 	@KILLS=50 $(BIN)/python -m pytest -q -n $(JOBS) $$(grep -rlE 'tests\.sampling|"KILLS"' tests --include='test_*.py')
 	@exec $(BIN)/python -m tests.guest.soak $(ARGS)

@@ -1,4 +1,4 @@
-"""Which tests run: the quick ones or all, and only those whose privileges and programs are here.
+"""Only those tests run whose privileges and programs are here.
 
 A test that lacks root or a program is skipped with the reason. Under CI it fails instead, so that
 the gate never passes on tests that did not run.
@@ -6,12 +6,10 @@ the gate never passes on tests that did not run.
 
 from __future__ import annotations
 
-import math
 import os
 import re
 import shutil
 import subprocess
-import zlib
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from functools import cache
@@ -100,45 +98,11 @@ def program_missed_by(error: BaseException) -> str | None:
     )
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption(
-        "--quick", action="store_true", help="leave out slow tests, unless a path, -k or -m chooses"
-    )
-    parser.addoption(
-        "--slow-first", action="store_true", help="begin with the files that have slow tests"
-    )
-
-
 def pytest_configure() -> None:
     # Debian keeps servers and mke2fs where only root's path leads.
     path = os.environ.get("PATH", os.defpath).split(os.pathsep)
     os.environ["PATH"] = os.pathsep.join(dict.fromkeys([*path, "/usr/sbin", "/sbin"]))
     missing_programs()  # before a test changes the path
-
-
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    option = config.option
-    chosen = config.args_source is config.ArgsSource.ARGS or option.keyword or option.markexpr
-    if option.quick and not chosen:
-        slow = [item for item in items if item.get_closest_marker("slow")]
-        items[:] = [item for item in items if not item.get_closest_marker("slow")]
-        config.hook.pytest_deselected(items=slow)
-    if option.slow_first:
-        _put_slow_files_first(items)
-
-
-def _put_slow_files_first(items: list[pytest.Item]) -> None:
-    """The quick files then keep every worker busy until the last trial ends.
-
-    The slow ones are mixed, the same way in each run: in the order of their folders, all workers
-    would boot guests at one time and wait for time-outs at another.
-    """
-    places = {
-        item.path: zlib.crc32(item.nodeid.partition("::")[0].encode())
-        for item in items
-        if item.get_closest_marker("slow")
-    }
-    items.sort(key=lambda item: places.get(item.path, math.inf))
 
 
 @pytest.hookimpl(tryfirst=True)

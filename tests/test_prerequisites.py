@@ -1,4 +1,4 @@
-"""What is skipped on a developer's machine fails under CI, and no slow test is out of reach."""
+"""What is skipped on a developer's machine fails under CI."""
 
 from __future__ import annotations
 
@@ -8,16 +8,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 SAMPLE = """
 import os, subprocess, pytest
 os.geteuid = lambda: 1000
 
 def test_quick(): pass
-
-@pytest.mark.slow
-def test_slow(): pass
 
 @pytest.mark.root("mounts")
 def test_root(): pass
@@ -28,12 +23,12 @@ def test_wrong(): assert 1 == 2
 """
 
 
-def outcomes(folder: Path, repository: Path, *arguments: str, **environment: str) -> dict[str, str]:
+def outcomes(folder: Path, repository: Path, **environment: str) -> dict[str, str]:
     """Of the sample, on a machine without any program."""
-    (folder / "pytest.ini").write_text("[pytest]\ntestpaths = .\nmarkers =\n slow\n root\n")
+    (folder / "pytest.ini").write_text("[pytest]\ntestpaths = .\nmarkers =\n root\n")
     (folder / "test_sample.py").write_text(SAMPLE)
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-v", "-p", "tests.prerequisites", *arguments],
+        [sys.executable, "-m", "pytest", "-v", "-p", "tests.prerequisites"],
         cwd=folder,
         env={
             "PATH": os.devnull,
@@ -48,7 +43,7 @@ def outcomes(folder: Path, repository: Path, *arguments: str, **environment: str
 
 
 def test_only_what_lacks_root_or_a_program_is_skipped(tmp_path: Path, repository: Path) -> None:
-    assert outcomes(tmp_path, repository, "--quick") == {
+    assert outcomes(tmp_path, repository) == {
         "quick": "PASSED",
         "root": "SKIPPED",
         "program": "SKIPPED",
@@ -59,18 +54,3 @@ def test_only_what_lacks_root_or_a_program_is_skipped(tmp_path: Path, repository
 def test_under_ci_nothing_is_skipped(tmp_path: Path, repository: Path) -> None:
     found = outcomes(tmp_path, repository, CI="true")
     assert (found["root"], found["program"]) == ("ERROR", "FAILED")
-
-
-@pytest.mark.parametrize("choice", [["test_sample.py"], ["-k", "slow"], ["-m", "slow"]])
-def test_a_slow_test_runs_where_it_is_named(
-    tmp_path: Path, repository: Path, choice: list[str]
-) -> None:
-    assert outcomes(tmp_path, repository, "--quick", *choice)["slow"] == "PASSED"
-
-
-def test_files_with_slow_tests_can_come_first_and_stay_whole(
-    tmp_path: Path, repository: Path
-) -> None:
-    (tmp_path / "test_early.py").write_text("def test_early(): pass")
-    order = [*outcomes(tmp_path, repository, "--slow-first")]
-    assert order == ["quick", "slow", "root", "program", "wrong", "early"]

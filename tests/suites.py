@@ -1,0 +1,109 @@
+"""Divides the tests into the quick and the slow suite by `suites.toml`, and orders them."""
+
+from __future__ import annotations
+
+import tomllib
+import zlib
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path, PurePosixPath
+
+import pytest
+
+
+@dataclass(frozen=True)
+class Table:
+    """Its paths start at the root of the checkout, as pytest's node ids do."""
+
+    slow_paths: frozenset[str]
+    main_paths: frozenset[str]
+
+    @classmethod
+    def read(cls, root: Path) -> Table:
+        table = tomllib.loads((root / "tests/suites.toml").read_text())
+        return cls(
+            frozenset(f"tests/{path}" for path in table["slow_paths"]),
+            frozenset(f"tests/{path}" for paths in table["main_paths"].values() for path in paths),
+        )
+
+    def is_slow_path(self, path: str) -> bool:
+        return not self.slow_paths.isdisjoint(_with_parents(path))
+
+    def has_main_path(self, path: str) -> bool:
+        return any(f"{entry}/".startswith((f"{path}/", f"{path}::")) for entry in self.main_paths)
+
+    def is_quick(self, item: pytest.Item) -> bool:
+        if not self.main_paths.isdisjoint((item.nodeid, item.nodeid.partition("[")[0])):
+            return True
+        if item.get_closest_marker("slow"):
+            return False
+        return _file(item) in self.main_paths or not self.is_slow_path(_file(item))
+
+
+TABLE = pytest.StashKey[Table]()
+
+
+def _with_parents(path: str) -> Iterable[str]:
+    return path, *map(str, PurePosixPath(path).parents)
+
+
+def _file(item: pytest.Item) -> str:
+    return item.nodeid.partition("::")[0]
+
+
+def _suite(config: pytest.Config) -> str | None:
+    """None for all tests. What a path, -k or -m chooses need not be quick."""
+    option = config.option
+    chosen = config.args_source is config.ArgsSource.ARGS or option.keyword or option.markexpr
+    return None if chosen and option.suite == "quick" else option.suite
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--suite",
+        choices=("quick", "slow"),
+        help="run only these tests; a path, -k or -m overrides quick",
+    )
+    parser.addoption(
+        "--slow-first", action="store_true", help="begin with the files that take longest"
+    )
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.stash[TABLE] = Table.read(config.rootpath)
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Spares each worker the import of files that have no quick test."""
+    if _suite(config) == "quick":
+        table, path = config.stash[TABLE], collection_path.relative_to(config.rootpath).as_posix()
+        if table.is_slow_path(path) and not table.has_main_path(path):
+            return True
+    return None
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    table = config.stash[TABLE]
+    if suite := _suite(config):
+        others = {item for item in items if table.is_quick(item) != (suite == "quick")}
+        items[:] = [item for item in items if item not in others]
+        config.hook.pytest_deselected(items=list(others))
+    if config.option.slow_first:
+        _put_slow_files_first(items, table)
+
+
+def _put_slow_files_first(items: list[pytest.Item], table: Table) -> None:
+    """The quick files then keep every worker busy until the last trial ends.
+
+    The slow ones are mixed, the same way in each run: in the order of their folders, all workers
+    would boot guests at one time and wait for time-outs at another.
+    """
+    marked = {_file(item) for item in items if item.get_closest_marker("slow")}
+
+    def place(file: str) -> tuple[int, int]:
+        if file in marked:
+            return 0, zlib.crc32(file.encode())
+        return (1, zlib.crc32(file.encode())) if table.is_slow_path(file) else (2, 0)
+
+    places = {file: place(file) for file in set(map(_file, items))}
+    items.sort(key=lambda item: places[_file(item)])
