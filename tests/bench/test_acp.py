@@ -17,6 +17,7 @@ from bench.harness import BenchError
 from bench.lab.relay import wan
 from bench.nodes.lab_nodes import NodeSpec, start_nodes
 from tests.lab.privilege import needs_lab
+from tests.sampling import soak_only
 
 pytestmark = pytest.mark.slow
 
@@ -129,6 +130,7 @@ def test_a_path_that_makes_no_sense_is_refused(
     assert message in capsys.readouterr().err
 
 
+@soak_only
 @needs_lab
 def test_a_node_in_the_laboratory_sends_to_another_one_and_is_asked(
     tmp_path: Path, no_leaks: None
@@ -161,6 +163,7 @@ def test_a_node_that_does_not_start_is_told_with_its_last_words(
             pass
 
 
+@soak_only
 @needs_lab
 def test_acp_prints_one_json_object_with_its_figures(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, no_leaks: None
@@ -179,6 +182,7 @@ def test_acp_prints_one_json_object_with_its_figures(
     assert min(result["rtt_ratio"][acp] for acp in ("off", "on")) >= 1
 
 
+@soak_only
 @needs_lab
 def test_a_path_of_half_the_rate_has_a_queue(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, no_leaks: None

@@ -24,6 +24,7 @@ from bench.amst.pair import (
 )
 from bench.harness import BenchError
 from bench.series import Series
+from tests.sampling import soak_only
 
 pytestmark = pytest.mark.slow
 
@@ -39,6 +40,7 @@ def source(tmp_path: Path) -> Iterator[Path]:
     return path
 
 
+@soak_only
 @pytest.mark.parametrize("mapped", [True, False], ids=["memory", "files"])
 @pytest.mark.parametrize(
     "setup",
@@ -122,6 +124,7 @@ def run(capsys: pytest.CaptureFixture[str], *arguments: str) -> dict[str, Any]:
     return result
 
 
+@soak_only
 def test_amst_prints_one_json_object_with_its_figures(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
@@ -143,6 +146,7 @@ def test_amst_prints_one_json_object_with_its_figures(
     loopback.plot(result, tmp_path / "amst.svg")
 
 
+@soak_only
 def test_amst_files_prints_one_json_object_with_its_figures(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:

@@ -12,6 +12,7 @@ from bench import __main__ as entry
 from bench.amst import wan
 from bench.amst.wan import PathConditions, time_to_reach
 from tests.lab.privilege import needs_lab
+from tests.sampling import soak_only
 
 pytestmark = pytest.mark.slow
 
@@ -102,6 +103,7 @@ def test_a_grid_that_makes_no_sense_is_refused(
     assert message in capsys.readouterr().err
 
 
+@soak_only
 @needs_lab
 def test_amst_wan_prints_one_json_object_with_its_figures(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, no_leaks: None

@@ -9,10 +9,12 @@ import pytest
 from bench.backends import cache
 from bench.harness import run_worker
 from bench.servers.redis import RedisServer
+from tests.sampling import soak_only
 
 pytestmark = pytest.mark.slow
 
 
+@soak_only
 def test_nodes_find_what_was_filled_in_for_them() -> None:
     with RedisServer() as server:
         request: dict[str, Any] = {

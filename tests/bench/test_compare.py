@@ -4,10 +4,12 @@ import pytest
 
 from bench import __main__ as entry
 from bench.harness import ROOT
+from tests.sampling import soak_only
 
 BRIEF = ["--runs", "1", "--rounds", "1", "--calls", "32"]
 
 
+@soak_only
 @pytest.mark.slow
 def test_two_checkouts_are_measured_in_one_run(tmp_path, capsys):
     saved = tmp_path / "compare.json"
@@ -19,6 +21,7 @@ def test_two_checkouts_are_measured_in_one_run(tmp_path, capsys):
     assert "boot_p50_ms" in capsys.readouterr().out
 
 
+@soak_only
 @pytest.mark.slow
 def test_the_other_checkouts_code_is_what_boots(tmp_path, capsys):
     assert entry.main(["compare", str(tmp_path), *BRIEF]) == 1

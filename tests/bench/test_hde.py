@@ -17,6 +17,7 @@ from bench.hde.data import MIB, Dataset, write_dirty
 from bench.hde.link import KINDS, KINDS_BY_OPTION, OpenLink, emulate_link, parse_kinds
 from bench.hde.pair import ADAPTIVE, FIXED, WITHOUT_BASE, TransferResult, start_pair
 from tests.lab.privilege import needs_lab
+from tests.sampling import soak_only
 
 pytestmark = pytest.mark.slow
 
@@ -101,6 +102,7 @@ def data(tmp_path: Path) -> Dataset:
     return Dataset("dirty-8", 6 * MIB, source, base)
 
 
+@soak_only
 def test_each_way_moves_the_same_bytes_over_a_link_of_its_own(
     data: Dataset, tmp_path: Path, no_leaks: None
 ) -> None:
@@ -139,6 +141,7 @@ def test_changed_bytes_and_a_missing_file_are_found(
         assert ends.transfer(data, ADAPTIVE, target, DEADLINE).wire_bytes > 0
 
 
+@soak_only
 def test_a_way_that_fails_is_reported_and_the_others_are_measured(
     data: Dataset, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -163,6 +166,7 @@ def test_a_brief_cell_repeats_only_the_contenders(data: Dataset, tmp_path: Path)
     assert (row["best_fixed"], row["ratio_to_zstd_adapt"]) == ("lz4", None)
 
 
+@soak_only
 @needs_lab
 @pytest.mark.parametrize("name", ["10m", "1g"])
 def test_a_link_with_a_rate_holds_what_is_sent_to_it(
@@ -180,6 +184,7 @@ def test_a_link_with_a_rate_holds_what_is_sent_to_it(
     assert peer.seconds > (peer.wire_bytes - burst) * 8 / kind.rate_bps
 
 
+@soak_only
 def test_hde_prints_one_json_object_with_its_figures(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:

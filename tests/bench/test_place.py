@@ -9,6 +9,7 @@ import pytest
 from bench.harness import BenchError
 from bench.vm import place
 from bench.vm.trace import INCLUDED, Vm, read, sample
+from tests.sampling import soak_only
 
 pytestmark = pytest.mark.slow
 
@@ -63,6 +64,7 @@ def test_machines_that_fit_nowhere_are_counted():
     assert place.replay(vms, place.DefaultPlacer(vms, 2), 2)["refused"] == 2
 
 
+@soak_only
 def test_who_knows_how_long_machines_live_needs_fewer_hosts(capsys):
     result = place.measure(
         SimpleNamespace(trace=INCLUDED, hosts=100, samples=1, share=0.02, ship=None)
