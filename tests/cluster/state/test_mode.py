@@ -8,7 +8,6 @@ from types import SimpleNamespace
 
 import pytest
 import trio
-from novacron.orchestration.fence.services import why_no_failover
 
 from novacron.cluster.state import mode
 from novacron.cluster.state.client import StateClient
@@ -18,6 +17,7 @@ from novacron.cluster.state.gossip.store import GossipStore, prefix_of
 from novacron.cluster.state.messages import READ, WRITE
 from novacron.cluster.state.status import build_cluster_status
 from novacron.cluster.state.store import Put
+from novacron.cluster.state.tolerance import why_no_failover
 from tests.cluster.state.nodes import state_nodes
 from tests.waiting import until
 
