@@ -30,6 +30,7 @@ from novacron.orchestration.requests import (
     RestoreSnapshot,
     TakeSnapshot,
 )
+from novacron.vm.errors import VmUnavailableError
 from tests.orchestration.twins import Switchboard
 from tests.real_node import running_node
 from tests.vm.launching import end_processes
@@ -50,6 +51,8 @@ class Host:
         """What stands in for the component that has the nodes' shared state."""
         self.without_work: set[str] = set()
         """The names of background work that does not run, because the test does it by hand."""
+        self.broken: set[str] = set()
+        """The names of the components that fail to start."""
 
     @contextlib.asynccontextmanager
     async def running(self, **vm):
@@ -66,16 +69,18 @@ class Host:
         async with running_node(
             self.root, components=[Orchestration, *features], values=values
         ) as node:
-            for kind in FEATURES:
-                await node[kind].load()
-            parts = parts_of(node)
+            services = {
+                kind.name: None if kind.name in self.broken else await node[kind].load()
+                for kind in FEATURES
+            }
+            parts = parts_of(node, services)
             parts.stop_work = lambda *names: [scopes[name].cancel() for name in names]
             await parts.agent.started.wait()
             yield parts
 
     def _observed(self, kind, scopes):
         """The feature, loaded at its start, with a cancel scope in *scopes* for each loop."""
-        without_work = self.without_work
+        without_work, broken = self.without_work, self.broken
 
         async def run_in_scope(run, scope):
             with scope:
@@ -86,6 +91,8 @@ class Host:
                 return True
 
             async def _build_and_open(self):
+                if self.name in broken:
+                    raise VmUnavailableError("injected fault")
                 await super()._build_and_open()
                 for work in self._work:
                     scopes[work.name] = scope = trio.CancelScope()
@@ -122,37 +129,39 @@ class Parts(SimpleNamespace):
     __eq__, __hash__ = object.__eq__, object.__hash__
 
 
-def parts_of(node):
-    """The objects of the host and of all features, by short names."""
-    services = {kind.name: node[kind].services for kind in FEATURES}
-    orchestration = node[Orchestration]
-    found = {}
-    for one in services.values():
+SHORT_NAMES = {
+    "vms": "vms.vms",
+    "disks": "storage.disks",
+    "restores": "storage.restores",
+    "pool_service": "storage.pools",
+    "fencing": "fence",
+    "vm_catalog": "fence.catalog",
+    "own_host": "nodes.own",
+    "network_catalog": "guest_networks.catalog",
+    "image_catalog": "images.catalog",
+    "cluster_images": "images.cluster",
+    "migration": "migration.source",
+    "arrivals": "migration.destination",
+    "drains": "drains.drainer",
+    "failover": "failover",
+    "backups": "backups",
+    "ceph": "ceph.pools",
+}
+"""Where an object's own name is taken by another feature, or says too little."""
+
+
+def parts_of(node, services):
+    """The objects of the host and of all features that have started, by name."""
+    orchestration, found = node[Orchestration], {}
+    for one in filter(None, services.values()):
         found |= {name: part for name, part in vars(one).items() if not name.startswith("_")}
+    for name, path in SHORT_NAMES.items():
+        component, _, part = path.partition(".")
+        if (one := services[component]) is not None:
+            found[name] = getattr(one, part) if part else one
+    found |= orchestration.host._asdict()
     return Parts(
-        **found
-        | orchestration.host._asdict()
-        | {
-            "node": node,
-            "context": orchestration.context,
-            "rbd_pools": orchestration.rbd_pools,
-            "vms": services["vms"].vms,
-            "disks": services["storage"].disks,
-            "restores": services["storage"].restores,
-            "pool_service": services["storage"].pools,
-            "fencing": services["fence"],
-            "vm_catalog": services["fence"].catalog,
-            "own_host": services["nodes"].own,
-            "network_catalog": services["guest_networks"].catalog,
-            "image_catalog": services["images"].catalog,
-            "cluster_images": services["images"].cluster,
-            "migration": services["migration"].source,
-            "arrivals": services["migration"].destination,
-            "drains": services["drains"].drainer,
-            "failover": services["failover"],
-            "backups": services["backups"],
-            "ceph": services["ceph"].pools,
-        }
+        **found, node=node, context=orchestration.context, rbd_pools=orchestration.rbd_pools
     )
 
 

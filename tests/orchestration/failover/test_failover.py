@@ -22,7 +22,7 @@ from novacron.orchestration.host.locks import locked_volume
 from novacron.orchestration.requests import DeleteVm, EditVm
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.storage import pool_identity
-from tests.orchestration.qemu_host import Host, create, disk_path, state, until
+from tests.orchestration.qemu_host import FEATURES, Host, create, disk_path, state, until
 from tests.orchestration.replicas import content, next_round, write
 from tests.orchestration.sharing import NEEDS_WHOLE_STATE, following, state_of
 from tests.orchestration.twins import Switchboard
@@ -53,10 +53,12 @@ class SharingNode:
         self.host.without_work |= NEEDS_WHOLE_STATE
 
     async def run(self, task_status=trio.TASK_STATUS_IGNORED):
+        self.ended = trio.Event()
         with trio.CancelScope() as self.scope:
             async with following(self.host, self.service), self.host.running() as self.parts:
                 task_status.started()
                 await trio.sleep_forever()
+        self.ended.set()
 
     def lose(self):
         """The node, its launcher and its machines are gone in one moment."""
@@ -121,6 +123,27 @@ async def until_shared(node, machine, holder):
             if (told["holder"], told["machine"]["wanted"]) == (holder, "running"):
                 return
         await trio.sleep(0.1)
+
+
+@pytest.mark.slow
+async def test_the_lease_is_renewed_while_every_degradable_component_is_down(
+    new_data_directory, tmp_path, etcd
+):
+    async with sharing(new_data_directory, tmp_path, etcd) as ((node, *_), nursery):
+        before = node.parts
+        vm = before.inventory.find_vm("web")
+        # As in an upgrade, so that a slow restart is no loss of the node.
+        await before.fencing.leave()
+        node.scope.cancel()
+        await node.ended.wait()
+        node.host.broken = {one.name for one in FEATURES if one.criticality != "critical"}
+        await nursery.start(node.run)
+        fence = node.parts.fence
+        await until(lambda: not fence.exposed(vm), "the lease")
+        first = fence.deadline(vm.id, vm.name)
+        await until(lambda: fence.deadline(vm.id, vm.name) > first + 1, "its renewal")
+        await until(node.runs, "the adoption")
+        assert {one["name"] for one in node.parts.node.view.degraded()} == node.host.broken
 
 
 async def test_a_machine_runs_on_after_its_node_and_once_at_a_time(
