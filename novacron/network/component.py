@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections import ChainMap
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, ClassVar, Final
@@ -17,6 +18,7 @@ from novacron.component import (
     Health,
     HealthDepth,
     HealthState,
+    NodeState,
     NodeView,
     ObservableComponent,
     Phase,
@@ -27,7 +29,7 @@ from novacron.environment import Identity
 from novacron.errors import NovaCronError
 from novacron.network.authorization import with_authorization
 from novacron.network.contacts import PeerResolver, parse_address
-from novacron.network.errors import NetworkStoppingError
+from novacron.network.errors import NetworkStoppingError, NotServingYetError
 from novacron.network.handshakes import Handshakes
 from novacron.network.id_conflicts import IN_USE, IdConflictMonitor, OwnIdConflicts
 from novacron.network.listener import AcceptLoop
@@ -39,10 +41,17 @@ from novacron.network.registry import SessionRegistry
 from novacron.network.seeds import SeedDialer
 from novacron.network.session import PeerSession, RequestHandler
 from novacron.network.tcp_tls import TlsIncoming, open_tls_listener
-from novacron.protocol.codes import FEATURE_LZ4, FEATURE_REQUESTS, FEATURE_TRACES, GoodbyeReason
+from novacron.protocol.codes import (
+    FEATURE_LZ4,
+    FEATURE_REQUESTS,
+    FEATURE_STARTING,
+    FEATURE_TRACES,
+    GoodbyeReason,
+)
 from novacron.protocol.events import Closed
 from novacron.protocol.session import LocalParty
 from novacron.security import Security
+from novacron.security.access.policy import RULES
 from novacron.security.errors import PeerRejectedError
 
 logger = logging.getLogger("novacron.network")
@@ -84,6 +93,12 @@ class Network(ObservableComponent, Component):
         self._settings = settings
         self._node = node
         self._handlers: dict[str, RequestHandler] = {}
+        self._placeholders: dict[str, RequestHandler] = {
+            method: partial(self._defer_request, method)
+            for method, rule in RULES.items()
+            if rule.node and rule.role is None
+        }
+        """Stand in for missing handlers: no method of this release may look unknown to a peer."""
         self._watchers: list[ExpulsionWatcher] = []
         self._last_certificates: dict[str, tuple[str, str]] = {}
         self._port = 0
@@ -182,6 +197,18 @@ class Network(ObservableComponent, Component):
     def remove_handler(self, method: str) -> None:
         self._handlers.pop(method, None)
 
+    def defer_unless_ready(self) -> None:
+        """Raise NotServingYetError, which makes a peer wait, if this node is starting or stopping."""
+        state = self._node.state
+        if state is NodeState.STARTING:
+            raise NotServingYetError("the node is starting")
+        if state not in (NodeState.READY, NodeState.DEGRADED):
+            raise NotServingYetError("the node is stopping")
+
+    async def _defer_request(self, method: str, session: PeerSession, body: bytes) -> bytes:
+        self.defer_unless_ready()
+        raise NotServingYetError(f"the node's component for {method} is starting or down")
+
     def watch_expulsions(self, watcher: ExpulsionWatcher) -> None:
         """Call *watcher* for each node that loses trust, so that it can close other connections."""
         self._watchers.append(watcher)
@@ -245,7 +272,7 @@ class Network(ObservableComponent, Component):
             self._node.boot_id,
             # Peers cannot dial a wildcard, and no address is better than a wrong one.
             address=settings.advertise_address or ("" if is_wildcard(bound) else listener.address),
-            optional=FEATURE_REQUESTS | FEATURE_TRACES | FEATURE_LZ4,
+            optional=FEATURE_REQUESTS | FEATURE_TRACES | FEATURE_LZ4 | FEATURE_STARTING,
             max_frame_bytes=settings.max_frame_bytes,
             handshake_timeout=settings.handshake_timeout,
             idle_timeout=settings.idle_timeout,
@@ -256,8 +283,9 @@ class Network(ObservableComponent, Component):
         self._handlers[IN_USE] = with_authorization(
             IN_USE, self._own_id_conflicts.handle_conflict_report, self._security.audit
         )
+        handlers = ChainMap(self._handlers, self._placeholders)
         self._handshakes = Handshakes(
-            self._security, settings, local, self._handlers, self._own_id_conflicts
+            self._security, settings, local, handlers, self._own_id_conflicts
         )
 
         def start_dialled_session(session: PeerSession, address: str) -> None:

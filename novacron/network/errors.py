@@ -102,3 +102,7 @@ class RequestFailedError(NetworkError, UnavailableError):
     def __init__(self, method: str, status: int, message: str) -> None:
         super().__init__(f"request {method} failed on the peer", why=message or f"status {status}")
         self.status = status
+
+
+class PeerNotServingError(RequestFailedError):
+    """The peer has the method, but does not serve it at the moment; nothing was carried out."""

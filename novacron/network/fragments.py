@@ -43,6 +43,11 @@ class Fragments:
             del self._pending[next(iter(self._pending))]
         return _FRAGMENT_MARKER + id + len(message).to_bytes(8) + message[: limit - _HEADER_BYTES]
 
+    def discard(self, first: bytes) -> None:
+        """Forget the rest of the message for which :meth:`split` returned *first*."""
+        if first[:1] == _FRAGMENT_MARKER:
+            self._pending.pop(first[1:9], None)
+
     async def serve_fragment(self, session: PeerSession, request: bytes) -> bytes:
         """Return the requested fragment; empty if the message is gone or is for another node."""
         id, start = request[:8], int.from_bytes(request[8:16])

@@ -21,10 +21,12 @@ from novacron.errors import NetworkError, NovaCronError
 from novacron.network.errors import (
     NotServingYetError,
     PeerForbiddenError,
+    PeerNotServingError,
     RequestFailedError,
     TlsError,
 )
 from novacron.network.metrics import BYTES, FRAMES, ROUND_TRIP, SEED_ROUND_TRIP
+from novacron.network.releases import unknown_means_starting
 from novacron.network.tcp_tls import TlsStream
 from novacron.protocol import messages
 from novacron.protocol.codes import FEATURE_TRACES, ErrorCode, GoodbyeReason, MisuseError
@@ -277,7 +279,7 @@ class PeerSession:
         """Call *method* on the peer and return the response body, *within* that many seconds.
 
         Raises:
-          RequestFailedError: the peer returned an error.
+          RequestFailedError: the peer returned an error; PeerNotServingError if it is starting.
           SessionTimeoutError: the request, or its wait for a slot, timed out.
           ConnectionLostError: the session has ended or is closing.
           MisuseError: *body* exceeds the peer's frame limit.
@@ -305,11 +307,20 @@ class PeerSession:
         response = reply.response
         if response is not None:
             if response.status != STATUS_OK:
-                raise RequestFailedError(method, response.status, response.message)
+                raise self._failed_request_error(method, response)
             return response.body
         if reply.done.is_set():
             raise self._session_ended_error()
         raise SessionTimeoutError(f"peer request {method} timed out after {within:g} s")
+
+    def _failed_request_error(self, method: str, response: Response) -> RequestFailedError:
+        if response.status == STATUS_STARTING:
+            return PeerNotServingError(method, STATUS_STARTING, response.message)
+        features = self.peer.features if self.peer is not None else 0
+        if response.status == STATUS_UNKNOWN_METHOD and unknown_means_starting(features, method):
+            why = f"the node is starting, or its component for {method} is down"
+            return PeerNotServingError(method, STATUS_STARTING, why)
+        return RequestFailedError(method, response.status, response.message)
 
     async def _wait_request_slot(self) -> None:
         while True:

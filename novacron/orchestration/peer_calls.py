@@ -47,7 +47,8 @@ class PeerCall(Generic[Request, Response]):
         """Call this method on the node with id *node* and return its response.
 
         Raises NetworkError on timeout (the request may have been carried out), UnknownRequestError
-        if the node's release lacks the method, and VmError for a refusal or an invalid response.
+        if the node's release lacks the method, PeerStartingError if the node is still starting at
+        the timeout, and VmError for a refusal or an invalid response.
         """
         body = await peers.request(
             node, self.method, self._message_to_json(request), within=timeout_seconds

@@ -5,7 +5,8 @@ from __future__ import annotations
 import contextlib
 import json
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from typing import Final, Protocol
 
 import trio
@@ -19,7 +20,8 @@ from novacron.errors import NetworkError, NovaCronError
 from novacron.network import Network
 from novacron.network.errors import NotServingYetError, RequestFailedError
 from novacron.network.fragments import Fragments, max_fragment_bytes
-from novacron.network.session import STATUS_STARTING, STATUS_UNKNOWN_METHOD, PeerSession
+from novacron.network.session import STATUS_UNKNOWN_METHOD, PeerSession
+from novacron.network.starting import find_not_serving, retry_while_starting
 from novacron.orchestration import peer_messages
 from novacron.protocol.codes import FEATURE_LZ4
 from novacron.record import Record
@@ -49,7 +51,7 @@ ERRORS_BY_CODE = {
 
 
 class UnknownRequestError(VmUnavailableError):
-    """The peer does not support the request: its release is older, or it is still starting."""
+    """The peer's release lacks the request. A peer that is starting never causes this."""
 
 
 class PeerStartingError(VmUnavailableError):
@@ -57,6 +59,13 @@ class PeerStartingError(VmUnavailableError):
 
     A request handler raises it before it changes anything, and the caller then waits and repeats
     the request. The caller gets it only when its own deadline has passed.
+    """
+
+
+class PeerStillStartingError(PeerStartingError):
+    """What the caller gets at its deadline.
+
+    A handler that lets it pass has already run, so its own caller does not repeat the request.
     """
 
 
@@ -94,7 +103,10 @@ class Peers(Protocol):
     ) -> JsonObject:
         """Send a request to a peer and return its response.
 
-        Raises NetworkError (it may have run), UnknownRequestError (no method) or VmError (refused).
+        Waits for a peer that is starting, at most *within* seconds or until an enclosing deadline.
+
+        Raises NetworkError (it may have run), UnknownRequestError (an older release),
+        PeerStartingError (still starting) or VmError (refused).
         """
 
     def register_handler(self, method: str, handler: RequestHandler) -> None: ...
@@ -155,36 +167,47 @@ class NodePeers:
         self, node: str, method: str, body: JsonObject, *, within: float = TIMEOUT_SECONDS
     ) -> JsonObject:
         """Send a request to a peer and return its response; its errors are raised here."""
-        deadline = trio.current_time() + within
-        while True:
-            try:
-                return await self._request_once(node, method, body, deadline - trio.current_time())
-            except PeerStartingError:
-                if trio.current_time() + 0.2 >= deadline:
-                    raise
-            await trio.sleep(0.1)
-
-    async def _request_once(
-        self, node: str, method: str, body: JsonObject, within: float
-    ) -> JsonObject:
-        session = self._network.session(node) or await self._network.reach(node)
-        try:
-            response = await session.request(
-                method, self._encode_message(session, method, body), within=within
+        with self._report_starting(node):
+            session, response = await retry_while_starting(
+                partial(self._request_once, node, method, body), within
             )
-        except RequestFailedError as exc:
-            if exc.status == STATUS_STARTING:
-                raise PeerStartingError("the node is starting", why=exc.why) from exc
-            if exc.status == STATUS_UNKNOWN_METHOD:
-                raise UnknownRequestError(
-                    "the peer does not support this VM request",
-                    why="the peer runs an older release, or is still starting",
-                    remedy="upgrade the peer, or retry in a moment",
-                ) from exc
-            raise
         return unwrap_response(
             peer_messages.decode(await self._fragments.reassemble(session, response, within))
         )
+
+    async def _request_once(
+        self, node: str, method: str, body: JsonObject, within: float
+    ) -> tuple[PeerSession, bytes]:
+        session = self._network.session(node) or await self._network.reach(node)
+        message = self._encode_message(session, method, body)
+        try:
+            return session, await session.request(method, message, within=within)
+        except RequestFailedError as exc:
+            # Or the copies left by repeated requests would displace other long messages.
+            self._fragments.discard(message)
+            if exc.status == STATUS_UNKNOWN_METHOD:
+                raise UnknownRequestError(
+                    "the peer does not support this VM request",
+                    why="the peer runs an older release",
+                    remedy="upgrade the peer",
+                ) from exc
+            raise
+
+    @contextlib.contextmanager
+    def _report_starting(self, node: str) -> Iterator[None]:
+        """Raise PeerStillStartingError in place of the last "starting" response of *node*."""
+        try:
+            yield
+        except NovaCronError as exc:
+            response = find_not_serving(exc)
+            if response is None:
+                raise
+            name = next((one.name for one in self.all_nodes() if one.id == node), node)
+            raise PeerStillStartingError(
+                f"{name} is not ready",
+                why=response.why,
+                remedy=f"retry in a moment; `novacron components` on {name} shows what it waits for",
+            ) from exc
 
     def _encode_message(self, session: PeerSession, method: str, content: JsonObject) -> bytes:
         message = json.dumps(content).encode()
@@ -200,9 +223,11 @@ class NodePeers:
             )
             try:
                 response = {"answer": await handler(session.node_id, request)}
-            except PeerStartingError as exc:
-                raise NotServingYetError(exc.what) from exc
             except NovaCronError as exc:
+                if isinstance(exc, PeerStartingError) and not isinstance(
+                    exc, PeerStillStartingError
+                ):
+                    raise NotServingYetError(exc.what) from exc
                 response = {"error": encode_error(exc)}
             return self._encode_message(session, method, response)
 
@@ -240,21 +265,23 @@ class NodePeers:
     ) -> ByteStream:
         if self._dwcp is None and attach is not None:
             attach.close()
-        stream = await self._transfers.streams.open(
-            node,
-            service,
-            window_bytes=window_bytes,
-            compress=compress,
-            lane=lane,
-            attach=attach,
-            buffers=buffers,
-        )
+        with self._report_starting(node):
+            stream = await self._transfers.streams.open(
+                node,
+                service,
+                window_bytes=window_bytes,
+                compress=compress,
+                lane=lane,
+                attach=attach,
+                buffers=buffers,
+            )
         if self.pba is not None:
             self.pba.attach_stream(stream)
         return stream
 
     async def supports_lanes(self, node: str) -> bool:
-        return await self._transfers.streams.supports_lanes(node)
+        with self._report_starting(node):
+            return await self._transfers.streams.supports_lanes(node)
 
     @property
     def pba(self) -> BandwidthService | None:

@@ -4,8 +4,13 @@ from __future__ import annotations
 
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers, UnknownRequestError
+from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.versions import FIRST_SPEC_VERSION, SPEC_VERSION, check_receiver, required_version
+
+
+class SpecUnsupportedError(VmUnavailableError):
+    """The peer's release would lose settings of the VM; unlike other errors, a retry cannot help."""
 
 
 class SpecVersion(PeerMessage):
@@ -25,11 +30,17 @@ def serve_spec_version(peers: Peers) -> None:
 
 
 async def check_spec_supported(peers: Peers, node: Node, vm: Vm, what: str) -> None:
-    """Raise VmUnavailableError (*what*) or NetworkError unless *node* supports *vm*'s settings."""
+    """Raise SpecUnsupportedError (*what*) if the release of *node* lacks settings of *vm*.
+
+    Raises VmError or NetworkError if the node does not tell, for example while it is starting.
+    """
     if required_version(vm) == FIRST_SPEC_VERSION:
         return
     try:
         version = (await SPEC_VERSION_CALL.call(peers, node.id, Empty())).version
     except UnknownRequestError:
         version = FIRST_SPEC_VERSION
-    check_receiver(vm, version, what, node.name)
+    try:
+        check_receiver(vm, version, what, node.name)
+    except VmUnavailableError as exc:
+        raise SpecUnsupportedError(exc.what, why=exc.why, remedy=exc.remedy) from exc

@@ -17,8 +17,10 @@ FEATURE_TRACES = 1 << 1
 """A Request's method may be followed by the caller's trace span."""
 FEATURE_LZ4 = 1 << 2
 """Long messages about VMs may be compressed with lz4 instead of deflate."""
+FEATURE_STARTING = 1 << 3
+"""The sender calls a method unknown only if its release lacks it, never while it is starting."""
 
-FEATURE_NAMES: dict[int, str] = {0: "requests", 1: "traces", 2: "lz4"}
+FEATURE_NAMES: dict[int, str] = {0: "requests", 1: "traces", 2: "lz4", 3: "starting"}
 
 
 def format_features(bits: int) -> str:

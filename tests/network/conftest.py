@@ -10,6 +10,7 @@ from typing import Any, cast
 import pytest
 import trio
 
+from novacron.component import NodeState
 from novacron.config.schema import NetworkSettings
 from novacron.data_directory import DataDirectory
 from novacron.network.component import Network
@@ -54,6 +55,7 @@ class View:
 
     def __init__(self, boot_id: str) -> None:
         self.boot_id = boot_id
+        self.state = NodeState.READY
         self.published: dict[str, str] = {}
         self.warnings: list[str] = []
 

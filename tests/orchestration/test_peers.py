@@ -45,7 +45,7 @@ async def test_an_answer_that_is_longer_than_a_frame_comes_whole(tmp_path):
         with pytest.raises(VmConflictError, match="nothing is asked for"):
             await peers.request(first.id, "host.read", {})
         with pytest.raises(UnknownRequestError):
-            await peers.request(first.id, "vm.room", {})
+            await peers.request(first.id, "vm.of_a_later_release", {})
         nursery.cancel_scope.cancel()
 
 

@@ -16,7 +16,7 @@ import trio
 from novacron.errors import NovaCronError
 from novacron.orchestration.doctor.findings import Finding, failed, ok, warning
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
-from novacron.orchestration.peers import Node, Peers, UnknownRequestError
+from novacron.orchestration.peers import Node, Peers, PeerStartingError, UnknownRequestError
 from novacron.record import Record
 
 PEER_TIMEOUT_SECONDS: Final = 10.0
@@ -89,6 +89,9 @@ async def check_peers(peers: Peers, own: Mapping[str, str | None]) -> Finding:
                 )
         except UnknownRequestError:
             problems["versions"].append(f"{node.name} runs an older NovaCron")
+            return
+        except PeerStartingError as exc:
+            problems["unreachable"].append(f"{exc.what}: {exc.why}")
             return
         except (NovaCronError, trio.TooSlowError):
             problems["unreachable"].append(f"{node.name} is unreachable")

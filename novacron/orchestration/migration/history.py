@@ -25,7 +25,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.metrics.usage import Reading, UsageSampler
 from novacron.orchestration.migration.messages import MigrationRef
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
-from novacron.orchestration.peers import Peers, UnknownRequestError
+from novacron.orchestration.peers import Peers, PeerStartingError, UnknownRequestError
 from novacron.orchestration.vms.replica_status import ReplicaState, ReplicationStatus
 from novacron.stored import Stored
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
@@ -264,7 +264,7 @@ async def _send_with_retries(
                 except VmNotFoundError as exc:
                     why = exc.what
                     break
-                except NetworkError as exc:
+                except (NetworkError, PeerStartingError) as exc:
                     why = exc.what
                 else:
                     return

@@ -18,7 +18,7 @@ from novacron.orchestration.migration.messages import (
     MigrationRef,
 )
 from novacron.orchestration.migration.offer import Offer
-from novacron.orchestration.peers import Node, Peers, UnknownRequestError
+from novacron.orchestration.peers import Node, Peers, PeerStartingError, UnknownRequestError
 from novacron.stored import new_id
 from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmUnavailableError
@@ -84,7 +84,7 @@ class SharedStorage:
     async def _probe_pool_sharing(self, node: Node, pool: Pool) -> tuple[str, ...]:
         try:
             return await self._sharing.probe(node.id, pool.name)
-        except UnknownRequestError:
+        except (UnknownRequestError, PeerStartingError):
             raise
         except VmUnavailableError:
             # A pool that is too full for a probe must still be evacuated. Were it shared after all, the

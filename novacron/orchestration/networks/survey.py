@@ -10,7 +10,7 @@ import trio
 from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
-from novacron.orchestration.peers import Node, Peers, UnknownRequestError
+from novacron.orchestration.peers import Node, Peers, PeerStartingError, UnknownRequestError
 from novacron.record import Record
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.networks.host_service import NetworkService
@@ -88,7 +88,7 @@ class Surveyor:
             findings = await SURVEY.call(
                 self._peers, node.id, candidate, timeout_seconds=TIMEOUT_SECONDS
             )
-        except UnknownRequestError as exc:
+        except (UnknownRequestError, PeerStartingError) as exc:
             return NodeSurvey(node, False, exc.why)
         except (NetworkError, trio.TooSlowError):
             return NodeSurvey(node, False, "the node is unreachable")

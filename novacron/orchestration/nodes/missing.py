@@ -6,7 +6,7 @@ from typing import Final, Literal
 
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError, TransientError, UnavailableError
-from novacron.orchestration.peers import Node, UnknownRequestError
+from novacron.orchestration.peers import Node, PeerStartingError, UnknownRequestError
 from novacron.record import Record
 from novacron.vm.errors import VmUnresponsiveError
 
@@ -37,11 +37,11 @@ def missing_from_timeout(node: Node, timeout_seconds: float) -> MissingNode:
 
 def missing_from_error(node: Node, error: NovaCronError) -> MissingNode:
     """Describe a *node* as missing from a response because the call raised *error*."""
-    if error.code == _UNKNOWN_OPERATION:
+    if error.code == _UNKNOWN_OPERATION or isinstance(error.__cause__, UnknownRequestError):
         return MissingNode(
             node, "older", "the node's release lacks this operation; upgrade it", refused=True
         )
-    if isinstance(error, VmUnresponsiveError) or isinstance(error.__cause__, UnknownRequestError):
+    if isinstance(error, VmUnresponsiveError | PeerStartingError):
         return MissingNode(node, "unreachable", error.why or error.what)
     refused = not isinstance(error, (TransientError, UnavailableError))
     return MissingNode(node, "failed", ": ".join(filter(None, (error.what, error.why))), refused)

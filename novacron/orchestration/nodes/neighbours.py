@@ -21,7 +21,7 @@ from novacron.orchestration.nodes.calls import HOST_READ, ROOM, Hearsay, HostQue
 from novacron.orchestration.nodes.status import HostStatus, read_host
 from novacron.orchestration.nodes.vm_list import VmList
 from novacron.orchestration.peer_calls import Empty
-from novacron.orchestration.peers import Node, Peers, UnknownRequestError
+from novacron.orchestration.peers import Node, Peers, PeerStartingError, UnknownRequestError
 from novacron.record import Record
 from novacron.tasks.references import MIN_ID_PREFIX_LENGTH
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
@@ -213,7 +213,8 @@ class Neighbours:
         """Build a peer's state from its response to a host query, or from the query's error."""
         before = self._known.get(node.id, Neighbour(node, "silent"))
         if isinstance(response, NovaCronError):
-            why = response.why if isinstance(response, UnknownRequestError) else str(response)
+            responded = isinstance(response, UnknownRequestError | PeerStartingError)
+            why = response.why if responded else str(response)
             return before._replace(node=node, state="silent", why=why)
         if isinstance(response, Room):
             return _neighbour_of_old_release(node, response)
@@ -291,7 +292,6 @@ class Neighbours:
         try:
             return await HOST_READ.call(self._peers, id, question)
         except UnknownRequestError:
-            # A node that is still starting serves neither call.
             return await ROOM.call(self._peers, id, Empty())
 
     def find(self, reference: str) -> Node:

@@ -26,7 +26,7 @@ from novacron.orchestration.replication.messages import DROP, FIND, ReplicaRef
 from novacron.orchestration.replication.replica_store import ReplicaStore
 from novacron.orchestration.replication.rounds import REPLY_TIMEOUT_SECONDS, send_round
 from novacron.orchestration.scheduler.candidates import build_fleet, host_of_neighbour, need_of
-from novacron.orchestration.spec_versions import check_spec_supported
+from novacron.orchestration.spec_versions import SpecUnsupportedError, check_spec_supported
 from novacron.orchestration.vms.replica_status import Replicated, ReplicationStatus
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
@@ -215,7 +215,7 @@ class Replication:
         replica = vm.model_copy(update={"snapshots": ()})
         try:
             await check_spec_supported(self._peers, node, replica, f"cannot replicate {vm.name}")
-        except VmUnavailableError:
+        except SpecUnsupportedError:
             if self._status.holder(vm.id) == node.id:
                 # Its replica protects nothing now, so the next round tries another node.
                 await self._status.save(

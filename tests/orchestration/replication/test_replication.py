@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from novacron.orchestration.fence.hosted import Description
+from novacron.orchestration.peers import PeerStartingError
 from novacron.orchestration.replication import blocks, frames, service
 from novacron.orchestration.requests import (
     AddDisk,
@@ -327,6 +328,19 @@ async def test_a_holder_of_an_older_release_cannot_take_over_a_vm_with_a_newer_s
         await hurry(a)
         await until(lambda: "spec version" in state(a, "db")["replica"]["why"], "the refusal")
         assert state(a, "db")["replica"]["node"] is None
+
+
+async def test_a_holder_that_is_starting_keeps_its_replica(hosts):
+    async def starting(node, body):
+        raise PeerStartingError("the node is starting")
+
+    async with hosts[0].running() as a, hosts[1].running():
+        await create(a, "db", start=False, protect=True, **HOURLY)
+        assert (await next_round(a))["node"] == "b"
+        hosts[1].peers.methods["vm.spec_version"] = starting
+        await hurry(a)
+        await until(lambda: "starting" in state(a, "db")["replica"]["why"], "the failed round")
+        assert state(a, "db")["replica"]["node"] == "b"
 
 
 async def test_rounds_do_not_list_the_block_nodes_and_leave_no_bitmaps_behind(hosts, monkeypatch):

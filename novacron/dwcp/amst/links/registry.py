@@ -43,7 +43,7 @@ from novacron.dwcp.link import Link
 from novacron.dwcp.messages import from_wire, pack, unpack
 from novacron.errors import DwcpError, NetworkError, NovaCronError
 from novacron.network import Network
-from novacron.network.errors import PeerUnknownError
+from novacron.network.errors import PeerNotServingError, PeerUnknownError
 from novacron.network.session import PeerSession
 from novacron.record import Record
 
@@ -524,6 +524,12 @@ class LinkRegistry:
 
 
 def _link_request_error(peer: str, exc: NetworkError) -> DwcpError:
+    if isinstance(exc, PeerNotServingError):
+        return PeerUnreachableError(
+            f"node {peer} does not accept data transfers yet",
+            why=exc.why,
+            remedy="run `novacron components` on that node",
+        )
     status = getattr(exc, "status", None)
     if status == 1:  # STATUS_UNKNOWN_METHOD
         return LinkRefusedError(

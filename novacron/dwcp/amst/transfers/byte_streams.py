@@ -18,7 +18,11 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from novacron.dwcp.amst.transfers.client import TransferClient, resolve_node
+from novacron.dwcp.amst.transfers.client import (
+    REQUEST_TIMEOUT_SECONDS,
+    TransferClient,
+    resolve_node,
+)
 from novacron.dwcp.amst.transfers.context import TransferContext
 from novacron.dwcp.amst.transfers.messages import OpenLane, OpenStream, Outcome
 from novacron.dwcp.errors import (
@@ -29,6 +33,7 @@ from novacron.dwcp.errors import (
 )
 from novacron.dwcp.link import LANES, Link, Traffic, Transmission
 from novacron.errors import DwcpError, NovaCronError
+from novacron.network.starting import retry_while_starting
 from novacron.record import Record
 
 if TYPE_CHECKING:
@@ -200,7 +205,11 @@ class ByteStreams:
     async def supports_lanes(self, node: str) -> bool:
         """Return whether the link to *node* carries buffers; raise NovaCronError if unreachable."""
         peer = await resolve_node(self._context.network, node)
-        return LANES in (await self._context.links.link_to(peer)).codecs
+        return LANES in (await self._link_once_started(peer)).codecs
+
+    async def _link_once_started(self, peer: str) -> Link:
+        links = self._context.links
+        return await retry_while_starting(lambda _: links.link_to(peer), REQUEST_TIMEOUT_SECONDS)
 
     async def open(
         self,
@@ -224,12 +233,12 @@ class ByteStreams:
 
         Raises:
           TransferRefusedError: the node does not offer the service.
-          NovaCronError: the node is unreachable.
+          NovaCronError: the node is unreachable, or is still starting at the timeout.
         """
         context = self._context
         try:
             peer = await resolve_node(context.network, node)
-            link, number = await context.links.link_to(peer), next_object_number()
+            link, number = await self._link_once_started(peer), next_object_number()
             if buffers and LANES not in link.codecs:
                 raise TransferRefusedError(f"the link to node {peer} does not support lanes")
             id, back = secrets.token_bytes(16), _FIRST_REVERSE_NUMBER + number
@@ -247,6 +256,8 @@ class ByteStreams:
         stream, buffers = request.stream, request.buffers
         service = self._services.get(stream.service)
         if service is None:
+            # Components register their services until the node is READY.
+            self._context.network.defer_unless_ready()
             raise TransferRefusedError(
                 f"this node has no service {stream.service!r} for byte streams"
             )
@@ -303,7 +314,11 @@ class ByteStreams:
                 )
                 undo.push_async_callback(_close_transmissions, stream.receiving)
                 if client is not None:
-                    await client.request(request if lane or request.buffers else plain, Outcome)
+                    message = request if lane or request.buffers else plain
+                    await retry_while_starting(
+                        lambda seconds: client.request(message, Outcome, timeout_seconds=seconds),
+                        REQUEST_TIMEOUT_SECONDS,
+                    )
                 stream.sending = link.send_pipe(
                     out,
                     source,

@@ -13,7 +13,7 @@ from novacron.dwcp.errors import PeerUnreachableError, TransferRefusedError
 from novacron.dwcp.messages import Message, pack, unpack
 from novacron.errors import DwcpError, NetworkError, TransientError
 from novacron.network import Network
-from novacron.network.errors import RequestFailedError
+from novacron.network.errors import PeerNotServingError, RequestFailedError
 from novacron.network.session import STATUS_DENIED, STATUS_FAILED, STATUS_UNKNOWN_METHOD
 
 REQUEST_TIMEOUT_SECONDS: Final = 60.0  # allows for a few system calls on a busy disk
@@ -45,7 +45,7 @@ _ERRORS_BY_CODE: Final = {
 
 
 class UnknownRequestError(PeerUnreachableError):
-    """The peer runs an older release, or its DWCP component has not started yet."""
+    """The peer's release lacks the request."""
 
 
 class TransferClient:
@@ -109,10 +109,12 @@ async def resolve_node(network: Network, node: str) -> str:
 
 
 def _failed_request_error(peer: str, exc: RequestFailedError) -> DwcpError:
+    if isinstance(exc, PeerNotServingError):
+        return PeerUnreachableError(f"node {peer} does not accept transfers yet", why=exc.why)
     if exc.status == STATUS_UNKNOWN_METHOD:
         return UnknownRequestError(
             f"node {peer} does not accept transfers",
-            why="its DWCP component is not running",
+            why="its release lacks the request, or its DWCP component is not running",
             remedy="check that node's status and log",
         )
     if exc.status in (STATUS_FAILED, STATUS_DENIED):

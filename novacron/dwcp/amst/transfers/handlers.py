@@ -33,6 +33,7 @@ from novacron.dwcp.amst.transfers.store import TransferRecord
 from novacron.dwcp.errors import LinkLostError, TransferRefusedError, to_novacron_error
 from novacron.dwcp.link import Link
 from novacron.dwcp.messages import Message, pack, unpack
+from novacron.network.errors import NotServingYetError
 from novacron.network.session import PeerSession, RequestHandler
 
 MAX_INTERRUPTED: Final = 1000
@@ -60,12 +61,15 @@ class TransferRequestHandlers:
         message = unpack(kind, await self._context.bodies.decode(body))
         _, blank = REQUESTS[kind]
         response: Message | None = None
+        deferred: NotServingYetError | None = None
         done = trio.Event()
 
         async def compute_response() -> None:
-            nonlocal response
+            nonlocal response, deferred
             try:
                 response = await self._route_request(session.node_id, message) or blank(None)
+            except NotServingYetError as exc:
+                deferred = exc
             except Exception as exc:
                 response = blank(
                     ErrorReport.from_error(to_novacron_error(exc, f"handling {kind.__name__}"))
@@ -77,6 +81,8 @@ class TransferRequestHandlers:
         with contextlib.suppress(StoppingError):
             self._context.start(compute_response)
             await done.wait()
+        if deferred is not None:
+            raise deferred
         return self._context.bodies.encode(
             session, pack(response or blank(ErrorReport.from_error(node_stopping_error())))
         )

@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 import trio
 
+from novacron.component import NodeState
 from novacron.dwcp.amst.transfers.byte_streams import MAX_STREAMS, ByteStream
-from novacron.dwcp.errors import TransferLimitError, TransferRefusedError
+from novacron.dwcp.errors import PeerUnreachableError, TransferLimitError, TransferRefusedError
 from tests.dwcp.amst.pair import pair
 from tests.network.authority import Certificates
 from tests.waiting import until
@@ -134,3 +135,23 @@ async def test_streams_leave_no_descriptor_behind(
         nodes.b.transfers.streams.register("test.echo", echo_reversed)
         async with await nodes.a.transfers.streams.open(nodes.b.id, "test.echo") as stream:
             await stream.send_all(b"x")
+
+
+async def test_a_stream_waits_for_the_service_of_a_node_that_is_starting(
+    tmp_path: Path, certificates: MakeCertificates
+) -> None:
+    async with pair(tmp_path, certificates) as nodes:
+        nodes.b.node.view.state = NodeState.STARTING
+        with pytest.raises(PeerUnreachableError, match="node is starting"), trio.fail_after(1):
+            await nodes.a.transfers.streams.open(nodes.b.id, "test.echo")
+
+        async def register_later() -> None:
+            await trio.sleep(0.3)
+            nodes.b.transfers.streams.register("test.echo", echo_reversed)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(register_later)
+            async with await nodes.a.transfers.streams.open(nodes.b.id, "test.echo") as stream:
+                await stream.send_all(b"abc")
+                await stream.send_eof()
+                assert await read_all(stream) == b"cba"
