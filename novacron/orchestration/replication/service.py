@@ -59,6 +59,9 @@ class _RoundState:
         self.failures: Counter[str] = Counter()
         """Failures per node id since the last successful round."""
         self.not_before = -inf
+        self.holder_networks: set[str] | None = None
+        """The VM's networks that its holder is known to have had; None before the first round."""
+        self.lacking_since = inf
 
 
 class Replication:
@@ -265,7 +268,9 @@ class Replication:
         nodes = {node.id: node for node in self._peers.all_nodes()}
         holder = nodes.get(self._status.holder(vm.id))
         is_working = trio.current_time() < rounds.failing_since + REASSIGN_SECONDS
-        if holder is not None and is_working and holder.id not in self._nodes_lacking_networks(vm):
+        if rounds.holder_networks is None:
+            rounds.holder_networks = set(networks_of(vm) if holder else ())
+        if holder is not None and is_working and not self._holder_lacks_networks(vm, rounds):
             return holder
         # Prefer the emptiest hosts: the VM may have to run there.
         hosts = await build_fleet(map(host_of_neighbour, await self._neighbours.query_all()), 0.0)
@@ -305,6 +310,17 @@ class Replication:
             or "the cluster has no other node",
             remedy="check the nodes with `novacron nodes`",
         )
+
+    def _holder_lacks_networks(self, vm: Vm, rounds: _RoundState) -> bool:
+        """Return whether the holder lacks a network of *vm*, other than because it has restarted."""
+        needed, now = set(networks_of(vm)), trio.current_time()
+        if self._status.holder(vm.id) not in self._nodes_lacking_networks(vm):
+            rounds.holder_networks, rounds.lacking_since = needed, inf
+            return False
+        rounds.lacking_since = min(rounds.lacking_since, now)
+        # A node reports no network until it has read the cluster state.
+        had_them = needed <= (rounds.holder_networks or set())
+        return not had_them or now >= rounds.lacking_since + REASSIGN_SECONDS
 
     def _nodes_lacking_networks(self, vm: Vm) -> set[str]:
         """Return the ids of the nodes that report that they could not connect the NICs of *vm*."""

@@ -258,7 +258,7 @@ async def test_a_replica_moves_to_a_node_that_has_a_newly_attached_network(
     hosts.append(Host(new_data_directory().root))
     hosts[2].peers = hosts[0].peers.board.node("c")
     async with AsyncExitStack() as stack:
-        a, _, c = [await stack.enter_async_context(host.running()) for host in hosts]
+        a, b, c = [await stack.enter_async_context(host.running()) for host in hosts]
         await create(a, "db", start=False, **HOURLY)
         assert (await next_round(a))["node"] == "b"
         nic = Nic(kind="lan", network="office", mac="52:54:00:00:00:01", slot=1)
@@ -267,6 +267,12 @@ async def test_a_replica_moves_to_a_node_that_has_a_newly_attached_network(
         assert (await next_round(a))["node"] == "b", "no node is better"
         monkeypatch.setattr(c.admission.networks, "ready_networks", lambda: ["office"])
         assert (await next_round(a))["node"] == "c"
+        assert (await next_round(a))["node"] == "c"
+
+        monkeypatch.setattr(b.admission.networks, "ready_networks", lambda: ["office"])
+        monkeypatch.setattr(c.admission.networks, "ready_networks", list)
+        await a.swarm.neighbours.query_all()
+        assert (await next_round(a))["node"] == "c", "a restarted node reports no network at first"
 
 
 async def test_a_replica_has_all_that_its_machine_starts_from(hosts, tmp_path, monkeypatch):
