@@ -10,6 +10,7 @@ import stat
 from pathlib import Path
 
 from novacron.data_directory import DataDirectory
+from novacron.disk_full import has_been_ready, is_disk_full
 from novacron.durable import (
     DANGLING_LINK_REMEDY,
     check_directory,
@@ -67,17 +68,41 @@ class DataDirectoryLock:
                 key="system.data_dir",
             ) from exc
         try:
-            os.ftruncate(self._descriptor, 0)
-            os.pwrite(
-                self._descriptor, json.dumps({"pid": os.getpid(), "boot_id": boot_id}).encode(), 0
+            _overwrite(
+                self._descriptor, json.dumps({"pid": os.getpid(), "boot_id": boot_id}).encode()
             )
         except OSError as exc:
-            self.release()
-            raise _unusable_error(data.root, exc) from exc
+            # A full copy-on-write file system cannot even overwrite; the lock holds all the same.
+            if not (is_disk_full(exc) and has_been_ready(data)):
+                self.release()
+                raise _unusable_error(data.root, exc) from exc
 
     def release(self) -> None:
         """Free the lock. The file stays: removing it would race with the next holder."""
         os.close(self._descriptor)
+
+
+def publish_in_lock_file(data: DataDirectory, path: Path, document: bytes) -> None:
+    """Make *document* readable at *path* without using disk space. Raises OSError.
+
+    *path* becomes a second name of the lock file, whose block is already allocated. Only the lock's
+    holder may call this, with a JSON object that has its ``pid`` and ``boot_id``.
+    """
+    descriptor = os.open(data.lock, os.O_WRONLY | os.O_CLOEXEC)
+    try:
+        _overwrite(descriptor, document)
+    finally:
+        os.close(descriptor)
+    if not (path.exists() and path.samefile(data.lock)):
+        path.unlink(missing_ok=True)
+        os.link(data.lock, path)
+
+
+def _overwrite(descriptor: int, content: bytes) -> None:
+    """Replace a small file's content in place: truncating first would give up its disk block."""
+    if os.pwrite(descriptor, content, 0) != len(content):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+    os.ftruncate(descriptor, len(content))
 
 
 def check_owner(data: DataDirectory) -> None:

@@ -19,6 +19,7 @@ import trio
 from novacron.boot.journal import UndoJournal, UndoStep
 from novacron.component import JsonObject, Phase
 from novacron.data_directory import DataDirectory
+from novacron.disk_full import is_disk_full
 from novacron.durable import remove_leftovers
 from novacron.errors import BootError, TransientError
 from novacron.sealed import CorruptFileError, read_sealed, write_sealed
@@ -121,6 +122,18 @@ class BootState:
             self.journal.commit(_checkpoint_mark(self._boot_id, name), pending)
             if name == CHECKPOINTS[-1] or name in FINAL_CHECKPOINTS:
                 self.journal.compact()
+
+    def may_postpone(self, error: StateWriteError) -> bool:
+        """Return whether the boot can go on without the checkpoint that failed with *error*.
+
+        The previous checkpoint and the journal stay valid. But a step that only a checkpoint
+        commits would be undone after the node has served with its effect.
+        """
+        return (
+            is_disk_full(error)
+            and self._known_good is not None
+            and all(step.until_stop for step in self.journal.pending)
+        )
 
     def save_known_good(self) -> None:
         """Save a changed configuration for ``--last-known-good``. Raises StateWriteError."""

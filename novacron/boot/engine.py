@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 from collections.abc import Callable, Sequence
 
 import trio
 
-from novacron import exits
+from novacron import disk_full, exits
 from novacron.boot import events
 from novacron.boot.checkpoint import (
     AFTER_PHASE,
+    FINAL_CHECKPOINTS,
     INIT_START,
     ROLLED_BACK,
     STOPPED,
@@ -97,6 +99,8 @@ class BootEngine:
         self._stop_reason: str | None = None
         self._forced = False
         self._code = exits.OK
+        self._postponed = ""
+        """The warning about a checkpoint that the full disk had no space for."""
 
     def request_stop(self, reason: str) -> None:
         """Request an orderly stop, or a rollback during the boot (idempotent)."""
@@ -142,7 +146,10 @@ class BootEngine:
         if self.view.failure is not None or self.view.ready_seconds is None:
             self._supervision_scope.cancel()
             return await self._roll_back()
-        root.start_soon(self._save_boot, self.view.report())
+        if await self._write_postponed_checkpoint():
+            root.start_soon(self._save_boot, self.view.report())
+        else:
+            self._boot_saved.set()
         await self._stop_requested.wait()
         return await self._drain_and_stop_node()
 
@@ -225,7 +232,18 @@ class BootEngine:
         """Write a boot checkpoint in a worker thread, and publish how long it took."""
         began = trio.current_time()
         started = [unit.name for unit in self.runtime.units.values() if unit.serving]
-        await trio.to_thread.run_sync(state.write_checkpoint, name, started)
+        try:
+            await trio.to_thread.run_sync(state.write_checkpoint, name, started)
+        except StateWriteError as exc:
+            if name in FINAL_CHECKPOINTS or not state.may_postpone(exc):
+                raise
+            self._postponed = (
+                f"cannot write the boot checkpoint, because the disk of {self._data_dir} is full"
+            )
+            self.view.warn(self._postponed)
+            return
+        self.view.withdraw_warning(self._postponed)
+        self._postponed = ""
         took = trio.current_time() - began
         self.view.checkpoints.append(
             {"name": name, "at": round(self.runtime.uptime(), 6), "took": round(took, 6)}
@@ -323,6 +341,16 @@ class BootEngine:
                 task_status.started()
                 if self._options.health is not None:
                     nursery.start_soon(self.monitor.run)
+
+    async def _write_postponed_checkpoint(self) -> bool:
+        """Write the checkpoint of a boot on a full disk once there is space; False at a stop."""
+        while self._postponed:
+            with trio.move_on_after(disk_full.RETRY_SECONDS):
+                await self._stop_requested.wait()
+                return False
+            with contextlib.suppress(StateWriteError):
+                await self._final_checkpoint(AFTER_PHASE[PHASES[-1]])
+        return True
 
     async def _save_boot(self, report: JsonObject) -> None:
         """Save the boot report and known good configuration; only shutdown waits for this."""

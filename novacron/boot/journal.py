@@ -134,6 +134,11 @@ class UndoJournal:
                 self._append_entry_durably({"op": "clear", "id": step_id})
                 del self._steps[step_id]
 
+    def forget(self, step_id: str) -> None:
+        """Drop an undone step without writing; until the next checkpoint, a crash repeats it."""
+        with self._lock:
+            self._steps.pop(step_id, None)
+
     def commit(self, checkpoint: str, pending: Sequence[UndoStep]) -> None:
         """Note that the *checkpoint* listing *pending* is durable. Does not write to disk."""
         with self._lock:

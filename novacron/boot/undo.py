@@ -12,8 +12,10 @@ import trio
 from novacron.boot import events
 from novacron.boot.checkpoint import BootState, state_write_errors
 from novacron.boot.events import describe_error
+from novacron.boot.journal import UndoJournal, UndoStep
 from novacron.boot.runtime import Runtime
 from novacron.component import JsonObject
+from novacron.disk_full import is_disk_full
 from novacron.errors import BootError, ConflictError
 
 _log = logging.getLogger("novacron.boot")
@@ -70,7 +72,7 @@ async def undo(state: BootState, runtime: Runtime) -> tuple[list[JsonObject], li
                 )
             with trio.fail_after(STEP_TIMEOUT_SECONDS):
                 await trio.to_thread.run_sync(handler, step.arguments, abandon_on_cancel=True)
-            await trio.to_thread.run_sync(state.journal.clear, step.id)
+            await trio.to_thread.run_sync(_record_undone, state.journal, step)
         except Exception as exc:
             error = exc
             failed.append({**entry, **describe_error(exc)})
@@ -79,3 +81,13 @@ async def undo(state: BootState, runtime: Runtime) -> tuple[list[JsonObject], li
             undone.append(entry)
         runtime.publish(events.UndoRan(step.component, step.kind, runtime.uptime(), error))
     return undone, failed
+
+
+def _record_undone(journal: UndoJournal, step: UndoStep) -> None:
+    try:
+        journal.clear(step.id)
+    except OSError as exc:
+        # Repeating a step that is due at every stop is harmless, unlike, say, restoring a backup.
+        if not (step.until_stop and is_disk_full(exc)):
+            raise
+        journal.forget(step.id)

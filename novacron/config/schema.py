@@ -178,7 +178,7 @@ class ResourcesSettings(Section):
     )
     min_free_disk_bytes: Size = Field(
         64 * 1024**2,
-        description="Free space in the data directory below which the boot always aborts, in bytes.",
+        description="Free space in the data directory below which the node is degraded and a first boot aborts, in bytes.",
     )
     probe_timeout: Seconds = Field(
         2.0,

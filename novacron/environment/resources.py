@@ -30,6 +30,7 @@ from novacron.config.schema import (
     ResourcesSettings,
 )
 from novacron.data_directory import DataDirectory
+from novacron.disk_full import has_been_ready
 from novacron.environment.data_access import (
     DataDirectoryFullError,
     check_writable,
@@ -177,7 +178,7 @@ class Resources(ObservableComponent):
                 logger.error("the disk is full: %s; free some space before changes fail", why)
             self._disk_low = True
             # Not unhealthy: stopping the node frees nothing, and its VMs may still be running.
-            return Health(HealthState.DEGRADED, why)
+            return Health(HealthState.DEGRADED, f"the disk is full: {why}")
         return Health(HealthState.DEGRADED, f"the disk of {self._root} is not responding")
 
     @property
@@ -198,7 +199,11 @@ class Resources(ObservableComponent):
         }
 
     def _check_and_measure_host(self) -> HostSurvey:
-        check_writable(self._root)
+        try:
+            check_writable(self._root)
+        except DataDirectoryFullError:
+            if not has_been_ready(DataDirectory(self._root)):
+                raise
         try:
             space = storage.measure_space(str(self._root))
         except OSError as exc:
@@ -209,7 +214,8 @@ class Resources(ObservableComponent):
 
     def _check_free_space(self, root: Path, free_bytes: int) -> None:
         least = self._settings.min_free_disk_bytes
-        if free_bytes < least:
+        # A node that may have VMs boots regardless, and its health check reports the full disk.
+        if free_bytes < least and not has_been_ready(DataDirectory(self._root)):
             raise DataDirectoryFullError(
                 f"too little free space in {root}",
                 why=f"{format_size(free_bytes)} free, {format_size(least)} needed",

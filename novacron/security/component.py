@@ -36,6 +36,7 @@ from novacron.component import (
 )
 from novacron.config.schema import ApiSettings, NetworkSettings, SecuritySettings
 from novacron.data_directory import DataDirectory
+from novacron.disk_full import RETRY_SECONDS, has_been_ready, is_disk_full
 from novacron.environment.identity import Identity
 from novacron.observe import Gauge
 from novacron.security.access.tokens import NodeTokens
@@ -119,6 +120,7 @@ class Security(ObservableComponent, ReloadableComponent):
         self._maintenance_due = 0.0
         self._maintenance_requested = trio.Event()
         self._maintenance_error = ""
+        self._waits_for_space = False
         self._master_key_stamp: documents.Stamp | None = None
         self._opened = False
         self._boot_recorded = trio.Event()
@@ -199,9 +201,13 @@ class Security(ObservableComponent, ReloadableComponent):
         behind = self.clock.seconds_behind()
         self._master_key_stamp = _master_key_stamp(self._settings)
         self.keyring.open()
-        rotated = self.keyring.rotate_if_due()
-        if rotated is not None:
-            _LOG.info("created a new data key", extra={"key_id": rotated})
+        try:
+            if (rotated := self.keyring.rotate_if_due()) is not None:
+                _LOG.info("created a new data key", extra={"key_id": rotated})
+        except StorageFailedError as exc:
+            if not (is_disk_full(exc) and has_been_ready(self._directory)):
+                raise
+            self._note_maintenance_error(exc)
         try:
             warnings += self.certificates.open(node_id)
         except ClockSetBackError as exc:
@@ -225,18 +231,24 @@ class Security(ObservableComponent, ReloadableComponent):
         return created, warnings + more
 
     async def _audit_node_start(self, created: bool, warnings: list[str]) -> None:
-        boot_id = self._node.boot_id
+        details = {"boot_id": self._node.boot_id, "first": created, "warnings": warnings}
         try:
-            await self.record(
-                "node.start", "node", boot_id=boot_id, first=created, warnings=warnings
-            )
+            await self.record("node.start", "node", **details)
             await trio.to_thread.run_sync(self.clock.advance)
         except (AuditUnavailableError, StorageFailedError) as exc:
             # Keep serving: health reports the failure, and the audit log itself refuses changes.
-            self._maintenance_error = str(exc)
+            if isinstance(exc, AuditUnavailableError):
+                self.audit.defer("node.start", f"node:{self._identity.node_id}", "node", details)
+            self._note_maintenance_error(exc)
+            if self._waits_for_space:
+                self._maintenance_requested.set()
             _LOG.error("cannot record the node start audit event", extra={"why": str(exc)})
         finally:
             self._boot_recorded.set()
+
+    def _note_maintenance_error(self, error: Exception) -> None:
+        self._maintenance_error = str(error) or type(error).__name__
+        self._waits_for_space = is_disk_full(error)
 
     async def _maintenance_loop(self, path: Path) -> None:
         """Run maintenance hourly, after a failure, and when the certificate at *path* changes."""
@@ -245,7 +257,8 @@ class Security(ObservableComponent, ReloadableComponent):
             async with self._lock:
                 await self._retire_old_master_key()
             while True:
-                with trio.move_on_after(FILE_POLL_INTERVAL_SECONDS):
+                pause = RETRY_SECONDS if self._waits_for_space else FILE_POLL_INTERVAL_SECONDS
+                with trio.move_on_after(pause):
                     await self._maintenance_requested.wait()
                 self._check_clock()
                 self._maintenance_requested = trio.Event()
@@ -317,10 +330,8 @@ class Security(ObservableComponent, ReloadableComponent):
                 await trio.to_thread.run_sync(self.audit.prune_blocking)
             await self._retire_old_master_key()
         except Exception as exc:
-            before, self._maintenance_error = (
-                self._maintenance_error,
-                str(exc) or type(exc).__name__,
-            )
+            before = self._maintenance_error
+            self._note_maintenance_error(exc)
             # A certificate validity error contains the current time, so it differs every time.
             if self._maintenance_error != before and not (before and self._was_invalid):
                 _LOG.error(
@@ -328,7 +339,7 @@ class Security(ObservableComponent, ReloadableComponent):
                     extra={"why": self._maintenance_error},
                 )
         else:
-            self._maintenance_error = ""
+            self._maintenance_error, self._waits_for_space = "", False
 
     async def reload(self, settings: SecuritySettings) -> None:
         """Switch to a new master key or new PKCS#11 module settings.

@@ -186,7 +186,7 @@ async def test_a_quiet_node_is_healthy_again_once_its_audit_log_can_be_written(
         with trio.fail_after(120):
             while await health(security) is not HealthState.HEALTHY:
                 await trio.sleep(0.01)
-    assert actions(security) == ["audit.resumed", "node.stop"]
+    assert actions(security) == ["node.start", "audit.resumed", "node.stop"]
     assert verified(security.audit).ok
 
 

@@ -35,10 +35,17 @@ WAL_LIMIT_BYTES = 16 * MIB
 FIRST_READ = "SELECT count(*) FROM sqlite_schema"
 """Makes SQLite recover the WAL and, inside a transaction, take its snapshot."""
 
+_EXCLUSIVE_MODE = "rw&vfs=unix-excl"
+"""For a disk too full for the ``-shm`` file: locks other processes out, and keeps the WAL's index
+in memory. SQLite takes that lock only for connections that may write."""
 
-def open_writer(path: Path) -> sqlite3.Connection:
-    """Open the only write connection to the existing file *path*. Raises sqlite3.Error."""
-    with closed_on_error(_open_sqlite_file(path, "rw")) as raw:
+
+def open_writer(path: Path, *, exclusive: bool = False) -> sqlite3.Connection:
+    """Open the only write connection to the existing file *path*. Raises sqlite3.Error.
+
+    An *exclusive* connection needs no disk space to read, but locks other processes out.
+    """
+    with closed_on_error(_open_sqlite_file(path, _EXCLUSIVE_MODE if exclusive else "rw")) as raw:
         # FULL makes commits survive a power failure. The size limit keeps a burst of writes from
         # leaving a huge WAL behind.
         raw.execute("PRAGMA journal_mode=WAL").close()
@@ -60,10 +67,15 @@ def open_scratch(path: Path) -> sqlite3.Connection:
     return raw
 
 
-def open_reader(path: Path) -> sqlite3.Connection:
-    """Open a read-only connection that changes neither the file nor a WAL that needs recovery."""
-    with closed_on_error(_open_sqlite_file(path, "ro")) as raw:
+def open_reader(path: Path, *, exclusive: bool = False) -> sqlite3.Connection:
+    """Open a read-only connection that changes neither the file nor a WAL that needs recovery.
+
+    For *exclusive*, see :func:`open_writer`; closing such a connection may checkpoint the WAL.
+    """
+    with closed_on_error(_open_sqlite_file(path, _EXCLUSIVE_MODE if exclusive else "ro")) as raw:
         raw.execute("PRAGMA cell_size_check=ON").close()
+        if exclusive:
+            raw.execute("PRAGMA query_only=ON").close()
     return raw
 
 
@@ -138,6 +150,8 @@ class SqliteConnection:
 
     def __init__(self, path: Path, *, read_only: bool, busy_timeout: float) -> None:
         self._opener = open_reader if read_only else open_writer
+        self.exclusive = False
+        """How to open the connection next; see :func:`open_writer`."""
         self._path = path
         self._read_only = read_only
         self._busy_timeout = busy_timeout
@@ -172,7 +186,7 @@ class SqliteConnection:
                 raw = self._raw
                 try:
                     if raw is None:
-                        raw = self._opener(self._path)
+                        raw = self._opener(self._path, exclusive=self.exclusive)
                         self.adopt(raw)
                     result = call.work(raw)
                     break

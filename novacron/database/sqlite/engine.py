@@ -16,12 +16,13 @@ from novacron.component import HEALTHY, Health, HealthDepth, HealthState
 from novacron.database.engine import COMPONENT, HEARTBEAT, DatabaseEngine, EngineDependencies
 from novacron.database.schema import revisions
 from novacron.database.sqlite.backup import create_backup, prune_backups
-from novacron.database.sqlite.errors import corrupt_error
+from novacron.database.sqlite.errors import corrupt_error, is_out_of_space
 from novacron.database.sqlite.files import file_id, suspect_marker
 from novacron.database.sqlite.schema import initialize, upgrade
 from novacron.database.sqlite.startup import OpenedDatabase, OpenOptions, file_errors, open_database
 from novacron.database.sqlite.store import SqliteStore
-from novacron.database.store import DatabaseCorruptError, DatabaseLimitError
+from novacron.database.store import DatabaseCorruptError, DatabaseFullError, DatabaseLimitError
+from novacron.disk_full import RETRY_SECONDS
 from novacron.errors import DatabaseError
 
 logger = logging.getLogger("novacron.database")
@@ -66,11 +67,13 @@ class SqliteEngine(DatabaseEngine[SqliteStore]):
             query_timeout=self._settings.query_timeout,
         )
         assert opening.writer is not None
-        store.adopt(writer=opening.writer, reader=opening.reader)
+        store.adopt(writer=opening.writer, reader=opening.reader, exclusive=opening.exclusive)
         self._store = store
         self.complete.set()
         if opening.unchecked:
             nursery.start_soon(self._check_in_background, store)
+        if opening.exclusive:
+            nursery.start_soon(_share_when_there_is_space, store)
         return store
 
     async def close(self) -> None:
@@ -112,7 +115,8 @@ class SqliteEngine(DatabaseEngine[SqliteStore]):
                     store, seconds - details["seconds"], details
                 )
             return Health(HealthState.HEALTHY, "reads and writes succeed", details)
-        except DatabaseLimitError as error:
+        except (DatabaseLimitError, DatabaseFullError) as error:
+            # A restart would cure neither, and reads still succeed on a full disk.
             return Health(HealthState.DEGRADED, str(error))
         except DatabaseError as error:
             return Health(HealthState.UNHEALTHY, str(error))
@@ -198,6 +202,14 @@ class SqliteEngine(DatabaseEngine[SqliteStore]):
     def _report_thread_progress(self, message: str) -> None:
         """Report boot progress from a worker thread."""
         trio.from_thread.run_sync(self._report_boot_progress, message)
+
+
+async def _share_when_there_is_space(store: SqliteStore) -> None:
+    """Let commands such as a backup open the file again."""
+    while store.exclusive:
+        await trio.sleep(RETRY_SECONDS)
+        if not await trio.to_thread.run_sync(is_out_of_space, store.path.parent):
+            await store.try_to_share()
 
 
 def _mark_possibly_corrupt(path: Path) -> None:

@@ -81,7 +81,7 @@ def mapped_errors(path: Path) -> Iterator[None]:
         raise map_error(error, path) from error
 
 
-def _is_disk_full(directory: Path) -> bool:
+def is_out_of_space(directory: Path) -> bool:
     """Return whether the file system is full, which SQLite may report as an I/O error."""
     try:
         place = os.statvfs(directory)
@@ -100,7 +100,9 @@ def _error_for_sqlite_code(error: sqlite3.Error, path: Path, read_only: bool) ->
             remedy=f"find that process with “fuser {path}” and stop it, or raise the timeout",
             key="database.busy_timeout",
         )
-    if code == sqlite3.SQLITE_FULL or (code == sqlite3.SQLITE_IOERR and _is_disk_full(path.parent)):
+    if code == sqlite3.SQLITE_FULL or (
+        code == sqlite3.SQLITE_IOERR and is_out_of_space(path.parent)
+    ):
         return DatabaseFullError(
             f"the database {path} cannot grow",
             why="no space left on the file system, or quota exceeded; the change was rolled back",

@@ -12,10 +12,20 @@ from typing import ClassVar, TypeVar
 import trio
 
 from novacron.data_directory import DataDirectory
-from novacron.database.sqlite.connection import open_writer, transaction
-from novacron.database.sqlite.errors import is_corruption, map_error
+from novacron.database.sqlite.connection import (
+    FIRST_READ,
+    open_with_retry,
+    open_writer,
+    transaction,
+)
+from novacron.database.sqlite.errors import is_corruption, is_out_of_space, map_error
 from novacron.database.sqlite.files import create_private, side_files
-from novacron.database.store import DatabaseSchemaError, DatabaseUnavailableError, closed_on_error
+from novacron.database.store import (
+    DatabaseFullError,
+    DatabaseSchemaError,
+    DatabaseUnavailableError,
+    closed_on_error,
+)
 from novacron.durable import fsync_directory
 
 T = TypeVar("T")
@@ -36,10 +46,15 @@ class HostFile:
         self.path = path
         self._data = data
         self._raw: sqlite3.Connection | None = None
+        self._exclusive = False
+        """Whether the file was opened on a full disk; see :func:`open_writer`."""
         self._call_lock = trio.Lock()
 
     async def open(self) -> list[str]:
-        """Create or open the file and return warnings; DatabaseError if unusable or too new."""
+        """Create or open the file and return warnings; DatabaseError if unusable or too new.
+
+        An existing file opens on a full disk too; changes raise DatabaseFullError until it has space.
+        """
         return await trio.to_thread.run_sync(self._open_or_recover_database)
 
     async def close(self) -> None:
@@ -61,6 +76,8 @@ class HostFile:
                     remedy="try again when the node is ready",
                 )
             try:
+                if self._exclusive:
+                    raw = await trio.to_thread.run_sync(self._share_if_there_is_space, raw)
                 return await trio.to_thread.run_sync(work, raw)
             except (sqlite3.Error, UnicodeError) as error:
                 raise map_error(error, self.path) from error
@@ -103,8 +120,27 @@ class HostFile:
         self._refresh_backup(self._raw)
         return notices
 
+    def _open_connection(self) -> sqlite3.Connection:
+        try:
+            raw = open_with_retry(open_writer, self.path, FIRST_READ, 0.0)
+        except sqlite3.Error as error:
+            if not isinstance(map_error(error, self.path), DatabaseFullError):
+                raise
+            self._exclusive = True
+            return open_writer(self.path, exclusive=True)
+        self._exclusive = False
+        return raw
+
+    def _share_if_there_is_space(self, raw: sqlite3.Connection) -> sqlite3.Connection:
+        """Return the connection to use, having reopened the file normally if that is possible."""
+        if not is_out_of_space(self.path.parent):
+            raw.close()
+            raw = self._raw = self._open_connection()
+            self._refresh_backup(raw)
+        return raw
+
     def _open_and_check_integrity(self) -> sqlite3.Connection:
-        with closed_on_error(open_writer(self.path)) as raw:
+        with closed_on_error(self._open_connection()) as raw:
             (version,) = raw.execute("PRAGMA user_version").fetchone()
             if version > self.VERSION:
                 raise DatabaseSchemaError(
@@ -134,6 +170,9 @@ class HostFile:
             with contextlib.closing(sqlite3.connect(temporary)) as copy:
                 raw.backup(copy)
             os.replace(temporary, self._backup_path)
+        # A partial copy would hold the last free blocks of the disk.
+        with contextlib.suppress(OSError):
+            temporary.unlink(missing_ok=True)
 
     def _replace_corrupt_file(self) -> str:
         """Quarantine the corrupt SQLite file, restore its backup if any, and return a warning."""

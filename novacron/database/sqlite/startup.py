@@ -6,7 +6,8 @@ and the same connections then serve requests. Problems are handled here too:
 * **Corrupt**: the file is quarantined and replaced with the newest good backup, or an empty
   database. The boot continues with a warning, because a node that is down cannot be queried.
 * **Foreign** (newer schema, another node's, another program's) **or unusable** (permissions,
-  read-only, no space): the boot fails and the file is untouched.
+  read-only): the boot fails and the file is untouched.
+* **No space**: a sound file of the current schema is opened exclusively, which needs none.
 """
 
 from __future__ import annotations
@@ -17,7 +18,8 @@ import pwd
 import sqlite3
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 from novacron.data_directory import DataDirectory
@@ -81,6 +83,8 @@ class OpenedDatabase(Record):
     """Whether the integrity check was deferred because the file is large."""
     writer: sqlite3.Connection | None = None  # None while a migration is pending
     file_id: tuple[int, int] | None = None
+    exclusive: bool = False
+    """Whether the connections lock other processes out, because the disk is full."""
 
     def close(self) -> None:
         """Close the reader and writer connections."""
@@ -103,14 +107,38 @@ class OpenOptions(Record):
 
 def open_database(options: OpenOptions) -> OpenedDatabase:
     """Open, create or repair the database. Blocks. A DatabaseError leaves the file untouched."""
-    with file_errors(options.path), mapped_errors(options.path):
-        return _open_or_repair_database(options)
+    notices: list[str] = []
+    try:
+        with file_errors(options.path), mapped_errors(options.path):
+            return _open_or_repair_database(options, notices)
+    except DatabaseFullError:
+        # Whatever else is wrong with the file, the remedy begins with freeing space.
+        with suppress(DatabaseError, sqlite3.Error, OSError, UnicodeDecodeError):
+            if opening := _open_without_space(options, notices):
+                return opening
+        raise
 
 
-def _open_or_repair_database(options: OpenOptions) -> OpenedDatabase:
+def _open_without_space(options: OpenOptions, notices: list[str]) -> OpenedDatabase | None:
+    """Open the database on a full disk; None if it must be created, repaired or migrated first."""
+    path = options.path
+    if not path.exists() or count_lost_commits(path, indexed=False):
+        return None
+    reader, state, unchecked = _open_and_check_pages(options, exclusive=True, skip_pages=False)
+    with closed_on_error(reader):
+        if state.revision != revisions()[-1] or state.node_id is None:
+            reader.close()
+            return None
+        writer = open_writer(path, exclusive=True)
+        return OpenedDatabase(
+            reader, state, notices, unchecked, writer, file_id(path), exclusive=True
+        )
+
+
+def _open_or_repair_database(options: OpenOptions, notices: list[str]) -> OpenedDatabase:
     path = options.path
     make_directory(path.parent)
-    notices = _recover_interrupted_boot(options)
+    notices += _recover_interrupted_boot(options)
     created = False
     for _ in range(3):
         if not path.exists():
@@ -159,8 +187,26 @@ def _open_and_check_integrity(
     options: OpenOptions, notices: list[str], *, skip_pages: bool
 ) -> OpenedDatabase:
     path = options.path
+    reader, state, unchecked = _open_and_check_pages(
+        options, exclusive=False, skip_pages=skip_pages
+    )
+    with closed_on_error(reader):
+        if lost := count_lost_commits(path):
+            quarantined = integrity.quarantine_copy(path, options.data)
+            notices.append(
+                f"the write-ahead log of the database {path} was corrupt: the last {lost} commits are lost. A copy of the file and its log as found is in {quarantined}"
+            )
+    return OpenedDatabase(reader, state, notices, unchecked)
+
+
+def _open_and_check_pages(
+    options: OpenOptions, *, exclusive: bool, skip_pages: bool
+) -> tuple[sqlite3.Connection, SchemaState, bool]:
+    """Return a reader, the schema's state, and whether the check of the pages was deferred."""
+    path = options.path
     integrity.check_header(path)
-    reader = open_with_retry(open_reader, path, FIRST_READ, options.busy_timeout)
+    opener = partial(open_reader, exclusive=exclusive)
+    reader = open_with_retry(opener, path, FIRST_READ, options.busy_timeout)
     with closed_on_error(reader):
         full = options.check == "full"
         suspect = options.thorough or suspect_marker(path).exists()
@@ -174,12 +220,7 @@ def _open_and_check_integrity(
             # A corrupt file must not be backed up or migrated.
             integrity.check_pages(reader, path, full=full, progress=options.progress)
             unchecked = False
-        if lost := count_lost_commits(path):
-            quarantined = integrity.quarantine_copy(path, options.data)
-            notices.append(
-                f"the write-ahead log of the database {path} was corrupt: the last {lost} commits are lost. A copy of the file and its log as found is in {quarantined}"
-            )
-    return OpenedDatabase(reader, state, notices, unchecked)
+    return reader, state, unchecked
 
 
 def _recover_interrupted_boot(options: OpenOptions) -> list[str]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import TypeVar
 
@@ -12,9 +12,12 @@ import trio
 
 from novacron.database.metrics import WAITING, StatementCounter
 from novacron.database.sqlite.connection import (
+    FIRST_READ,
     SqliteConnection,
     StatementCall,
     StatementInterruptedError,
+    open_with_retry,
+    open_writer,
 )
 from novacron.database.sqlite.pool import ConnectionPool
 from novacron.database.store import (
@@ -58,12 +61,46 @@ class SqliteStore:
         self._reading = ConnectionPool(self._readers)
         self._closed = False
         self._closing = trio.Lock()
+        self._reopened: trio.Event | None = None
         self._counter = StatementCounter()
 
-    def adopt(self, *, writer: sqlite3.Connection, reader: sqlite3.Connection) -> None:
+    def adopt(
+        self, *, writer: sqlite3.Connection, reader: sqlite3.Connection, exclusive: bool = False
+    ) -> None:
         """Take over the connections that the boot check opened, to avoid reopening them."""
         self._writer.adopt(writer)
         self._readers[-1].adopt(reader)
+        for connection in (self._writer, *self._readers):
+            connection.exclusive = exclusive
+
+    @property
+    def exclusive(self) -> bool:
+        """Whether other processes are locked out, because the disk was full at the boot."""
+        return self._writer.exclusive
+
+    async def try_to_share(self) -> None:
+        """Reopen an exclusive store normally, unless it is busy or the disk is still full."""
+        self._reopened = trio.Event()
+        try:
+            with trio.move_on_after(CLOSE_GRACE_SECONDS):
+                await self._reading.wait_until_idle()
+                await self._writing.wait_until_idle()
+                async with self._closing:
+                    if not self._closed:
+                        await trio.to_thread.run_sync(self._reopen_shared)
+        finally:
+            self._reopened.set()
+            self._reopened = None
+
+    def _reopen_shared(self) -> None:
+        connections = (*self._readers, self._writer)
+        # If this fails, each connection is opened exclusively again when it is next used.
+        with suppress(sqlite3.Error):
+            for connection in connections:
+                connection.close()
+            self._writer.adopt(open_with_retry(open_writer, self.path, FIRST_READ, 0.0))
+            for connection in connections:
+                connection.exclusive = False
 
     @property
     def damaged(self) -> bool:
@@ -165,6 +202,8 @@ class SqliteStore:
         *,
         groupable: bool = False,
     ) -> T:
+        while self._reopened is not None:
+            await self._reopened.wait()
         if self._closed:
             raise database_closed_error()
         call = StatementCall(

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import struct
 from pathlib import Path
+from typing import BinaryIO
 
 _HEADER = struct.Struct(">IIIIIIII")
 _FRAME = struct.Struct(">IIIIII")
@@ -20,10 +21,11 @@ _MAGIC = (0x377F0682, 0x377F0683)
 _MXFRAME_OFFSET_BYTES = 16
 
 
-def count_lost_commits(database: Path) -> int:
+def count_lost_commits(database: Path, *, indexed: bool = True) -> int:
     """Return the number of commits in the WAL that SQLite's recovery dropped.
 
-    Call it while a connection that has read something is open, so that the index exists. Blocks.
+    Call it while a connection that has read something is open, so that the index exists. Without
+    *indexed*, it verifies the frames itself, which is slow. Blocks.
     """
     try:
         log = open(f"{database}-wal", "rb")  # noqa: SIM115
@@ -37,7 +39,13 @@ def count_lost_commits(database: Path) -> int:
         intact = magic in _MAGIC and _wal_checksum(header[:24], magic & 1 == 1) == (check1, check2)
         if not intact:
             page_size = _read_database_page_size(database)
-        used = _count_recovered_wal_frames(database) if intact else 0
+        used = 0
+        if intact:
+            used = (
+                _count_recovered_wal_frames(database)
+                if indexed
+                else _count_valid_frames(log, header)
+            )
         commits: dict[tuple[int, int], int] = {}
         step = _FRAME.size + page_size
         position = _HEADER.size + used * step
@@ -70,6 +78,20 @@ def _count_recovered_wal_frames(database: Path) -> int:
     return int(struct.unpack("=I", field)[0]) if len(field) == 4 else 0
 
 
+def _count_valid_frames(log: BinaryIO, header: bytes) -> int:
+    """Return the number of frames up to the last valid commit, as SQLite's recovery finds it."""
+    magic, _version, page_size, _sequence, salt1, salt2, check1, check2 = _HEADER.unpack(header)
+    checksum, frames, committed = (check1, check2), 0, 0
+    while len(frame := log.read(_FRAME.size + page_size)) == _FRAME.size + page_size:
+        _page, size, *salts_and_checksum = _FRAME.unpack_from(frame)
+        checksum = _wal_checksum(frame[:8] + frame[_FRAME.size :], magic & 1 == 1, checksum)
+        if salts_and_checksum != [salt1, salt2, *checksum]:
+            break
+        frames += 1
+        committed = frames if size else committed
+    return committed
+
+
 def _read_database_page_size(database: Path) -> int:
     try:
         with open(database, "rb") as file:
@@ -82,9 +104,11 @@ def _read_database_page_size(database: Path) -> int:
     return size if size >= 512 and size & (size - 1) == 0 else 4096
 
 
-def _wal_checksum(data: bytes, big_endian: bool) -> tuple[int, int]:
+def _wal_checksum(
+    data: bytes, big_endian: bool, start: tuple[int, int] = (0, 0)
+) -> tuple[int, int]:
     words = struct.unpack(f"{'>' if big_endian else '<'}{len(data) // 4}I", data)
-    first = second = 0
+    first, second = start
     for index in range(0, len(words), 2):
         first = (first + words[index] + second) & 0xFFFFFFFF
         second = (second + words[index + 1] + first) & 0xFFFFFFFF

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 from pathlib import Path
@@ -9,6 +10,7 @@ from pathlib import Path
 import trio
 
 from novacron.component import Announcer, Criticality, NodeView, Phase
+from novacron.disk_full import RETRY_SECONDS, is_disk_full
 from novacron.durable import dangling_link, remove_durably, write_atomically
 from novacron.errors import BootError, InvalidError
 from novacron.node.ready.jobs import BackgroundJobs
@@ -79,13 +81,38 @@ class ReadySignal(Announcer):
         self._file = ready_file
         self._path = ready_file.path
         self._written = False
+        self._nursery: trio.Nursery | None = None
+        self._retrying: trio.CancelScope | None = None
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Remove any stale ready file before READY. Raises ReadyFileError."""
         self._file.clear()
+        self._nursery, self._retrying = nursery, None
 
     async def announce(self) -> None:
-        """Write the ready file. Raises ReadyFileError."""
+        """Write the ready file, on a full disk once there is space. Raises ReadyFileError."""
+        try:
+            self._write_ready_file()
+        except ReadyFileError as exc:
+            if not is_disk_full(exc) or self._nursery is None:
+                raise
+            if self._retrying is None:
+                warning = f"{exc.what}: {exc.why}"
+                self._node.warn(warning)
+                self._retrying = trio.CancelScope()
+                self._nursery.start_soon(self._write_when_there_is_space, self._retrying, warning)
+
+    async def _write_when_there_is_space(self, scope: trio.CancelScope, warning: str) -> None:
+        with scope:
+            while True:
+                await trio.sleep(RETRY_SECONDS)
+                with contextlib.suppress(ReadyFileError):
+                    self._write_ready_file()
+                    break
+        self._node.withdraw_warning(warning)
+        self._retrying = None
+
+    def _write_ready_file(self) -> None:
         if self._path is None:
             return
         report = self._node.report()
@@ -105,6 +132,8 @@ class ReadySignal(Announcer):
 
     async def shutdown(self) -> None:
         """Remove the ready file."""
+        if self._retrying is not None:
+            self._retrying.cancel()
         if self._written and self._path is not None:
             self._written = False
             await trio.to_thread.run_sync(remove_durably, self._path)

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from novacron import documents
 from novacron.data_directory import DataDirectory
+from novacron.disk_full import has_been_ready, is_disk_full
 from novacron.durable import fsync_directory
 from novacron.observe import Counter
 from novacron.security.audit.denials import DenialBudget
@@ -85,6 +86,8 @@ class AuditLog:
         self._position: AuditPosition | None = None
         self._descriptor = -1
         self._lost = 0
+        self._deferred: list[AuditEntry] = []
+        self._recovery_warnings: list[str] = []
         self._prune_blocker = ""
         self._denials = DenialBudget()
         self.failure = ""
@@ -107,16 +110,24 @@ class AuditLog:
         """Open the audit log, repair crash damage, and return any warnings.
 
         A tampered log is preserved as evidence and continued in a new file whose first record
-        reports it. Raises StorageFailedError on a disk error if ``audit_on_failure`` is ``stop``.
+        reports it. Raises StorageFailedError on a disk error if ``audit_on_failure`` is ``stop``,
+        unless the disk is merely full: every append then repeats the repair first, or is refused.
         """
         try:
             with file_lock(self._lock_path):
                 return self._recover_end_position()
         except (OSError, StorageFailedError, LockedError) as exc:
             failure = self._record_failure(exc, 0)
-            if self._on_failure == "stop":
+            if self._on_failure == "continue":
+                consequence = "continuing without it"
+            elif is_disk_full(exc) and has_been_ready(self._data):
+                consequence = "changes are refused until there is space"
+            else:
                 raise failure from exc
-            return [f"Cannot write the audit log ({failure}); continuing without it."]
+            return [
+                *self._recovery_warnings,
+                f"Cannot write the audit log ({failure}); {consequence}.",
+            ]
 
     def close_blocking(self) -> None:
         """Close the current log file; the next append reopens the log."""
@@ -181,6 +192,12 @@ class AuditLog:
             raise
         if pending.error is not None:
             self._raise_if_policy_is_stop(pending.error)
+
+    def defer(self, action: str, actor: str, target: str, details: Mapping[str, Any]) -> None:
+        """Keep the record of an event that :meth:`append` failed on, to write it before the next."""
+        self._deferred.append(
+            self._build_redacted_entry(action, actor, target, "success", "", details)
+        )
 
     async def retry(self) -> None:
         """Retry writing to a failed audit log, so that an idle node also clears :attr:`failure`."""
@@ -310,7 +327,9 @@ class AuditLog:
                     self._build_system_entry("audit.resumed", {"after": self.failure})
                 ]
                 before = self._position.path if self._position else None
-                self._write_entries_durably(entries)
+                deferred = list(self._deferred)
+                self._write_entries_durably(deferred + entries)
+                del self._deferred[: len(deferred)]
                 self._lost = 0
                 if before is not None and self._position and self._position.path != before:
                     self._prune_after_rotation()
@@ -350,7 +369,7 @@ class AuditLog:
     def _recover_end_position(self) -> list[str]:
         self.close_blocking()
         position, warnings, events = recover(self._data, self.head)
-        self._position = position
+        self._position, self._recovery_warnings = position, warnings
         if events:
             self._write_entries_durably(
                 [self._build_system_entry(action, details) for action, details in events]

@@ -18,9 +18,10 @@ from typing import TYPE_CHECKING, Any, cast
 from novacron import documents
 from novacron.config.schema import SecuritySettings
 from novacron.data_directory import DataDirectory
+from novacron.disk_full import is_disk_full
 from novacron.observe import Counter, Gauge
 from novacron.record import Record
-from novacron.security.errors import CertificateError, PeerRejectedError
+from novacron.security.errors import CertificateError, PeerRejectedError, StorageFailedError
 from novacron.security.keys.keyring import Keyring
 from novacron.security.pki import key_files
 from novacron.security.pki.material import Material, MaterialSource
@@ -88,7 +89,14 @@ class Certificates:
         self._source = self._open_external_ca_source(node_id) or self._open_built_in_ca_source(
             node_id
         )
-        self._material = self._source.material()
+        try:
+            self._material = self._source.material()
+        except StorageFailedError as exc:
+            if self._source.kind == "own" and is_disk_full(exc):
+                # Maintenance renews it once there is space.
+                self._material = cast("OwnMaterial", self._source).stored_material()
+            if self._material is None:
+                raise
         _EXPIRY.set(self._material.not_after)
         self._get_or_create_tls_context("server")
         warnings = self._pop_source_warnings()

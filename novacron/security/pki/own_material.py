@@ -63,6 +63,14 @@ class OwnMaterial(MaterialSource):
                 return found
         return self._reuse_or_issue_certificate(now, force)
 
+    def stored_material(self) -> Material | None:
+        """Return the certificate on disk if it is verified and valid, even if renewal is due."""
+        with contextlib.suppress(OSError):
+            found = self._load_verified(self.path.read_bytes(), self.authority_path.read_bytes())
+            if found is not None and self.now() < min(found.not_after, found.ca_not_after):
+                return found
+        return None
+
     def reissue_backdated(self, current: Material) -> Material:
         """Reissue a certificate that is not yet valid because the clock went back.
 
