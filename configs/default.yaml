@@ -135,7 +135,8 @@ resources:
   # file system overhead.
   # Accepts a whole number of bytes (or 64MiB), at least 0.
   min_disk_bytes: 107374182400
-  # Free space in the data directory below which the boot always aborts, in bytes.
+  # Free space in the data directory below which the node is degraded and a first boot aborts,
+  # in bytes.
   # Accepts a whole number of bytes (or 64MiB), at least 0.
   min_free_disk_bytes: 67108864
   # Timeout of each host probe in seconds; its fact is then reported as unknown.

@@ -10,6 +10,7 @@ import shutil
 import threading
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -401,3 +402,28 @@ def test_state_files_are_for_this_user_alone(data: DataDirectory) -> None:
     crashed(data)
 
     assert {Path(data.boot / name).stat().st_mode & 0o777 for name in FILES} == {0o600}
+
+
+@pytest.mark.parametrize(
+    ("was_ready", "until_stop", "number", "postponed"),
+    [
+        (True, True, errno.ENOSPC, True),
+        (True, False, errno.ENOSPC, False),
+        (False, True, errno.ENOSPC, False),
+        (True, True, errno.EIO, False),
+    ],
+    ids=["full disk", "a step needs its commit", "first boot", "broken disk"],
+)
+def test_a_checkpoint_is_postponed_only_if_nothing_depends_on_it(
+    data: DataDirectory, was_ready: bool, until_stop: bool, number: int, postponed: bool
+) -> None:
+    state = open_state(data)
+    if was_ready:
+        state.save_known_good()
+    state.journal.add("part", "step", {}, until_stop=until_stop)
+    failing = mock.patch("os.write", side_effect=OSError(number, os.strerror(number)))
+    with failing, pytest.raises(StateWriteError) as caught:
+        state.write_checkpoint(INIT_START, [])
+    assert state.may_postpone(caught.value) is postponed
+    state.close()
+    assert pending(BootState(data, "b2")) == ["step"]

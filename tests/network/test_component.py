@@ -21,7 +21,7 @@ from novacron.environment.ports import (
 )
 from novacron.errors import ConflictError, DeniedError, InvalidError, TransientError
 from novacron.network.component import Network
-from novacron.network.errors import RequestFailedError
+from novacron.network.errors import PeerNotServingError, RequestFailedError
 from novacron.network.metrics import HANDSHAKE_FAILURES, SEED_CONNECTED
 from novacron.network.session import PeerSession
 from novacron.network.tcp_tls import TlsDialer
@@ -229,7 +229,7 @@ async def test_requests_fail_with_a_reason(make_node: MakeNode) -> None:
             with pytest.raises(SessionTimeoutError, match="hang"):
                 await session.request("hang", b"", within=0.05)
             first.network.remove_handler("hang")
-            with pytest.raises(RequestFailedError, match="no such method"):
+            with pytest.raises(PeerNotServingError):
                 await session.request("hang", b"", within=60)
             nursery.cancel_scope.cancel()
 

@@ -6,7 +6,7 @@ import logging
 import os
 import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -25,7 +25,8 @@ from novacron.security.component import (
     MAINTENANCE_INTERVAL_SECONDS,
     STEP_REPORT_SECONDS,
 )
-from novacron.security.errors import ClockSetBackError, StorageFailedError
+from novacron.security.errors import AuditUnavailableError, ClockSetBackError, StorageFailedError
+from tests.chaos.faults import no_room
 from tests.security.stand_ins import StandInNode, make_security, verified
 from tests.waiting import until
 
@@ -308,3 +309,30 @@ async def test_temporary_files_of_a_killed_writer_are_removed_once_nobody_can_ow
         pass
     assert not old.exists()
     assert new.exists()
+
+
+async def test_a_boot_on_a_full_disk_makes_up_its_renewals_and_its_audit_records(
+    small_disk: Path, wall: WallClock
+) -> None:
+    async with running(small_disk) as (security, _):
+        serial = security.certificates.material.serial
+        wall.time = security.certificates.material.not_after - 3600
+    (small_disk / "boot").mkdir()
+    (small_disk / "boot" / "last-known-good.json").touch()
+    # A torn line, which must be quarantined before anything is appended.
+    with next(security.audit.directory.glob("*.jsonl")).open("ab") as log:
+        log.write(b'{"seq"')
+    with ExitStack() as filled:
+        filled.enter_context(no_room(small_disk))
+        async with running(small_disk) as (security, _):
+            assert await health(security) is HealthState.DEGRADED
+            assert security.certificates.material.serial == serial
+            with pytest.raises(AuditUnavailableError):
+                await security.record("vm.delete", "vm:web")
+            filled.close()
+            with trio.fail_after(120):
+                while await health(security) is not HealthState.HEALTHY:
+                    await trio.sleep(0.01)
+            assert security.certificates.material.serial != serial
+    assert actions(security)[2:5] == ["audit.repaired", "node.start", "audit.resumed"]
+    assert verified(security.audit).ok

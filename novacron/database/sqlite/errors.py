@@ -100,8 +100,12 @@ def _error_for_sqlite_code(error: sqlite3.Error, path: Path, read_only: bool) ->
             remedy=f"find that process with “fuser {path}” and stop it, or raise the timeout",
             key="database.busy_timeout",
         )
-    if code == sqlite3.SQLITE_FULL or (
-        code == sqlite3.SQLITE_IOERR and is_out_of_space(path.parent)
+    # The index fails to grow on an exhausted quota too, which the free space does not show.
+    no_index = error.sqlite_errorcode == sqlite3.SQLITE_IOERR_SHMSIZE
+    if (
+        code == sqlite3.SQLITE_FULL
+        or no_index
+        or (code == sqlite3.SQLITE_IOERR and is_out_of_space(path.parent))
     ):
         return DatabaseFullError(
             f"the database {path} cannot grow",

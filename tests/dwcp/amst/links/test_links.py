@@ -246,7 +246,7 @@ async def test_a_node_that_moves_no_data_is_named_with_what_to_do(make_side: Mak
     a, b = make_side(1), make_side(2)
     async with sides(a, b):
         b.node.network.remove_handler("amst.link")
-        with pytest.raises(LinkRefusedError, match="not accept") as caught:
+        with pytest.raises(PeerUnreachableError, match="not accept") as caught:
             await a.links.link_to(b.node.address)
         assert caught.value.remedy
 
@@ -482,7 +482,7 @@ async def test_closed_links_ask_and_answer_no_more(make_side: MakeSide) -> None:
         await b.links.aclose()
         await link.wait_ended()
         await b.links.aclose()
-        with pytest.raises(LinkRefusedError):
+        with pytest.raises(PeerUnreachableError):
             await a.links.link_to(b.id)
 
 
