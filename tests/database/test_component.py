@@ -137,7 +137,7 @@ async def test_a_database_that_is_held_up_is_degraded_and_not_dead(root: Path) -
         assert seen == [HealthState.DEGRADED]
 
 
-async def test_a_disk_that_fills_up_is_unhealthy_until_it_has_room(
+async def test_a_disk_that_fills_up_is_degraded_until_it_has_room(
     root: Path, small_disk: Path
 ) -> None:
     shutil.copytree(root, small_disk / "data")
@@ -148,7 +148,7 @@ async def test_a_disk_that_fills_up_is_unhealthy_until_it_has_room(
             while True:
                 file.write(b"x" * 4096)
         states = [await database.health_check(HealthDepth.DEEP) for _ in range(30)]
-        assert states[-1].state is HealthState.UNHEALTHY
+        assert states[-1].state is HealthState.DEGRADED
         assert "no space left" in states[-1].message
         filler.unlink()
         assert (await database.health_check(HealthDepth.DEEP)).state is HealthState.HEALTHY

@@ -31,6 +31,8 @@ async def crash_with_commits_in_the_wal(root, commits):
     bench = Bench(root)
     async with bench.booted():
         pass
+    bench.data.boot.mkdir()
+    (bench.data.boot / "last-known-good.json").touch()
     with closing(sqlite3.connect(bench.path, isolation_level=None)) as raw:
         for number in range(commits):
             raw.execute(INSERT, {"id": str(number)})

@@ -7,7 +7,7 @@ and the same connections then serve requests. Problems are handled here too:
   database. The boot continues with a warning, because a node that is down cannot be queried.
 * **Foreign** (newer schema, another node's, another program's) **or unusable** (permissions,
   read-only): the boot fails and the file is untouched.
-* **No space**: a sound file of the current schema is opened exclusively, which needs none.
+* **No space**: after the first boot, a sound file is opened exclusively, which needs none.
 """
 
 from __future__ import annotations
@@ -57,6 +57,7 @@ from novacron.database.store import (
     DatabaseUnavailableError,
     closed_on_error,
 )
+from novacron.disk_full import has_been_ready
 from novacron.durable import (
     DANGLING_LINK_REMEDY,
     dangling_link,
@@ -114,7 +115,7 @@ def open_database(options: OpenOptions) -> OpenedDatabase:
     except DatabaseFullError:
         # Whatever else is wrong with the file, the remedy begins with freeing space.
         with suppress(DatabaseError, sqlite3.Error, OSError, UnicodeDecodeError):
-            if opening := _open_without_space(options, notices):
+            if has_been_ready(options.data) and (opening := _open_without_space(options, notices)):
                 return opening
         raise
 
