@@ -84,7 +84,8 @@ def test_a_node_boots_on_a_full_disk_keeps_its_vm_and_recovers(
             assert "the disk is full" in why["resources"]
 
             [listed] = novacron(data, "vm list")["vms"]
-            assert (listed["name"], listed["state"], listed["pid"]) == ("web", "running", pid)
+            assert (listed["name"], listed["pid"]) == ("web", pid)
+            wait_until(lambda: novacron(data, "vm show web")["state"] == "running", every=0.2)
             if end is signal.SIGTERM:  # after a crash, the WAL may have room for a change
                 novacron(data, "vm edit web --description refused", status=1)
 
