@@ -10,7 +10,7 @@ from novacron.component import NodeState
 from novacron.network import component
 from novacron.network.errors import RequestFailedError
 from novacron.network.session import STATUS_STARTING
-from novacron.orchestration.hosts.missing import missing_from_error
+from novacron.orchestration.nodes.missing import missing_from_error
 from novacron.orchestration.peers import (
     Node,
     NodePeers,

@@ -271,7 +271,7 @@ async def test_a_replica_moves_to_a_node_that_has_a_newly_attached_network(
 
         monkeypatch.setattr(b.admission.networks, "ready_networks", lambda: ["office"])
         monkeypatch.setattr(c.admission.networks, "ready_networks", list)
-        await a.swarm.neighbours.query_all()
+        await a.neighbours.query_all()
         assert (await next_round(a))["node"] == "c", "a restarted node reports no network at first"
 
 
