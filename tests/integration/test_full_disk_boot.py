@@ -36,10 +36,10 @@ def data(tmp_path: Path) -> Iterator[Path]:
         yield disk / "data"
 
 
-def novacron(data: Path, line: str, *, status: int = 0) -> Any:
+def novacron(data: Path, line: str) -> Any:
     done = run_here(*line.split(), "--data-dir", str(data), "--json")
-    assert done.status == status, done.out + done.err
-    return json.loads(done.out or done.err)
+    assert done.status == 0, done.out + done.err
+    return json.loads(done.out)
 
 
 @contextmanager
@@ -87,7 +87,9 @@ def test_a_node_boots_on_a_full_disk_keeps_its_vm_and_recovers(
             assert (listed["name"], listed["pid"]) == ("web", pid)
             wait_until(lambda: novacron(data, "vm show web")["state"] == "running", every=0.2)
             if end is signal.SIGTERM:  # after a crash, the WAL may have room for a change
-                novacron(data, "vm edit web --description refused", status=1)
+                refused = run_here("vm", "edit", "web", "--description=x", f"--data-dir={data}")
+                assert refused.status == 1
+                assert "space" in refused.err
 
             filled.close()
             wait_until(lambda: is_whole(data), every=0.5)
