@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
@@ -32,8 +33,8 @@ from novacron.vm.storage.pools import pools_of
 
 ADOPTION_WAIT_SECONDS: Final = 10.0
 """A launcher that hangs must not halt the boot. Tasks and automatic starts go on waiting."""
-POOL_WAIT_SECONDS: Final = 0.5
-"""How long the boot waits to report the pools' problems. A hung mount must not delay READY."""
+SETTLE_SECONDS: Final = 0.5
+"""How long the boot waits for the state of pools and VMs. A hung mount or QEMU must not delay READY."""
 DISK_FULL_RETRY_SECONDS: Final = 1.0
 STILL_ADOPTING: Final = "some running VMs are not adopted yet, and show as stopped; check the launcher with `novacron doctor`"
 
@@ -68,7 +69,7 @@ class VmServices(FeatureServices):
         self.agent = Agent(host, context.settings, fence)
         self._is_taking_over = False
         self._adopted = trio.Event()
-        self._pools_checked = trio.Event()
+        self._settled = trio.Event()
         self._pools_prepared = host.power.tpm_saver.pools_prepared
 
     async def open(self) -> None:
@@ -81,7 +82,7 @@ class VmServices(FeatureServices):
             self._is_taking_over = True
             self._nursery.start_soon(self._take_over)
         with trio.move_on_after(ADOPTION_WAIT_SECONDS):
-            await self._pools_checked.wait()
+            await self._settled.wait()
         if not self._adopted.is_set():
             self._warn([STILL_ADOPTING])
 
@@ -91,9 +92,12 @@ class VmServices(FeatureServices):
         self._adopted.set()
         self._view.withdraw_warning(STILL_ADOPTING)
         await self._nursery.start(self._prepare_pools)
-        with trio.move_on_after(POOL_WAIT_SECONDS):
+        with trio.move_on_after(SETTLE_SECONDS):
             await self._pools_prepared.wait()
-        self._pools_checked.set()
+            # Until its monitor has answered, a VM that runs would be listed as starting.
+            for guest in list(self._host.power.guests.values()):
+                await guest.wait_connected(math.inf)
+        self._settled.set()
         await self._wait_open()
         while True:
             # The rollback of an interrupted task has to be saved.
