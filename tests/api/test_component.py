@@ -10,7 +10,6 @@ import subprocess
 import sys
 import typing
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 
 import httpx
 import pytest
@@ -28,23 +27,8 @@ from novacron.environment import Environment, Identity
 from novacron.environment.ports import PortTakenError
 from novacron.network import Network
 from novacron.security import Role, Security
-from tests.api.conftest import Node
-
-
-@asynccontextmanager
-async def serving(api: Api) -> AsyncIterator[trio.Nursery]:
-    async with trio.open_nursery() as nursery:
-        try:
-            await api.initialize(nursery)
-            yield nursery
-        finally:
-            with trio.CancelScope(shield=True):
-                await api.shutdown()
-            nursery.cancel_scope.cancel()
-
-
-def base_url(node: Node, scheme: str = "http") -> str:
-    return f"{scheme}://{node.view.addresses['rest']}"
+from tests.api.calling import base_url, serving
+from tests.api.nodes import Node
 
 
 async def test_it_serves_where_it_says_and_can_be_started_again(node: Node) -> None:
@@ -67,7 +51,7 @@ async def test_it_serves_where_it_says_and_can_be_started_again(node: Node) -> N
 
 
 async def test_the_probes_answer_while_the_node_starts(node: Node) -> None:
-    node.view.state = NodeState.STARTING
+    node.view.stage = NodeState.STARTING
     node.view.ready_seconds = None
     async with serving(node.api()), httpx.AsyncClient(base_url=base_url(node)) as client:
         assert (await client.get("/livez")).status_code == 200
@@ -173,22 +157,20 @@ async def test_tls_below_1_3_is_refused(node: Node) -> None:
         await client.aclose()
 
 
-@pytest.mark.parametrize(
-    ("address", "tls", "encrypted"),
-    [
-        ("127.0.0.1", "auto", False),
-        ("127.0.0.53", "auto", False),
-        ("::1", "auto", False),
-        ("0.0.0.0", "auto", True),
-        ("192.0.2.1", "auto", True),
-        ("192.0.2.1", "off", False),
-        ("127.0.0.1", "on", True),
-    ],
-)
-async def test_tls_is_on_unless_the_address_is_loopback(
-    node: Node, address: str, tls: str, encrypted: bool
-) -> None:
-    assert node.api(listen_address=address, tls=tls)._uses_tls is encrypted
+TLS_BY_ADDRESS = [
+    ("127.0.0.1", "auto", False),
+    ("127.0.0.53", "auto", False),
+    ("::1", "auto", False),
+    ("0.0.0.0", "auto", True),
+    ("192.0.2.1", "auto", True),
+    ("192.0.2.1", "off", False),
+    ("127.0.0.1", "on", True),
+]
+
+
+async def test_tls_is_on_unless_the_address_is_loopback(node: Node) -> None:
+    for address, tls, encrypted in TLS_BY_ADDRESS:
+        assert node.api(listen_address=address, tls=tls)._uses_tls is encrypted, (address, tls)
 
 
 async def test_new_rate_limits_apply_without_a_restart(node: Node) -> None:
@@ -233,7 +215,7 @@ async def test_kept_boot_reports_can_be_listed_and_read(node: Node) -> None:
 
 
 async def test_without_a_network_there_are_no_peers(node: Node) -> None:
-    node.network = None
+    node.injected[Network] = None
     secret = await node.token(Role.VIEWER)
     async with (
         serving(node.api()),

@@ -2,166 +2,145 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
+from unittest.mock import Mock, patch
 
 import httpx
 import pytest
 import trio
 import trio.testing
 
-from novacron.api.forwarded import ForwardedCalls
 from novacron.api.operations.caller import Caller
 from novacron.api.operations.responses.cluster import ReleasedName
 from novacron.api.rest.router import Router
-from novacron.api.websocket.streams import Streams
+from novacron.cluster.state.component import StateComponent
 from novacron.orchestration.nodes.calls import CALL
 from novacron.security import Principal, Role
-from tests.api.calling import calling, records
-from tests.api.conftest import Node, running
-from tests.api.in_cluster import StrandedStandIn
-from tests.api.stand_ins import TASK_ID, OrchestrationStandIn
-from tests.api.test_component import serving
+from tests.api.calling import calling, on_record, outcomes
+from tests.api.nodes import Pair
+from tests.api.vm_layer import (
+    MIB,
+    SMALL_VM,
+    Guest,
+    HeldTask,
+    Vm,
+    add_disk_with_data,
+    create_vm,
+    done,
+    features,
+    parts,
+)
 from tests.api.websocket.test_streams import opened, refusal
-from tests.orchestration.twins import Switchboard
 
 
-class Pair:
-    """Machine web is on node b, and a has none."""
-
-    def __init__(self, board: Switchboard, a: Node, b: Node) -> None:
-        self.board = board
-        self.a, self.b = a, b
-        self.here, self.there = a.orchestration, b.orchestration
-
-    def on_record(self, node: Node, action: str) -> list[dict[str, Any]]:
-        return [record for record in records(node) if record["action"] == action]
-
-
-@pytest.fixture
-async def pair(new_data_directory: Any) -> AsyncIterator[Pair]:
-    board = Switchboard()
-    async with AsyncExitStack() as stack:
-        nodes = []
-        for name in "ab":
-            node = await stack.enter_async_context(running(new_data_directory()))
-            orchestration = node.orchestration = OrchestrationStandIn(board.node(name))
-            services = node.api()._services
-            ForwardedCalls(
-                Router(services).operations,
-                Streams(services),
-                node.security.audit,
-                orchestration.peers,
-            )
-            nodes.append(node)
-        a, b = nodes
-        assert a.orchestration is not None
-        a.orchestration.vms.is_empty = True
-        a.orchestration.tasks.is_empty = True
-        yield Pair(board, a, b)
-
-
-async def test_a_machine_is_started_from_another_node_and_its_task_followed(pair: Pair) -> None:
+async def test_a_vm_is_stopped_from_another_node_and_its_task_followed(
+    pair: Pair, web_on_b: Vm
+) -> None:
     async with calling(pair.a, Role.OPERATOR) as client:
         who = (await client.get("/api/v1/whoami")).json()["name"]
-        started = await client.post("/api/v1/vms/web/start")
-        assert (started.status_code, started.json()["task"]["id"]) == (202, TASK_ID)
-        watched = await client.get(f"/api/v1/tasks/{TASK_ID}")
-        assert watched.json()["state"] == "running"
+        task = await done(pair.a, await client.post("/api/v1/vms/web/stop"))
         # Another run of this node remembers nothing, and asks all.
-        pair.here.forwarder._tasks.clear()
-        pair.there.tasks.advance("done")
-        assert (await client.get(f"/api/v1/tasks/{TASK_ID}")).json()["state"] == "done"
-    [(verb, _, caller)] = pair.there.calls
-    assert (verb, caller) == ("start", f"token:{who}@a")
-    assert pair.here.calls == []
-    for node, actor in ((pair.a, f"token:{who}"), (pair.b, f"token:{who}@a")):
-        begun, ended = pair.on_record(node, "vm.start")
+        (await features(pair.a)).forwarder._tasks.clear()
+        assert (await client.get(f"/api/v1/tasks/{task['id']}")).json() == task
+    assert (task["kind"], task["caller"]) == ("vm.stop", f"token:{who}@{pair.a.id}")
+    assert (await pair.b.get("/tasks"))["tasks"][0] == task
+    assert (await pair.a.get("/tasks"))["tasks"] == []
+    for node, actor in ((pair.a, f"token:{who}"), (pair.b, f"token:{who}@{pair.a.id}")):
+        begun, ended = on_record(node, "vm.stop")
         assert (begun["outcome"], ended["outcome"]) == ("started", "success")
         assert begun["actor"] == actor
-        assert begun["target"] == "/api/v1/vms/web/start"
-    assert begun["details"]["via"] == "a"
+        assert begun["target"] == "/api/v1/vms/web/stop"
+    assert begun["details"]["via"] == pair.a.id
 
 
-async def test_the_vms_node_records_the_client_behind_a_trusted_proxy(pair: Pair) -> None:
+async def test_the_vms_node_records_the_client_behind_a_trusted_proxy(
+    pair: Pair, web_on_b: Vm
+) -> None:
     for proxy, client_address in (("192.0.2.7", "198.51.100.1"), ("192.0.2.8", "192.0.2.7")):
         async with calling(pair.a, Role.OPERATOR, trusted_proxies=(proxy,)) as client:
-            await client.post("/api/v1/vms/web/start", headers={"x-forwarded-for": "198.51.100.1"})
-        record = pair.on_record(pair.b, "vm.start")[-1]
-        assert (record["source"], record["details"]["client"]) == ("a", client_address)
+            await client.post("/api/v1/vms/web/stop", headers={"x-forwarded-for": "198.51.100.1"})
+        record = on_record(pair.b, "vm.stop")[-1]
+        assert (record["source"], record["details"]["client"]) == (pair.a.id, client_address)
 
 
-@pytest.mark.parametrize(
-    ("method", "path", "status"),
-    [
-        ("GET", "/vms/web", 200),
-        ("GET", "/vms/web@b", 200),
-        ("GET", "/vms/web@a", 404),
-        ("GET", "/vms/web@nowhere", 404),
-        ("GET", "/vms/web/firewall", 200),
-        ("DELETE", "/vms/web/nics/52:54:00:00:00:01", 202),
-        ("GET", "/nodes/b/networks", 200),
-        ("GET", "/nodes/b/vms", 200),
-        ("GET", "/nodes/b/node/capacity", 200),
-        ("GET", "/nodes/b/images/debian-12", 200),
-        ("GET", "/nodes/b/images/plan9", 404),
-        ("GET", "/nodes/b/components", 200),
-        ("GET", "/nodes/b/boot", 200),
-        ("GET", "/nodes/b/configuration", 404),
-        ("POST", "/nodes/b/tokens", 404),
-        ("GET", "/vms/wep", 404),
-    ],
-)
-async def test_answers_and_errors_are_those_of_the_machines_node(
-    pair: Pair, method: str, path: str, status: int
-) -> None:
-    async with calling(pair.a, Role.ADMIN) as client:
-        found = await client.request(method, f"/api/v1{path}")
-        assert found.status_code == status, found.text
-        if status == 200:
-            async with calling(pair.b, Role.ADMIN) as direct:
-                same = await direct.get(f"/api/v1{path.replace('/nodes/b', '').replace('@b', '')}")
-                assert found.json() == same.json()
+FORWARDED = [
+    ("GET", "/vms/web", 200),
+    ("GET", "/vms/web@b", 200),
+    ("GET", "/vms/web@a", 404),
+    ("GET", "/vms/web@nowhere", 404),
+    ("GET", "/vms/web/firewall", 200),
+    ("DELETE", "/vms/web/nics/{nic}", 202),
+    ("GET", "/nodes/b/networks", 200),
+    ("GET", "/nodes/b/vms", 200),
+    ("GET", "/nodes/b/node/capacity", 200),
+    ("GET", "/nodes/b/images/debian-12", 200),
+    ("GET", "/nodes/b/images/plan9", 404),
+    ("GET", "/nodes/b/components", 200),
+    ("GET", "/nodes/b/boot", 200),
+    ("GET", "/nodes/b/configuration", 404),
+    ("POST", "/nodes/b/tokens", 404),
+    ("GET", "/vms/wep", 404),
+]
+
+
+async def test_answers_and_errors_are_those_of_the_vms_node(pair: Pair, web_on_b: Vm) -> None:
+    async with pair.b.client() as direct, calling(pair.a, Role.ADMIN) as client:
+        await done(
+            pair.b, await direct.put("/images/upload?name=debian-12&kind=disk", content=bytes(512))
+        )
+        [nic] = (await pair.b.get("/vms/web"))["nics"]
+        for method, path, status in FORWARDED:
+            found = await client.request(method, f"/api/v1{path.format(nic=nic['mac'])}")
+            assert found.status_code == status, (path, found.text)
+            if status == 202:
+                await done(pair.a, found)
+            elif status == 200:
+                same = await direct.get(path.replace("/nodes/b", "").replace("@b", ""))
+                assert found.json() == same.json(), path
 
 
 async def test_what_waits_is_waited_for_there(pair: Pair) -> None:
+    task = await HeldTask.start(pair.b)
+
+    async def finish() -> None:
+        while not task.waiters:
+            await trio.sleep(0.01)
+        await task.finish()
+
     async with calling(pair.a, Role.OPERATOR) as client, trio.open_nursery() as nursery:
-        await client.post("/api/v1/vms/web/start")
-
-        async def advance() -> None:
-            await trio.testing.wait_all_tasks_blocked(0.05)
-            pair.there.tasks.advance("done")
-
-        nursery.start_soon(advance)
-        waiting = {"wait": 20, "version": 1}
-        found = await client.get(f"/api/v1/tasks/{TASK_ID}", params=waiting)
+        nursery.start_soon(finish)
+        waiting = {"wait": 20, "version": task.version}
+        found = await client.get(f"/api/v1/tasks/{task.id}", params=waiting)
         assert found.json()["state"] == "done"
 
 
 async def call(pair: Pair, role: str, **changes: Any) -> dict[str, Any]:
     """What node b says to a call that a node sends of its own making."""
     caller = {"kind": "token", "name": "eve", "role": role, "resources": ["*"]}
-    body = {"name": "vm.start", "request": {"vm": "web"}, "caller": caller} | changes
-    said: dict[str, Any] = await pair.here.peers.request("b", CALL.method, body)
+    body = {"name": "vm.stop", "request": {"vm": "web"}, "caller": caller} | changes
+    said: dict[str, Any] = await parts(pair.a).peers.request(pair.b.id, CALL.method, body)
     return said
 
 
-async def test_the_machines_node_judges_by_itself(pair: Pair) -> None:
+async def test_the_machines_node_judges_by_itself(pair: Pair, web_on_b: Vm) -> None:
     for role in ("viewer", "node", "join"):
         said = await call(pair, role)
         assert said["problem"]["status"] == 403, role
     narrowed = {"kind": "token", "name": "eve", "role": "operator", "resources": ["tenant:blue"]}
     assert (await call(pair, "", caller=narrowed))["problem"]["status"] == 403
-    assert pair.there.calls == []
-    denied = pair.on_record(pair.b, "vm.start")
+    assert [task["kind"] for task in (await pair.b.get("/tasks"))["tasks"]] == ["vm.create"]
+    denied = on_record(pair.b, "vm.stop")
     assert {record["outcome"] for record in denied} == {"denied"}
-    assert {record["actor"] for record in denied} == {"token:eve@a"}
+    assert {record["actor"] for record in denied} == {f"token:eve@{pair.a.id}"}
 
 
 async def test_a_nodes_word_makes_nobody_an_administrator_and_reaches_machines_alone(
-    pair: Pair,
+    pair: Pair, web_on_b: Vm
 ) -> None:
     assert "answer" in await call(pair, "admin")
     for name in ("token.create", "configuration.list", "transfer.start", "certificate.renew"):
@@ -169,10 +148,10 @@ async def test_a_nodes_word_makes_nobody_an_administrator_and_reaches_machines_a
     assert "secret" not in json.dumps(await call(pair, "admin", request={"vm": ["secret"]}))
 
 
-async def test_a_node_that_breaks_off_is_named(pair: Pair) -> None:
+async def test_a_node_that_breaks_off_is_named(pair: Pair, web_on_b: Vm) -> None:
     async with calling(pair.a, Role.OPERATOR) as client:
-        pair.board.cut = (CALL.method, "answer")
-        lost = await client.post("/api/v1/vms/web/start")
+        pair.link.cut = (CALL.method, "answer")
+        lost = await client.post("/api/v1/vms/web/stop")
     assert lost.status_code == 503
     assert "b did not respond" in lost.json()["detail"]
     assert "`novacron nodes`" in lost.json()["remedy"]
@@ -180,7 +159,7 @@ async def test_a_node_that_breaks_off_is_named(pair: Pair) -> None:
     assert "retry-after" not in lost.headers
 
 
-async def test_all_machines_are_listed_with_their_nodes(pair: Pair) -> None:
+async def test_all_machines_are_listed_with_their_nodes(pair: Pair, web_on_b: Vm) -> None:
     async with calling(pair.a, Role.VIEWER) as client:
 
         async def listed() -> httpx.Response:
@@ -189,9 +168,9 @@ async def test_all_machines_are_listed_with_their_nodes(pair: Pair) -> None:
         found = (await listed()).json()
         assert found["vms"] == []
         assert [(vm["name"], vm["node"], vm["state"]) for vm in found["elsewhere"]] == [
-            ("web", "b", "running")
+            ("web", "b", "stopped")
         ]
-        pair.board.broken = True
+        pair.link.broken = True
         found = (await listed()).json()
         [vm] = found["elsewhere"]
         assert (vm["name"], vm["state"]) == ("web", "unknown")
@@ -199,12 +178,12 @@ async def test_all_machines_are_listed_with_their_nodes(pair: Pair) -> None:
 
 
 async def test_tasks_of_all_nodes_are_listed_and_silent_ones_named(pair: Pair) -> None:
-    pair.here.tasks.is_empty = False
+    own, other = await HeldTask.start(pair.a), await HeldTask.start(pair.b)
     async with calling(pair.a, Role.VIEWER) as client:
         found = (await client.get("/api/v1/cluster/tasks")).json()
-        assert [task["id"] for task in found["tasks"]] == [TASK_ID]
-        assert [(task["id"], task["node"]) for task in found["elsewhere"]] == [(TASK_ID, "b")]
-        pair.board.broken = True
+        assert [task["id"] for task in found["tasks"]] == [own.id]
+        assert [(task["id"], task["node"]) for task in found["elsewhere"]] == [(other.id, "b")]
+        pair.link.broken = True
         found = (await client.get("/api/v1/cluster/tasks", params={"state": "active"})).json()
         assert (len(found["tasks"]), found["elsewhere"]) == (1, [])
         for answer in found, (await client.get("/api/v1/cluster/trash")).json():
@@ -212,152 +191,169 @@ async def test_tasks_of_all_nodes_are_listed_and_silent_ones_named(pair: Pair) -
             assert (missing["name"], missing["reason"]) == ("b", "unreachable")
 
 
-async def test_a_console_and_a_port_are_reached_through_another_node(pair: Pair) -> None:
-    async with serving(pair.a.api()):
-        async with opened(pair.a, "/vms/web/console") as stream:
-            assert await stream.get_message() == b"login: "
-            await stream.send_message(b"root\r")
-            assert await pair.there.vms.guest.receive_some() == b"root\r"
-            await pair.there.vms.guest.send_all(b"Password: ")
-            assert await stream.get_message() == b"Password: "
-        async with opened(pair.a, "/vms/web/port/22") as stream:
-            guest = pair.there.vms.guest
-            await stream.send_message(b"GET /")
-            await stream.send_message(json.dumps({"end": True}))
-            assert [await guest.receive_some(), await guest.receive_some()] == [b"GET /", b""]
-            await guest.send_all(b"200")
-            assert await stream.get_message() == b"200"
-        status, problem = await refusal(pair.a, "/vms/web/screen")
-        assert (status, problem["code"]) == (409, "vm.conflict")
-        assert "has no screen" in problem["detail"]
-    while len(pair.on_record(pair.b, "vm.connect")) < 2:
+async def test_a_console_and_a_port_are_reached_through_another_node(
+    pair: Pair, guest: Guest, web_on_b: Vm
+) -> None:
+    async with opened(pair.a, "/vms/web/console") as stream:
+        assert await stream.get_message() == b"login: "
+        await stream.send_message(b"root\r")
+        assert await guest.end.receive_some() == b"root\r"
+        await guest.end.send_all(b"Password: ")
+        assert await stream.get_message() == b"Password: "
+    async with opened(pair.a, "/vms/web/port/22") as stream:
+        await stream.send_message(b"GET /")
+        await stream.send_message(json.dumps({"end": True}))
+        assert [await guest.end.receive_some(), await guest.end.receive_some()] == [b"GET /", b""]
+        await guest.end.send_all(b"200")
+        assert await stream.get_message() == b"200"
+    status, problem = await refusal(pair.a, "/vms/web/screen")
+    assert (status, problem["code"]) == (409, "vm.conflict")
+    assert "has no VNC display" in problem["detail"]
+    while len(on_record(pair.b, "vm.connect")) < 2:
         await trio.sleep(0.01)
-    assert pair.on_record(pair.b, "vm.console")[0]["actor"].endswith("@a")
+    assert on_record(pair.b, "vm.console")[0]["actor"].endswith(f"@{pair.a.id}")
 
 
 async def test_events_are_followed_through_another_node(pair: Pair) -> None:
-    async with serving(pair.a.api()), opened(pair.a, "/nodes/b/events") as stream:
+    async with opened(pair.a, "/nodes/b/events") as stream:
         for name in ("web", "db"):
             await trio.testing.wait_all_tasks_blocked()
-            pair.there.events.publish("vm", "1", name)
+            parts(pair.b).events.publish("vm", "1", name)
             assert json.loads(await stream.get_message())["name"] == name
 
 
 async def test_files_go_both_ways_through_another_node(pair: Pair) -> None:
-    async with serving(pair.a.api()):
-        token = await pair.a.token(Role.OPERATOR)
-        async with httpx.AsyncClient(
-            base_url=f"http://{pair.a.view.addresses['rest']}/api/v1",
-            headers={"authorization": f"Bearer {token}"},
-        ) as client:
-            sent = await client.put("/nodes/b/images/upload?name=disk", content=b"x" * 3_000_000)
-            assert (sent.status_code, sent.json()["task"]["id"]) == (202, TASK_ID)
-        assert pair.there.calls[-1][-1] == 3_000_000
-        async with opened(pair.a, "/vms/web/export") as stream:
-            size = 0
-            while isinstance(message := await stream.get_message(), bytes):
-                size += len(message)
-            assert (size, json.loads(message)["end"]) == (3_000_001, True)
+    data = os.urandom(3 * MIB)
+    async with pair.a.client(await pair.a.token(Role.OPERATOR)) as client:
+        await done(
+            pair.a, await client.put("/nodes/b/images/upload?name=base&kind=disk", content=data)
+        )
+    assert (await pair.b.get("/images/base"))["sha256"] == hashlib.sha256(data).hexdigest()
+    await create_vm(pair.b, image="base")
+    async with opened(pair.a, "/vms/web/export") as stream:
+        archive = b""
+        while isinstance(message := await stream.get_message(), bytes):
+            archive += message
+    assert len(archive) > len(data)
+    assert json.loads(message) == {"end": True, "sha256": hashlib.sha256(archive).hexdigest()}
 
 
-async def test_only_a_node_that_nobody_sees_can_be_removed(pair: Pair) -> None:
+async def lose_b(pair: Pair) -> None:
+    """Stop node b, once a knows its VMs."""
+    await pair.a.get("/cluster/vms")
+    await pair.b.real.stop()
+
+
+@contextmanager
+def spied(owner: object, method: str) -> Iterator[Mock]:
+    with patch.object(owner, method, wraps=getattr(owner, method)) as spy:
+        yield spy
+
+
+async def test_only_a_node_that_nobody_sees_can_be_removed(pair: Pair, web_on_b: Vm) -> None:
     async with calling(pair.a, Role.OPERATOR) as client:
         for name, why in (("a", "itself"), ("b", "still responds")):
             refused = await client.delete(f"/api/v1/cluster/nodes/{name}")
             assert refused.status_code == 409
             assert f"cannot remove {name} " in refused.json()["detail"]
             assert why in refused.json()["detail"]
-        pair.board.broken = True
-        removed = await client.delete("/api/v1/cluster/nodes/b")
-        assert removed.json() == {"node_id": "b", "name": "b", "vms": ["web"], "fates": []}
-    assert pair.a.network is not None
-    assert pair.a.network.retired == pair.here.failover.given_up == ["b"]
-    assert pair.a.state is not None
-    assert pair.a.state.confirmed_removal == "b"
+        await lose_b(pair)
+        with (
+            spied((await features(pair.a)).fencing, "declare_lost") as lost,
+            spied(pair.a.real[StateComponent], "confirm_removal") as confirmed,
+        ):
+            removed = (await client.delete("/api/v1/cluster/nodes/b")).json()
+    assert (removed["node_id"], removed["name"], removed["vms"]) == (pair.b.id, "b", ["web"])
+    assert [one["name"] for one in (await pair.a.get("/nodes"))["nodes"]] == ["a"]
+    lost.assert_awaited_once_with(pair.b.id)
+    confirmed.assert_awaited_once_with(pair.b.id)
 
 
 async def test_a_removal_that_a_peer_forwards_frees_no_vote(pair: Pair) -> None:
-    pair.board.broken = True
+    await lose_b(pair)
     [remove] = [
         one for one in Router(pair.a.api()._services).operations if one.name == "node.remove"
     ]
     caller = Caller(Principal("token", "claimed", Role.OPERATOR), via="spare")
-    await remove.handler(caller, remove.request_record().model_validate({"node": "b"}))
-    assert pair.a.network is not None
-    assert pair.a.state is not None
-    assert (pair.a.network.retired, pair.a.state.confirmed_removal) == (["b"], "")
+    with spied(pair.a.real[StateComponent], "confirm_removal") as confirmed:
+        await remove.handler(caller, remove.request_record().model_validate({"node": "b"}))
+    assert [one["name"] for one in (await pair.a.get("/nodes"))["nodes"]] == ["a"]
+    confirmed.assert_not_called()
 
 
-async def test_only_a_silent_nodes_name_is_released(pair: Pair) -> None:
+async def test_only_a_silent_nodes_name_is_released(pair: Pair, web_on_b: Vm) -> None:
     async with calling(pair.a, Role.OPERATOR) as client:
         await client.get("/api/v1/cluster/vms")
         assert (await client.delete("/api/v1/cluster/vm-names/web")).status_code == 409
         assert (await client.delete("/api/v1/cluster/vm-names/db")).status_code == 404
-        pair.board.broken = True
+        await lose_b(pair)
         released = ReleasedName.model_validate(
             (await client.delete("/api/v1/cluster/vm-names/web")).json()
         )
     assert [vm.node for vm in released.vms] == ["b"]
 
 
-async def test_a_silent_node_is_unknown_with_those_who_see_it(pair: Pair) -> None:
-    assert pair.a.network is not None
-    rows = pair.a.network.nodes()
-    pair.a.network.nodes = lambda: [rows[0], rows[1] | {"node_id": "b"}]  # type: ignore[method-assign]
+async def test_a_silent_node_is_unknown_with_those_who_see_it(pair: Pair, web_on_b: Vm) -> None:
     async with calling(pair.a, Role.VIEWER) as client:
         up = (await client.get("/api/v1/cluster/nodes")).json()["nodes"][1]
-        assert (up["status"], up["vms"]) == ("up", {"running": 1, "all": 1})
-        pair.board.broken = True
-        pair.here.peers.round_trips = dict
-        gone = (await client.get("/api/v1/cluster/nodes")).json()["nodes"][1]
+        assert (up["status"], up["vms"]) == ("up", {"running": 0, "all": 1})
+        await lose_b(pair)
+        # A node is suspect only if it holds a lease, which takes a running fail-over VM.
+        with patch.object((await features(pair.a)).fencing, "suspect_nodes", lambda: [pair.b.id]):
+            gone = (await client.get("/api/v1/cluster/nodes")).json()["nodes"][1]
     assert (gone["status"], gone["seen_by"], gone["not_seen_by"]) == ("unknown", [], ["a"])
     assert gone["vms"] == up["vms"], "what was known last"
     assert (up["in_doubt"], gone["in_doubt"]) == (False, True)
 
 
-async def test_a_machine_is_made_on_the_node_that_is_named_and_else_on_the_best(pair: Pair) -> None:
-    pair.here.tasks.is_empty = False
+async def test_a_vm_is_made_on_the_node_that_is_named_and_else_on_the_best(pair: Pair) -> None:
     async with calling(pair.a, Role.OPERATOR) as client:
-        for path in ("/vms", "/nodes/a/vms", "/nodes/b/vms"):
-            created = await client.post(f"/api/v1{path}", json={"name": "db"})
-            assert created.status_code == 202, created.text
-    assert pair.here.scheduler.vms_named == [False, True]
-    assert pair.there.scheduler.vms_named == [True]
+
+        async def create(name: str, prefix: str = "") -> httpx.Response:
+            return await client.post(f"/api/v1{prefix}/vms", json=SMALL_VM | {"name": name})
+
+        for name in "ab":
+            await done(pair.a, await create(f"on-{name}", f"/nodes/{name}"))
+        await client.post("/api/v1/node/cordon", json={"reason": "repairs"})
+        await done(pair.a, await create("anywhere"))
+        assert (await create("refused", "/nodes/a")).status_code == 409
+    for node, names in ((pair.a, ["on-a"]), (pair.b, ["anywhere", "on-b"])):
+        assert [vm["name"] for vm in (await node.get("/vms"))["vms"]] == names
 
 
-async def test_the_trash_of_another_node_is_listed_restored_and_purged(pair: Pair) -> None:
-    entry = {"id": "3f2a9c1e-0000", "created_at": 1.0}
-    pair.there.trash.entries.append(entry)
-    async with calling(pair.a, Role.OPERATOR) as client:
-        assert (await client.get("/api/v1/trash")).json() == {"entries": []}
-        assert (await client.get("/api/v1/cluster/trash")).json() == {
-            "entries": [entry],
-            "missing_nodes": [],
-        }
-        assert (await client.post("/api/v1/trash/3F2A/restore")).status_code == 202
-        assert (await client.delete("/api/v1/trash/3f2a9c1e")).status_code == 202
+async def test_the_trash_of_another_node_is_listed_restored_and_purged(
+    pair: Pair, web_on_b: Vm
+) -> None:
+    async with pair.a.client(await pair.a.token(Role.OPERATOR)) as client:
+        for name in ("one", "two"):
+            await add_disk_with_data(pair.b, name)
+            await done(pair.a, await client.delete(f"/vms/web/disks/{name}"))
+        assert (await client.get("/trash")).json()["entries"] == []
+        listed = (await client.get("/cluster/trash")).json()
+        assert listed == {"entries": (await pair.b.get("/trash"))["entries"], "missing_nodes": []}
+        first, second = (entry["id"] for entry in listed["entries"])
+        await done(pair.a, await client.post(f"/trash/{first[:6].upper()}/restore"))
+        await done(pair.a, await client.delete(f"/trash/{second[:8]}"))
+    assert (await pair.b.get("/trash"))["entries"] == []
     for action in ("trash.restore", "trash.purge"):
-        outcomes = [record["outcome"] for record in pair.on_record(pair.b, action)]
-        assert outcomes == ["started", "success"]
+        assert outcomes(pair.b, action) == ["started", "success"]
 
 
 async def test_a_vm_is_shown_from_the_catalog_while_its_dead_nodes_session_lingers(
-    pair: Pair, monkeypatch: pytest.MonkeyPatch
+    pair: Pair, web_on_b: Vm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    class Stranded(StrandedStandIn):
-        async def find(self, reference: str, node: str, *, live_first: bool = True) -> Any:
-            return None if live_first else "its-id"
-
-        async def view(self, id: str) -> Any:
-            return {"id": id, "state": "unknown"}
-
     async def hang(*arguments: Any, **options: Any) -> None:
         await trio.sleep_forever()
 
-    orchestration = pair.a.orchestration
-    assert orchestration is not None
+    async def find(reference: str, node: str, *, live_first: bool = True) -> Any:
+        return None if live_first else web_on_b["id"]
+
+    async def view(id: str) -> Any:
+        return {"id": id, "state": "unknown"}
+
     monkeypatch.setattr("novacron.api.rest.router.REMOTE_READ_TIMEOUT_SECONDS", 0.01)
-    monkeypatch.setattr(orchestration.failover, "stranded", Stranded())
-    monkeypatch.setattr(orchestration.forwarder, "forward", hang)
-    async with calling(pair.a, Role.VIEWER) as client:
-        assert (await client.get("/api/v1/vms/web")).json() == {"id": "its-id", "state": "unknown"}
+    monkeypatch.setattr((await features(pair.a)).forwarder, "forward", hang)
+    # The catalog calls a VM stranded only after its node's lease has run out.
+    monkeypatch.setattr((await features(pair.a)).stranded, "find", find)
+    monkeypatch.setattr((await features(pair.a)).stranded, "view", view)
+    assert await pair.a.get("/vms/web") == {"id": web_on_b["id"], "state": "unknown"}

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
+from unittest.mock import patch
 
 import httpx
 import pytest
 
 from novacron.component import HealthDepth, HealthState
-from novacron.data_directory import DataDirectory
 from novacron.security import Role
 from tests.api.calling import calling, records
-from tests.api.conftest import running
+from tests.api.nodes import Node, running
+from tests.prerequisites import tmpfs
 from tests.security.stand_ins import verified
 
 pytestmark = pytest.mark.slow
@@ -57,17 +60,23 @@ def filler(small_disk: Path) -> Filler:
 
 
 @pytest.fixture
-def full(small_disk: Path) -> DataDirectory:
-    """A data directory on a disk of a mebibyte."""
-    root = small_disk / "data"
-    root.mkdir(mode=0o700)
-    return DataDirectory(root)
+def small_disk(tmp_path: Path) -> Iterator[Path]:
+    with tmpfs(tmp_path / "disk", "8m") as disk:
+        yield disk
+
+
+def running_on(disk: Path, audit_on_failure: str = "stop") -> AbstractAsyncContextManager[Node]:
+    settings = {"security.audit_on_failure": audit_on_failure, "resources.min_free_disk_bytes": 0}
+    return running(disk / "data", settings)
 
 
 async def test_with_stop_changes_are_refused_and_reads_answered_until_there_is_room(
-    full: DataDirectory, filler: Filler
+    small_disk: Path, filler: Filler
 ) -> None:
-    async with running(full, audit_on_failure="stop") as node, calling(node, Role.ADMIN) as client:
+    async with (
+        running_on(small_disk, audit_on_failure="stop") as node,
+        calling(node, Role.ADMIN) as client,
+    ):
         assert (await change(client)).status_code == 200
         filler.fill()
         refused = await changes_until_full(client)
@@ -77,9 +86,9 @@ async def test_with_stop_changes_are_refused_and_reads_answered_until_there_is_r
         assert problem["key"] == "security.audit_on_failure"
         assert "full" in problem["detail"]
         assert "free" in problem["remedy"]
-        refreshed = node.environment.refreshed
-        assert (await change(client)).status_code == 503
-        assert node.environment.refreshed == refreshed
+        with patch.object(node.environment, "refresh") as refresh:
+            assert (await change(client)).status_code == 503
+        refresh.assert_not_called()
         assert (await client.get("/api/v1/status")).status_code == 200
         # Denied all the same, though it cannot be recorded.
         async with calling(node) as nobody:
@@ -96,10 +105,10 @@ async def test_with_stop_changes_are_refused_and_reads_answered_until_there_is_r
 
 
 async def test_with_continue_changes_are_made_and_the_log_says_how_many_records_it_lacks(
-    full: DataDirectory, filler: Filler
+    small_disk: Path, filler: Filler
 ) -> None:
     async with (
-        running(full, audit_on_failure="continue") as node,
+        running_on(small_disk, audit_on_failure="continue") as node,
         calling(node, Role.ADMIN) as client,
     ):
         filler.fill()
@@ -117,12 +126,12 @@ async def test_with_continue_changes_are_made_and_the_log_says_how_many_records_
 
 
 async def test_a_node_stopped_on_a_full_disk_starts_again_with_a_log_that_verifies(
-    full: DataDirectory, filler: Filler
+    small_disk: Path, filler: Filler
 ) -> None:
-    async with running(full) as node, calling(node, Role.ADMIN) as client:
+    async with running_on(small_disk) as node, calling(node, Role.ADMIN) as client:
         filler.fill()
         assert (await changes_until_full(client)).status_code == 503
     filler.free()
-    async with running(full) as node, calling(node, Role.ADMIN) as client:
+    async with running_on(small_disk) as node, calling(node, Role.ADMIN) as client:
         assert (await change(client)).status_code == 200
         assert verified(node.security.audit).ok

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from urllib.parse import quote
 
 import trio
@@ -11,10 +10,9 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from novacron import observe
-from novacron.data_directory import DataDirectory
 from novacron.security import Role
 from tests.api.calling import calling
-from tests.api.conftest import Node
+from tests.api.nodes import Node
 from tests.api.routes import ACTIONS
 
 text = st.text(st.characters(exclude_categories=["Cs"]), max_size=20)
@@ -54,36 +52,31 @@ methods = st.sampled_from(["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPT
 calls = st.lists(st.tuples(methods, paths, text, bodies), min_size=5, max_size=40)
 
 
-@settings(max_examples=25)
-@given(calls)
-@example([("POST", "/api/v1/certificate/renew", "", b"")])
-def test_no_call_is_an_incident(
-    new_data_directory: Callable[[], DataDirectory], made: list[tuple[str, str, str, bytes]]
-) -> None:
-    trio.run(call_all, new_data_directory(), made)
+async def test_no_call_is_an_incident(node: Node) -> None:
+    @settings(max_examples=25)
+    @given(calls)
+    @example([("POST", "/api/v1/certificate/renew", "", b"")])
+    def check(made: list[tuple[str, str, str, bytes]]) -> None:
+        trio.from_thread.run(call_all, node, made)
+
+    await trio.to_thread.run_sync(check)
 
 
-async def call_all(directory: DataDirectory, made: list[tuple[str, str, str, bytes]]) -> None:
-    node = Node(directory)
+async def call_all(node: Node, made: list[tuple[str, str, str, bytes]]) -> None:
     before = incidents()
-    with trio.fail_after(120):
-        async with trio.open_nursery() as nursery:
-            await node.security.initialize(nursery)
-            async with calling(node, Role.ADMIN, rate_limit=1e6, rate_burst=10**6) as client:
-                for method, path, depth, body in made:
-                    answer = await client.request(
-                        method, quote(path), params={"depth": depth}, content=body
-                    )
-                    # 503: what the call needs is not there, and the answer names it.
-                    assert answer.status_code < 500 or answer.status_code == 503, (method, path)
-                    if answer.status_code >= 400 and method != "HEAD":
-                        assert answer.headers["content-type"] == "application/problem+json"
-                        problem = answer.json()
-                        assert problem["status"] == answer.status_code
-                        assert problem["code"], problem
-                        assert problem["detail"], problem
-            await node.security.shutdown()
-            nursery.cancel_scope.cancel()
+    async with calling(node, Role.ADMIN) as client:
+        for method, path, depth, body in made:
+            answer = await client.request(
+                method, quote(path), params={"depth": depth}, content=body
+            )
+            # 503: what the call needs is not there, and the answer names it.
+            assert answer.status_code < 500 or answer.status_code == 503, (method, path)
+            if answer.status_code >= 400 and method != "HEAD":
+                assert answer.headers["content-type"] == "application/problem+json"
+                problem = answer.json()
+                assert problem["status"] == answer.status_code
+                assert problem["code"], problem
+                assert problem["detail"], problem
     assert incidents() == before
 
 

@@ -13,7 +13,7 @@ from novacron.errors import DatabaseError, LocalProtocolError, TransientError
 from novacron.security import Role
 from novacron.security.errors import AuditUnavailableError
 from tests.api.calling import calling, records
-from tests.api.conftest import Node
+from tests.api.nodes import Node
 from tests.api.routes import ACTIONS, rule_of
 
 
@@ -24,43 +24,14 @@ def certificate_der(node: Node) -> bytes:
     return ssl.PEM_cert_to_DER_cert(found.group())
 
 
-READS = [
-    path.format(
-        name="cache",
-        key="api.port",
-        id="ab54",
-        vm="web",
-        image="debian-12",
-        replica="db",
-        network="backend",
-        target="vault",
-        entry="3f2a9c1e",
-        model="bandwidth",
-        task="c0ff",
-        boot_id="",
-    )
-    for (method, path) in ACTIONS
-    if method == "GET" and "{boot_id}" not in path
-]
-
-
-@pytest.mark.parametrize("path", READS)
-async def test_each_read_answers_an_admin_with_json_and_nobody_without_a_token(
-    node: Node, path: str
-) -> None:
-    async with calling(node, Role.ADMIN) as client:
-        answer = await client.get(path)
-        assert answer.status_code == 200, answer.text
-        assert isinstance(answer.json(), dict)
-        assert answer.headers["cache-control"] == "no-store"
-        assert answer.headers["x-content-type-options"] == "nosniff"
-        assert len(answer.headers["x-request-id"]) == 16
-        del client.headers["authorization"]
-        refused = await client.get(path)
-    assert refused.status_code == 401
-    assert refused.headers["www-authenticate"].startswith("Bearer")
-    assert refused.headers["content-type"] == "application/problem+json"
-    assert refused.json()["code"] == "api.unauthenticated"
+async def test_each_route_refuses_a_caller_without_a_token(node: Node) -> None:
+    async with calling(node) as client:
+        for method, path in ACTIONS:
+            refused = await client.request(method, path)
+            assert refused.status_code == 401, (method, path)
+            assert refused.headers["www-authenticate"].startswith("Bearer")
+            assert refused.headers["content-type"] == "application/problem+json"
+            assert refused.json()["code"] == "api.unauthenticated"
 
 
 @pytest.mark.parametrize("role", list(Role)[:3])
@@ -68,7 +39,8 @@ async def test_each_route_holds_each_role_to_its_rule(node: Node, role: Role) ->
     async with calling(node, role) as client:
         for method, path in ACTIONS:
             rule = rule_of(method, path)
-            answer = await client.request(method, path.replace("{boot_id}", "abcdef"))
+            # The gate judges before the body is parsed, and an invalid one changes nothing.
+            answer = await client.request(method, path, content=b"[]")
             if rule.role is not None and role.allows(rule.role):
                 assert answer.status_code not in (401, 403), (method, path)
             else:
@@ -178,25 +150,23 @@ async def test_a_change_that_is_made_stands_although_its_outcome_cannot_be_recor
     assert any("outcome" in r.getMessage() for r in caplog.records if r.levelname == "ERROR")
 
 
-@pytest.mark.parametrize(
-    ("header", "why"),
-    [
-        ("Basic dXNlcjpwYXNz", "Bearer scheme"),
-        ("Bearer", "unknown"),
-        ("Bearer nct_0000000000000000_AAAA", "unknown"),
-        ("Bearer \xff\xfe", "unknown"),
-    ],
-)
-async def test_credentials_that_are_none_are_refused_and_not_quoted(
-    node: Node, header: str, why: str
-) -> None:
+INVALID_CREDENTIALS = [
+    ("Basic dXNlcjpwYXNz", "Bearer scheme"),
+    ("Bearer", "unknown"),
+    ("Bearer nct_0000000000000000_AAAA", "unknown"),
+    ("Bearer \xff\xfe", "unknown"),
+]
+
+
+async def test_credentials_that_are_none_are_refused_and_not_quoted(node: Node) -> None:
     async with calling(node) as client:
-        answer = await client.get(
-            "/api/v1/status", headers={b"authorization": header.encode("latin-1")}
-        )
-    assert answer.status_code == 401
-    assert why in answer.json()["detail"]
-    assert "dXNl" not in answer.text
+        for header, why in INVALID_CREDENTIALS:
+            answer = await client.get(
+                "/api/v1/status", headers={b"authorization": header.encode("latin-1")}
+            )
+            assert answer.status_code == 401, header
+            assert why in answer.json()["detail"], header
+            assert "dXNl" not in answer.text
 
 
 async def test_a_node_with_its_certificate_may_read_what_nodes_need_and_no_more(
@@ -218,37 +188,33 @@ async def test_a_certificate_that_is_none_of_ours_is_refused(node: Node) -> None
     assert "client certificate rejected" in answer.json()["detail"]
 
 
-@pytest.mark.parametrize(
-    ("body", "where"),
-    [
-        (b"{", "body"),
-        (b"[]", "body"),
-        (b'{"name": "a"}', "body.role"),
-        (b'{"name": "a", "role": "root"}', "body.role"),
-        (b'{"name": "a", "role": "viewer", "ttl": "long"}', "body.ttl"),
-        (b'{"name": "a", "role": "viewer", "extra": "hush-hush"}', "body.extra"),
-    ],
-)
-async def test_an_invalid_body_is_explained_and_its_values_are_not_repeated(
-    node: Node, body: bytes, where: str
-) -> None:
+INVALID_BODIES = [
+    (b"{", "body"),
+    (b"[]", "body"),
+    (b'{"name": "a"}', "body.role"),
+    (b'{"name": "a", "role": "root"}', "body.role"),
+    (b'{"name": "a", "role": "viewer", "ttl": "long"}', "body.ttl"),
+    (b'{"name": "a", "role": "viewer", "extra": "hush-hush"}', "body.extra"),
+]
+
+
+async def test_an_invalid_body_is_explained_and_its_values_are_not_repeated(node: Node) -> None:
     async with calling(node, Role.ADMIN) as client:
-        answer = await client.post(
-            "/api/v1/tokens", content=body, headers={"content-type": "application/json"}
-        )
-    assert answer.status_code == 422
-    assert answer.headers["content-type"] == "application/problem+json"
-    assert any(error["where"].startswith(where) for error in answer.json()["errors"])
-    assert "hush-hush" not in answer.text
+        for body, where in INVALID_BODIES:
+            answer = await client.post(
+                "/api/v1/tokens", content=body, headers={"content-type": "application/json"}
+            )
+            assert answer.status_code == 422, body
+            assert answer.headers["content-type"] == "application/problem+json"
+            assert any(error["where"].startswith(where) for error in answer.json()["errors"]), body
+            assert "hush-hush" not in answer.text
 
 
 async def test_errors_of_the_components_below_keep_their_words(node: Node) -> None:
     async with calling(node, Role.ADMIN) as client:
         missing = await client.get("/api/v1/components/gone")
-        assert (missing.status_code, missing.json()["detail"]) == (
-            404,
-            "there is no component 'gone'",
-        )
+        assert (missing.status_code, missing.json()["code"]) == (404, "boot.unknown_component")
+        assert "gone" in missing.json()["detail"]
         key = await client.get("/api/v1/configuration/api.prot")
         assert key.status_code == 404
         assert "api.port" in key.json()["remedy"]

@@ -14,7 +14,7 @@ from novacron.rates import Buckets
 from novacron.security import Role
 from novacron.security.audit.denials import MAX_PER_SOURCE
 from tests.api.calling import calling, records
-from tests.api.conftest import Node
+from tests.api.nodes import Node
 
 
 async def test_a_caller_above_the_rate_is_told_when_to_come_back(node: Node) -> None:

@@ -12,6 +12,7 @@ import pytest
 import trio
 
 from novacron.api.websocket import streams
+from novacron.cluster.state.component import StateComponent
 from novacron.cluster.tokens import state_tokens
 from novacron.cluster.tokens.lookups import LookupsLimitedError
 from novacron.cluster.tokens.state_tokens import API_TOKENS, ClusterStateTokens
@@ -21,8 +22,8 @@ from novacron.security import Role
 from novacron.security.access.token_policy import RETENTION_SECONDS
 from novacron.security.errors import TokenLimitError
 from tests.api.calling import calling
-from tests.api.conftest import Node
 from tests.api.grpc.client import Client, connected, failure, waited
+from tests.api.nodes import Node, Pair
 from tests.cluster.state.nodes import StateNode, state_nodes
 from tests.network.conftest import until
 
@@ -58,9 +59,9 @@ async def test_a_token_of_a_voter_works_on_another_node_even_without_a_quorum(
         trio.open_nursery() as nursery,
     ):
         await second.service.collections.synchronized.wait()
-        node.state = StateOf(first)
+        node.injected[StateComponent] = StateOf(first)
         async with calling(node, Role.ADMIN) as voter:
-            node.state = StateOf(second)
+            node.injected[StateComponent] = StateOf(second)
             async with calling(node, Role.ADMIN) as other:
                 made = (await voter.post("/api/v1/tokens", json=wanted)).json()
                 route, old = f"/api/v1/tokens/{made['id']}", made["secret"]
@@ -106,18 +107,16 @@ async def test_a_token_of_a_voter_works_on_another_node_even_without_a_quorum(
 
 
 async def test_a_revocation_ends_a_grpc_stream_on_another_node(
-    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(streams, "TOKEN_RECHECK_SECONDS", 0.05)
-    async with state_nodes(tmp_path, 2, voters=1) as (first, second):
-        tokens, node.state = ClusterStateTokens(StateOf(first)), StateOf(second)
-        made = await tokens.create("watcher", "viewer", created_by="test")
-        await second.service.collections.synchronized.wait()
-        async with connected(node) as client:
-            watch = await Client(client.channel, made.secret).call("EventWatch", kind="vm")
-            await waited(next, watch)
-            await tokens.revoke(made.id)
-            assert (await failure(waited(next, watch)))[0] == "UNAUTHENTICATED"
+    async with pair.a.client() as voter, connected(pair.b) as client:
+        wanted = {"name": "watcher", "role": "viewer", "scope": "cluster"}
+        made = (await voter.post("/tokens", json=wanted)).json()
+        watch = await Client(client.channel, made["secret"]).call("EventWatch", kind="vm")
+        await waited(next, watch)
+        await voter.delete(f"/tokens/{made['id']}")
+        assert (await failure(waited(next, watch)))[0] == "UNAUTHENTICATED"
 
 
 async def test_lookups_and_the_number_of_tokens_are_bounded(
@@ -148,3 +147,4 @@ async def test_a_node_that_knows_no_other_does_not_start_the_state_for_a_guess(n
     async with calling(node, Role.ADMIN) as admin:
         assert await whoami(admin, UNKNOWN) == 401
         assert (await admin.delete("/api/v1/tokens/0123456789abcdef")).status_code == 404
+    assert node.real[StateComponent].started_service is None

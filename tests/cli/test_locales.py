@@ -18,7 +18,7 @@ from novacron.cli.output.tables import as_json, cell
 from novacron.cli.parser import build_parser
 from novacron.config.loading import load
 from novacron.data_directory import DataDirectory
-from tests.api.dwcp_stand_in import transfer_view
+from tests.api.samples import transfer_view
 from tests.cli.conftest import Answers
 from tests.cli.dwcp.test_send import DONE, ID, starting
 from tests.cli.node.test_status import at

@@ -9,7 +9,7 @@ import pytest
 
 from novacron.data_directory import DataDirectory
 from novacron.orchestration.networks.requests import CreateNetwork
-from tests.api.network_stand_ins import network_view
+from tests.api.samples import network_view
 from tests.cli.conftest import Answers
 
 Run = Callable[..., tuple[int, str, str]]

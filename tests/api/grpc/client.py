@@ -6,7 +6,7 @@ import os
 import sys
 import tempfile
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from functools import cache, partial
 from importlib import import_module
 from importlib.resources import files
@@ -17,8 +17,8 @@ import pytest
 import trio
 
 from novacron.security import Role
-from tests.api.conftest import Node
-from tests.api.test_component import serving
+from tests.api.calling import serving
+from tests.api.nodes import Node
 
 # Else grpcio takes part in every fork of the tests that follow, and writes to their output.
 os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
@@ -76,7 +76,8 @@ class Client:
 async def connected(
     node: Node, role: Role = Role.OPERATOR, api: Any = None, **settings: Any
 ) -> AsyncIterator[Client]:
-    async with serving(api or node.api(**settings)):
+    """A client of the node's own listener, or of *api* or a new one with *settings*."""
+    async with serving(api or node.api(**settings)) if api or settings else nullcontext():
         # Without probes of the bandwidth, its windows stay small.
         options = [*DIRECT, ("grpc.http2.bdp_probe", 0)]
         with grpc.insecure_channel(node.view.addresses["rest"], options) as channel:

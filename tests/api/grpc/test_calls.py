@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 import queue
 import shutil
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -17,30 +19,26 @@ from hyperframe.frame import DataFrame, HeadersFrame
 
 from novacron.api import component
 from novacron.api.grpc.exchange import Code, GrpcExchange
-from novacron.api.grpc.methods import SERVICE, to_camel_case
+from novacron.api.grpc.methods import SERVICE
 from novacron.api.websocket import streams
 from novacron.http import HttpLimits
 from novacron.orchestration.requests import CreateVm, EditVm
 from novacron.security import Role
-from tests.api.calling import records
+from tests.api.calling import Performed, base_url, records, serving, until
 from tests.api.grpc.client import DIRECT, PROTO, Client, connected, failure, grpc, waited
-from tests.api.operations.test_operations import BODIES
-from tests.api.routes import OPERATIONS
-from tests.api.stand_ins import TASK_ID
-from tests.api.test_component import base_url, serving
-from tests.api.test_forwarded import pair  # noqa: F401
-from tests.api.websocket.test_streams import MIB, until
+from tests.api.nodes import Node, Pair
+from tests.api.vm_layer import (
+    MIB,
+    SMALL_VM,
+    Guest,
+    HeldTask,
+    Vm,
+    create_vm,
+    create_vm_with_data,
+    ended,
+    parts,
+)
 from tests.http.test_http2 import Peer, opened, request
-
-NAMES = {
-    "vm": "web",
-    "replica": "db",
-    "entry": "3f2a9c1e",
-    "image": "debian-12",
-    "task": TASK_ID,
-    "disk": "data",
-}
-NAMES |= {"snapshot": "before", "key": "api.port", "rule": 1}
 
 
 def assert_same(message: Any, plain: Any) -> None:
@@ -69,56 +67,36 @@ def assert_same(message: Any, plain: Any) -> None:
         assert message == plain
 
 
-async def test_operations_answer_what_they_do_by_rest(node: Any) -> None:
-    compared = 0
-    async with connected(node, Role.ADMIN, rate_burst=1000) as client:
-        headers = client.options["metadata"]
-        async with httpx.AsyncClient(base_url=base_url(node), headers=headers, timeout=60) as rest:
-            for row in OPERATIONS:
-                repeatable = row.name != "task.cancel" and row.path != "/audit"
-                if not (repeatable and (row.orchestrated or row.method == "GET")):
-                    continue
-                named = {name: NAMES.get(name, "abcd") for name in row.path_fields}
-                body = BODIES.get(row.name)
-                said = await rest.request(
-                    row.method, "/api/v1" + row.path.format(**named), json=body
-                )
-                call = client.call(to_camel_case(row.name), **named, **(body or {}))
-                if said.is_success:
-                    assert_same(await call, said.json())
-                    compared += 1
-                else:
-                    assert (await failure(call))[2]["novacron-code"] == said.json()["code"]
-    assert compared > 60
-
-
-async def test_fields_that_are_not_set_differ_from_empty_ones(node: Any) -> None:
+async def test_fields_that_are_not_set_differ_from_empty_ones(
+    node: Node, performed: list[Performed]
+) -> None:
     async with connected(node, Role.ADMIN) as client:
-        given = {"name": "db", "start": False, "publish": [{"host_port": 80, "guest_port": 80}]}
+        given = SMALL_VM | {"name": "db", "publish": [{"host_port": 8080, "guest_port": 80}]}
         await client.call("VmCreate", **given)
-        await client.call(
-            "VmEdit", vm="web", near={}, where={"values": {"rack": "a"}}, cpu_model="host"
-        )
-        create, edit = node.orchestration.calls
-        assert create[1] == CreateVm.model_validate(given)
-        assert edit[1] == EditVm(vm="web", near=[], where={"rack": "a"}, cpu_model="host")
+        with suppress(grpc.RpcError):  # No node is in that rack.
+            await client.call(
+                "VmEdit", vm="db", near={}, where={"values": {"rack": "a"}}, cpu_model="host"
+            )
+        create, edit = performed
+        assert create.request == CreateVm.model_validate(given)
+        assert edit.request == EditVm(vm="db", near=[], where={"rack": "a"}, cpu_model="host")
         for_nothing = client.call("TokenCreate", name="a", role="viewer", resources={})
         assert (await failure(for_nothing))[0] == "INVALID_ARGUMENT"
 
 
-async def test_the_gate_judges_and_records_calls(node: Any) -> None:
+async def test_the_gate_judges_and_records_calls(node: Node, web: Vm) -> None:
     async with connected(node, max_request_bytes=1024) as client:
         viewer = Client(client.channel, await node.token(Role.VIEWER))
         assert (await failure(Client(client.channel).call("Status")))[0] == "UNAUTHENTICATED"
-        status, text, trailers = await failure(viewer.call("VmStart", vm="web"))
+        status, text, trailers = await failure(viewer.call("VmStop", vm="web"))
         assert (status, trailers["novacron-code"]) == ("PERMISSION_DENIED", "api.forbidden")
         assert "operator" in text
-        await client.call("VmStart", vm="web")
-        assert (await failure(client.call("VmStart", vm="")))[0] == "INVALID_ARGUMENT"
-        await until(node, "vm.start", "denied", "started", "success", "started", "failure")
-        denied, begun, *_ = [one for one in records(node) if one["action"] == "vm.start"]
+        await client.call("VmStop", vm="web")
+        assert (await failure(client.call("VmStop", vm="")))[0] == "INVALID_ARGUMENT"
+        await until(node, "vm.stop", "denied", "started", "success", "started", "failure")
+        denied, begun, *_ = [one for one in records(node) if one["action"] == "vm.stop"]
         assert denied["details"]["request"] == trailers["x-request-id"]
-        assert (begun["target"], begun["details"]["method"]) == ("/api/v1/vms/web/start", "gRPC")
+        assert (begun["target"], begun["details"]["method"]) == ("/api/v1/vms/web/stop", "gRPC")
 
         for path, data, expected, says in [
             ("VmRead", b"\xff", "INVALID_ARGUMENT", "not a valid novacron.v1.VmReadRequest"),
@@ -138,7 +116,7 @@ async def test_the_gate_judges_and_records_calls(node: Any) -> None:
             )
 
 
-async def test_a_token_has_one_allowance_for_rest_and_grpc(node: Any) -> None:
+async def test_a_token_has_one_allowance_for_rest_and_grpc(node: Node) -> None:
     async with connected(node, rate_limit=0.001, rate_burst=2) as client:
         async with httpx.AsyncClient(headers=client.options["metadata"], timeout=60) as rest:
             assert (await rest.get(f"{base_url(node)}/api/v1/version")).is_success
@@ -147,38 +125,43 @@ async def test_a_token_has_one_allowance_for_rest_and_grpc(node: Any) -> None:
         assert (status, trailers["novacron-key"]) == ("RESOURCE_EXHAUSTED", "api.rate_limit")
 
 
-async def test_a_client_that_leaves_ends_a_read_but_not_a_change(node: Any) -> None:
-    entered, go_on, ended = trio.Semaphore(0), trio.Event(), []
+async def test_a_client_that_leaves_ends_a_read_but_not_a_change(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    entered, go_on, finished = trio.Semaphore(0), trio.Event(), []
 
     async def slow(*arguments: Any) -> dict[str, Any]:
         entered.release()
         try:
             await go_on.wait()
         finally:
-            ended.append(go_on.is_set())
+            finished.append(go_on.is_set())
         return {}
 
-    node.orchestration.pools = node.orchestration.uncordon = slow
+    monkeypatch.setattr(node.environment, "refresh", slow)
+    monkeypatch.setattr(node.view, "health", slow)
     async with connected(node) as client:
-        for method in ("NodeUncordon", "PoolList"):
+        for method in ("EnvironmentRefresh", "Health"):
             request = getattr(client.messages, f"{method}Request")()
             call = getattr(client.stub, method).future(request, **client.options)
             await entered.acquire()
             call.cancel()
-        while not ended:
+        while not finished:
             await trio.sleep(0.01)
         go_on.set()
-        await until(node, "node.cordon", "started", "success")
-    assert ended == [False, True]
+        await until(node, "environment.refresh", "started", "success")
+    assert finished == [False, True]
 
 
-async def test_calls_and_streams_reach_the_node_that_has_the_machine(pair: Any) -> None:  # noqa: F811
+async def test_calls_and_streams_reach_the_node_that_has_the_vm(pair: Pair, guest: Guest) -> None:
+    data = os.urandom(3 * MIB)
+    held = await HeldTask.start(pair.b, [(await create_vm(pair.b))["id"]])
     async with connected(pair.a) as client:
-        started = await client.call("VmStart", vm="web")
+        started = await client.call("VmStop", vm="web")
         watch = await client.call("TaskWatch", task=started.task.id)
-        assert (await waited(next, watch)).state == "running"
-        pair.there.tasks.advance("done")
-        assert [task.state for task in await waited(list, watch)] == ["done"]
+        assert (await waited(next, watch)).state == "waiting"
+        await held.finish()
+        assert [task.state for task in await waited(list, watch)][-1] == "done"
         assert (await failure(client.call("VmRead", vm="web@a")))[0] == "NOT_FOUND"
 
         typed: queue.Queue[Any] = queue.Queue()
@@ -186,7 +169,7 @@ async def test_calls_and_streams_reach_the_node_that_has_the_machine(pair: Any) 
         console = await client.call("VmConsole", iter(typed.get, None))
         assert (await waited(next, console)).data == b"login: "
         typed.put({"data": b"root\r"})
-        assert await pair.there.vms.guest.receive_some() == b"root\r"
+        assert await guest.end.receive_some() == b"root\r"
         console.cancel()
         typed.put(None)
         await until(pair.a, "vm.console", "started", "success")
@@ -195,17 +178,19 @@ async def test_calls_and_streams_reach_the_node_that_has_the_machine(pair: Any) 
         assert hashlib.sha256(b"".join(one.data for one in chunks)).hexdigest() == last.sha256
         client.options["metadata"].append(("novacron-node", "b"))
         assert "cannot be forwarded" in (await failure(client.call("Whoami")))[1]
-        await client.call(
-            "ImageUpload", [{"name": "a"}, *[{"data": b"x" * MIB}] * 3, {"end": True}]
+        messages = [{"data": data[start : start + MIB]} for start in range(0, len(data), MIB)]
+        uploaded = await client.call(
+            "ImageUpload", [{"name": "a", "kind": "disk"}, *messages, {"end": True}]
         )
-        assert pair.there.calls[-1][-1] in (3 * MIB, b"x" * 3 * MIB)
+        await ended(pair.b, await pair.b.get(f"/tasks/{uploaded.task.id}"))
+        assert (await pair.b.get("/images/a"))["sha256"] == hashlib.sha256(data).hexdigest()
         broken = client.call("ImageUpload", [{"name": "b", "data": b"half"}])
         assert "`end`" in (await failure(broken))[1]
-    assert pair.here.calls == []
+    assert (await pair.a.get("/tasks"))["tasks"] == []
 
 
 async def test_a_slow_reader_is_cut_off_and_resumes_until_its_token_is_revoked(
-    node: Any, monkeypatch: pytest.MonkeyPatch
+    node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(streams, "TOKEN_RECHECK_SECONDS", 0.05)
     monkeypatch.setattr(component, "HttpLimits", partial(HttpLimits, write_timeout=2))
@@ -213,12 +198,12 @@ async def test_a_slow_reader_is_cut_off_and_resumes_until_its_token_is_revoked(
     monkeypatch.setattr(
         GrpcExchange, "set_status_from_error", lambda *given: (fail(*given), failed.set())
     )
-    async with connected(node) as client:
+    async with connected(node, api=node.api()) as client:
         watch = await client.call("EventWatch", kind="vm")
         heard = [await waited(next, watch)]
         for number in range(100):
-            node.orchestration.events.publish("vm", "id", str(number), text="x" * 5000)
-            node.orchestration.events.publish("task", "id", "other")
+            parts(node).events.publish("vm", "id", str(number), text="x" * 5000)
+            parts(node).events.publish("task", "id", "other")
             await trio.sleep(0.001)
         await failed.wait()
         status, text, _ = await failure(waited(lambda: [heard.append(one) for one in watch]))
@@ -230,7 +215,7 @@ async def test_a_slow_reader_is_cut_off_and_resumes_until_its_token_is_revoked(
         assert (await failure(waited(next, watch)))[0] == "UNAUTHENTICATED"
 
 
-async def test_health_needs_no_token_and_a_stop_ends_streams_with_a_reason(node: Any) -> None:
+async def test_health_needs_no_token_and_a_stop_ends_streams_with_a_reason(node: Node) -> None:
     from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
     from grpc_health.v1.health_pb2_grpc import HealthStub
 
@@ -250,7 +235,7 @@ async def test_health_needs_no_token_and_a_stop_ends_streams_with_a_reason(node:
 
 
 @pytest.mark.parametrize("version", ["v1", "v1alpha"])
-async def test_reflection_has_all_that_a_call_needs(node: Any, version: str) -> None:
+async def test_reflection_has_all_that_a_call_needs(node: Node, version: str) -> None:
     from google.protobuf import descriptor_pool, message_factory
     from grpc_reflection.v1alpha.proto_reflection_descriptor_database import (
         ProtoReflectionDescriptorDatabase,
@@ -278,12 +263,13 @@ async def test_reflection_has_all_that_a_call_needs(node: Any, version: str) -> 
 
 @pytest.mark.slow
 async def test_clients_of_two_runtimes_show_a_token_or_a_certificate(
-    node: Any, tmp_path: Path
+    node: Node, tmp_path: Path, guest: Guest
 ) -> None:
     project = tmp_path / "js"
     shutil.copytree(Path(__file__).with_name("js"), project)
     install = ["npm", "ci", "--ignore-scripts", "--prefer-offline", "--no-audit", "--no-fund"]
     await trio.run_process(install, cwd=project)
+    await create_vm_with_data(node, os.urandom(3 * MIB))
     async with serving(node.api(tls="on")):
         address = node.view.addresses["rest"].replace("127.0.0.1", "localhost")
         token = await node.token(Role.OPERATOR)
@@ -295,20 +281,21 @@ async def test_clients_of_two_runtimes_show_a_token_or_a_certificate(
                 assert (await Client(channel, secret).call("Whoami")).role == role
         command = ["node", "client.js", PROTO, address, token, *files]
         ran = await trio.run_process(command, cwd=project, capture_stdout=True)
-        await until(node, "image.import", "started", "success", "started", "failure")
-    assert json.loads(ran.stdout) == {
+        await until(node, "image.import", *("started", "success") * 2, "started", "failure")
+    heard = json.loads(ran.stdout)
+    assert heard.pop("exported") > 3 * MIB
+    assert (await node.get(f"/tasks/{heard.pop('task')}"))["subject"] == "disk"
+    assert heard == {
         "nobody": "UNAUTHENTICATED",
         "certificate": "node",
         "token": "operator",
         "late": "DEADLINE_EXCEEDED",
         "names": ["web"],
-        "exported": 3_000_001,
-        "task": TASK_ID,
         "console": "login: ",
     }
 
 
-async def test_the_node_keeps_deadlines_and_refuses_broken_messages_itself(node: Any) -> None:
+async def test_the_node_keeps_deadlines_and_refuses_broken_messages_itself(node: Node) -> None:
     empty, peer = bytes(5), Peer()
     calls = [
         ("EventWatch", empty, "20m", Code.DEADLINE_EXCEEDED),
@@ -321,7 +308,7 @@ async def test_the_node_keeps_deadlines_and_refuses_broken_messages_itself(node:
         ),
     ]
     bearer = ("authorization", f"Bearer {await node.token(Role.OPERATOR)}")
-    async with serving(node.api()), opened(int(base_url(node).rpartition(":")[2]), peer):
+    async with opened(int(base_url(node).rpartition(":")[2]), peer):
         for index, (method, body, timeout, code) in enumerate(calls):
             headers = (bearer, ("content-type", "application/grpc"), ("grpc-timeout", timeout))
             data = request(2 * index + 1, f"/{SERVICE}/{method}", *headers, whole=False)

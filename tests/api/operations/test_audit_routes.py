@@ -5,16 +5,17 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from novacron.api import Api
 from novacron.cluster.anchoring.checkpoints import CheckpointTable
 from novacron.config import LoadedConfiguration
+from novacron.config.component import Configuration
 from novacron.config.schema import Settings
+from novacron.database import Database
 from novacron.database.schema import SQLITE_SNAPSHOT
 from novacron.security import Role
 from novacron.security.audit.checkpoints import AuditCheckpoint
 from tests.api.calling import calling
 from tests.api.cluster import Shared, sqlite_store
-from tests.api.conftest import Node
+from tests.api.nodes import Node
 
 FIRST, SECOND = (f"{digit * 8}-1111-4111-8111-111111111111" for digit in "12")
 SHARED = {
@@ -22,18 +23,10 @@ SHARED = {
 }
 
 
-class Sharing(Node):
-    """A node whose configuration says that it shares a database, which is *store*."""
-
-    def __init__(self, node: Node, store: Any) -> None:
-        self.__dict__.update(node.__dict__)
-        self.configuration.loaded = LoadedConfiguration(Settings(**SHARED), "d1ge57")
-        self.store = store
-
-    def api(self, **settings: Any) -> Api:
-        api = super().api(**settings)
-        api._services = api._services._replace(database=Shared(self.store))
-        return api
+def share(node: Node, store: Any) -> None:
+    """Make the API of *node* believe that it shares a database, which is *store*."""
+    loaded = LoadedConfiguration(Settings(**SHARED), "d1ge57")
+    node.injected |= {Configuration: Configuration(loaded, node.directory), Database: Shared(store)}
 
 
 async def test_anybody_who_may_look_gets_the_anchors_of_one_node_or_the_newest_of_each(
@@ -51,7 +44,8 @@ async def test_anybody_who_may_look_gets_the_anchors_of_one_node_or_the_newest_o
         ]
         for anchor in anchors:
             await table.add(anchor)
-        async with calling(Sharing(node, store), Role.VIEWER) as viewer:
+        share(node, store)
+        async with calling(node, Role.VIEWER) as viewer:
             everything = await viewer.get("/api/v1/audit/anchors")
             one = await viewer.get(f"/api/v1/audit/anchors?node_id={FIRST}")
             wrong = await viewer.get("/api/v1/audit/anchors?node_id=x'--")

@@ -21,12 +21,11 @@ from novacron.monitoring.alerts.service import Alerting
 from novacron.orchestration.nodes.calls import CALL
 from novacron.security import Role
 from novacron.security.audit import pages
-from novacron.tasks.events import Events
+from tests.api import vm_layer
 from tests.api.calling import calling
-from tests.api.conftest import Node
-from tests.api.test_component import serving
-from tests.api.test_forwarded import Pair, call
-from tests.api.test_forwarded import pair as pair
+from tests.api.nodes import Node, Pair
+from tests.api.test_forwarded import call
+from tests.api.vm_layer import parts
 from tests.integration.commands import Done, run_here
 
 ANSWERS = {
@@ -72,14 +71,14 @@ def firing(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def test_events_are_paged_through_any_node_and_over_an_outage(pair: Pair) -> None:
     for number in range(4):
-        (pair.here, pair.there)[number % 2].events.publish("vm", "id", f"vm{number}")
+        parts((pair.a, pair.b)[number % 2]).events.publish("vm", "id", f"vm{number}")
     page = await read(pair.a, "events", limit=3)
     assert (names(page), page["more"]) == (["vm0@a", "vm1@b", "vm2@a"], True)
-    pair.board.broken = True
-    pair.here.events.publish("vm", "id", "vm4")
+    pair.link.broken = True
+    parts(pair.a).events.publish("vm", "id", "vm4")
     page = await read(pair.a, "events", cursor=page["cursor"])
     assert (names(page), missing(page)) == (["vm4@a"], [("b", "unreachable")])
-    pair.board.mend()
+    pair.link.mend()
     page = await read(pair.b, "events", cursor=page["cursor"])
     assert (names(page), page["more"], page["lost"], missing(page)) == (["vm3@b"], False, [], [])
     assert names(await read(pair.a, "events", cursor=page["cursor"])) == []
@@ -91,9 +90,11 @@ async def test_a_restart_is_reported_once_and_the_new_events_arrive(
     pair: Pair, clock_step: int
 ) -> None:
     page = await read(pair.a, "events")
-    pair.there.events = Events()
-    pair.there.events._next += clock_step
-    pair.there.events.publish("vm", "id", "web")
+    # As after a restart of b whose clock has been set meanwhile.
+    feed = parts(pair.b).events
+    feed._buffer.clear()
+    feed._first = feed._next = feed.number + clock_step
+    parts(pair.b).events.publish("vm", "id", "web")
     found, lost = [], []
     for _ in range(3):
         page = await read(pair.a, "events", cursor=page["cursor"])
@@ -109,9 +110,9 @@ async def test_an_event_of_another_node_ends_the_wait(
 
     def publish(*place: str) -> None:
         if place == (CALL.method, "answer") and kinds:
-            pair.there.events.publish(kinds.pop(), "id", "web")
+            parts(pair.b).events.publish(kinds.pop(), "id", "web")
 
-    pair.board.passing = publish
+    pair.link.passing = publish
     assert names(await read(pair.a, "events", wait=20, kind="vm")) == ["web@b"]
 
 
@@ -151,7 +152,7 @@ async def test_older_slow_and_unaskable_nodes_are_named(
 ) -> None:
     services = pair.b.api()._services
     released = [row for row in Router(services).operations if not row.gathered]
-    ForwardedCalls(released, Streams(services), pair.b.security.audit, pair.there.peers)
+    ForwardedCalls(released, Streams(services), pair.b.security.audit, parts(pair.b).peers)
     for subject in ("alerts", "audit"):
         assert missing(await read(pair.a, subject)) == [("b", "older")]
     assert missing(await read(pair.a, "events")) == []
@@ -161,10 +162,10 @@ async def test_older_slow_and_unaskable_nodes_are_named(
 
     with monkeypatch.context() as patch:
         patch.setattr(cluster_reader, "TIMEOUT_SECONDS", 0.05)
-        pair.there.peers.register_handler(CALL.method, hang)
+        parts(pair.b).peers.register_handler(CALL.method, hang)
         assert missing(await read(pair.a, "events", node="b")) == [("b", "unreachable")]
 
-    pair.here.available = False
+    pair.a.real[vm_layer.COMPONENT].available = False
     page = await read(pair.a, "alerts")
     assert [alert["name"] for alert in page["alerts"]] == ["Hot"]
     assert {reason for _, reason in missing(page)} == {"unreachable"}
@@ -185,7 +186,7 @@ async def test_the_commands_show_each_rows_node_and_name_missing_nodes(
 ) -> None:
     token = tmp_path / "token"
     token.write_text(await pair.a.token(Role.ADMIN))
-    pair.there.events.publish("vm", "id", "web", state="running")
+    parts(pair.b).events.publish("vm", "id", "web", state="running")
     for node, target in ((pair.b, "first"), (pair.a, "second"), (pair.b, "third")):
         await record(node, target)
 
@@ -198,44 +199,43 @@ async def test_the_commands_show_each_rows_node_and_name_missing_nodes(
         assert (done.status, done.err) == (0, "")
         return [row.split() for row in done.out.splitlines()[1:] if row]
 
-    async with serving(pair.a.api()):
-        [event] = await rows("events --cluster")
-        assert (event[0], "web" in event) == ("b", True)
-        assert await rows("events --cluster --node a") == await rows("events") == []
-        assert [row[:2] for row in await rows("alerts --node b")][:2] == [
-            ["Hot", "b"],
-            ["b:", "bad"],
-        ]
-        shown = await rows("audit show --cluster --action vm.start --since 1h --last 2")
-        assert [(row[0], row[-3]) for row in shown] == [("a", "second"), ("b", "third")]
-        assert await rows("audit show --cluster --until 1h") == []
-        assert "add --cluster" in (await run("audit show")).err
+    [event] = await rows("events --cluster")
+    assert (event[0], "web" in event) == ("b", True)
+    assert await rows("events --cluster --node a") == await rows("events") == []
+    assert [row[:2] for row in await rows("alerts --node b")][:2] == [
+        ["Hot", "b"],
+        ["b:", "bad"],
+    ]
+    shown = await rows("audit show --cluster --action vm.start --since 1h --last 2")
+    assert [(row[0], row[-3]) for row in shown] == [("a", "second"), ("b", "third")]
+    assert await rows("audit show --cluster --until 1h") == []
+    assert "add --cluster" in (await run("audit show")).err
 
-        pair.board.broken = True
-        for line in (
-            "events --cluster",
-            "alerts --cluster",
-            "audit show --cluster",
-            "task",
-            "trash",
-        ):
-            done = await run(line)
-            assert re.search(r" b\b.*missing.*no answer", done.out + done.err), line
+    pair.link.broken = True
+    for line in (
+        "events --cluster",
+        "alerts --cluster",
+        "audit show --cluster",
+        "task",
+        "trash",
+    ):
+        done = await run(line)
+        assert re.search(r" b\b.*missing.*no answer", done.out + done.err), line
 
-        def return_with_an_event() -> None:
-            pair.board.mend()
-            pair.there.events.publish("vm", "id", "db")
+    def return_with_an_event() -> None:
+        pair.link.mend()
+        parts(pair.b).events.publish("vm", "id", "db")
 
-        def interrupt() -> None:
-            raise KeyboardInterrupt
+    def interrupt() -> None:
+        raise KeyboardInterrupt
 
-        steps: list[Callable[[], None]] = [
-            lambda: trio.from_thread.run_sync(pair.here.events.publish, "vm", "id", "mail"),
-            lambda: trio.from_thread.run_sync(return_with_an_event),
-            interrupt,
-        ]
-        monkeypatch.setattr(events_command, "time", SimpleNamespace(sleep=lambda _: steps.pop(0)()))
-        done = await run("events --cluster --follow --json")
+    steps: list[Callable[[], None]] = [
+        lambda: trio.from_thread.run_sync(parts(pair.a).events.publish, "vm", "id", "mail"),
+        lambda: trio.from_thread.run_sync(return_with_an_event),
+        interrupt,
+    ]
+    monkeypatch.setattr(events_command, "time", SimpleNamespace(sleep=lambda _: steps.pop(0)()))
+    done = await run("events --cluster --follow --json")
     assert [json.loads(line)["name"] for line in done.out.splitlines()] == ["mail", "web", "db"]
     gone, back = done.err.splitlines()
     assert ("of b are missing" in gone, back) == (True, "b is reachable again")

@@ -7,15 +7,18 @@ from typing import Any
 
 from novacron.api.grpc.methods import to_camel_case
 from novacron.security import Role
-from tests.api.calling import calling, records
-from tests.api.conftest import Node
+from tests.api.calling import calling, records, until
 from tests.api.grpc.client import connected, grpc
-from tests.api.operations.test_operations import BODIES, call
+from tests.api.nodes import Node, Pair
 from tests.api.routes import OPERATIONS
-from tests.api.test_forwarded import Pair, pair  # noqa: F401
-from tests.api.websocket.test_streams import until
+from tests.api.vm_layer import SMALL_VM, Vm
 
 PLANS = [row for row in OPERATIONS if row.dry_run == "always"]
+BODIES: dict[str, dict[str, Any]] = {
+    "vm.create.plan": SMALL_VM | {"name": "db"},
+    "vm.import.plan": {"descriptor": "name: db\nsata0: local:vm-100-disk-0"},
+    "vm.migrate.plan": {"to": "a"},
+}
 RESTORE = {"id": "0" * 16}
 
 
@@ -23,7 +26,7 @@ def audited(node: Node) -> list[tuple[str, bool]]:
     return [
         (one["action"], one["details"].get("dry_run", False))
         for one in records(node)
-        if one["outcome"] == "started"
+        if one["outcome"] == "started" and one["actor"].startswith("token:")
     ]
 
 
@@ -34,13 +37,17 @@ def test_every_operation_with_a_dry_run_declares_it() -> None:
         assert (row.dry_run == "on request") == on_request, row.name
 
 
-async def test_by_rest_on_the_node_that_is_asked_and_on_the_one_that_answers(pair: Pair) -> None:  # noqa: F811
+async def test_by_rest_on_the_node_that_is_asked_and_on_the_one_that_answers(
+    pair: Pair, web_on_b: Vm
+) -> None:
     async with calling(pair.a, Role.OPERATOR) as client:
         for row in PLANS:
-            assert (await call(client, row._replace(path=f"/nodes/b{row.path}"))).is_success
-        await client.post("/api/v1/vms/web/migrate", json={"to": "node-b"})
+            path = f"/api/v1/nodes/b{row.path.format(vm='web')}"
+            answer = await client.post(path, json=BODIES.get(row.name))
+            assert answer.is_success, answer.text
+        await client.post("/api/v1/vms/web/migrate", json={"to": "b"})
     expected = [*((f"{row.action}.plan", True) for row in PLANS), ("vm.migrate", False)]
-    assert audited(pair.a) == audited(pair.b) == expected
+    assert audited(pair.a) == audited(pair.b)[1:] == expected
 
 
 async def test_a_restore_is_a_dry_run_only_on_request(node: Node) -> None:
@@ -57,7 +64,8 @@ async def test_a_denied_dry_run_is_no_denied_migration(node: Node) -> None:
     await until(node, "vm.migrate.plan", "denied")
 
 
-async def test_by_grpc(node: Any) -> None:
+async def test_by_grpc(pair: Pair, web_on_b: Vm) -> None:
+    node = pair.b
     async with connected(node, Role.ADMIN) as client:
         for row in PLANS:
             named = dict.fromkeys(row.path_fields, "web")
@@ -66,4 +74,4 @@ async def test_by_grpc(node: Any) -> None:
             with suppress(grpc.RpcError):  # Nothing was uploaded.
                 await client.call("ClusterRestore", **RESTORE, dry_run=dry_run)
     restores = [("cluster.restore.plan", True), ("cluster.restore", False)]
-    assert audited(node) == [*((f"{row.action}.plan", True) for row in PLANS), *restores]
+    assert audited(node)[1:] == [*((f"{row.action}.plan", True) for row in PLANS), *restores]

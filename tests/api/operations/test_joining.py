@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
 from typing import Any
 
 import httpx
 import pytest
 
-from novacron.api import Api
-from novacron.api.operations.responses.trust import CreatedJoinToken, Joined
-from novacron.cluster.trust.component import ClusterTrust
+from novacron.api.operations.responses.trust import CreatedJoinToken, Joined, RevokedCertificates
 from novacron.security import Role
 from novacron.security.pki.join_tokens import parse
 from tests.api.calling import calling, records
-from tests.api.conftest import Node
+from tests.api.nodes import Node
 from tests.api.routes import ACTIONS
 from tests.cluster.cluster import request_for
 from tests.security.stand_ins import OTHER_ID
@@ -114,19 +111,7 @@ async def test_a_revoked_node_may_not_call_either(node: Node) -> None:
     assert "revoked" in refused.json()["detail"]
 
 
-async def test_an_administrator_admits_and_revokes_a_host_through_the_api(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    network: Any = SimpleNamespace(nodes=list)
-    trust, make_api = ClusterTrust(node.security, network), node.api
-    monkeypatch.setattr(ClusterTrust, "available", True)
-
-    def api() -> Api:
-        made = make_api()
-        made._services = made._services._replace(trust=trust)
-        return made
-
-    monkeypatch.setattr(node, "api", api)
+async def test_an_administrator_admits_and_revokes_a_host_through_the_api(node: Node) -> None:
     async with calling(node, Role.ADMIN) as client:
         refused = await client.post("/api/v1/join-tokens", json={"node_name": "node b"})
         assert refused.status_code == 422
@@ -136,7 +121,7 @@ async def test_an_administrator_admits_and_revokes_a_host_through_the_api(
         joined = Joined.model_validate((await ask(client, token.secret)).json())
         assert joined.node_name == "node-b"
         revoked = await client.post("/api/v1/certificates/revoke", json={"target": "node-b"})
-        assert revoked.json() == {"revoked": [joined.serial]}
+        assert RevokedCertificates.model_validate_json(revoked.content).revoked == [joined.serial]
     done = [(one["action"], one["target"]) for one in records(node) if one["outcome"] == "success"]
     assert ("join_token.create", f"token:{token.id}") in done
     assert ("certificate.revoke", "certificate:node-b") in done

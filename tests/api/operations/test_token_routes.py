@@ -7,11 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from novacron.cluster.state.component import StateComponent
 from novacron.rates import Buckets
 from novacron.security import Role
 from tests.api.calling import calling, records
 from tests.api.cluster import Cluster, shared_cluster
-from tests.api.conftest import Node
+from tests.api.nodes import Node
 
 
 @pytest.fixture
@@ -109,7 +110,7 @@ async def test_guessing_tokens_of_the_cluster_is_limited(node: Node, cluster: Cl
 
 
 async def test_a_node_that_shares_nothing_says_so_and_knows_its_own_alone(node: Node) -> None:
-    node.state = None
+    node.injected[StateComponent] = None
     async with calling(node, Role.ADMIN) as admin:
         refused = await admin.post(
             "/api/v1/tokens", json={"name": "x", "role": "viewer", "scope": "cluster"}

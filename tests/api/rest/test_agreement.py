@@ -6,31 +6,34 @@ from collections.abc import Callable
 from typing import Any
 from urllib.parse import quote
 
+import pytest
 import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from novacron.api.operations import Operation
 from novacron.api.operations.responses import Response
-from novacron.data_directory import DataDirectory
+from novacron.api.rest.router import Router
 from novacron.security import Role
 from tests.api.calling import calling
-from tests.api.conftest import Node
+from tests.api.nodes import Node
 from tests.api.routes import OPERATIONS, described
+from tests.api.vm_layer import Vm
 
 NAMES = {
     "vm": "web",
-    "replica": "db",
-    "entry": "3f2a9c1e",
     "image": "debian-12",
-    "task": "c0ffee",
     "wait": 0,
     "name": "security",
     "key": "api.port",
-    "id": "ab54",
-    "node": "gone",
+    "node": "one",
     "nic": "52:54:00:00:00:01",
+    "id": "ab54",
+    "task": "c0ffee",
+    "entry": "3f2a9c1e",
+    "replica": "db",
 }
-"""What there is on the stand-in; and nobody waits."""
+"""What the node has, or at least valid names; and nobody waits."""
 
 _OTHERS = {
     "boot.report",
@@ -47,8 +50,11 @@ _OTHERS = {
     "vm.name.release",
 }
 ROWS = [row for row in OPERATIONS if row.name not in _OTHERS and not row.name.startswith("token.")]
-"""Those whose request is right where its description is: paths, say, must also be allowed. What they answer
-is held to its description in the tests of each."""
+"""Those whose request is right where its description is: paths, say, must also be allowed."""
+HARMLESS = {"environment.refresh", "node.cordon", "node.uncordon", "vm.stop", "pool.check"}
+"""The changes that are carried out. With invented fields, others would boot or delete VMs."""
+NOT_FOUND = {"vm.not_found", "ml.not_found", "dwcp.transfer_unknown"}
+"""The request was valid, but names something that the node does not have."""
 
 DOCUMENT = described()
 
@@ -114,27 +120,38 @@ def requests(draw: Callable[[Any], Any]) -> tuple[Any, str, dict[str, Any], Any]
     return row, path, query, draw(values(schema))
 
 
-@settings(max_examples=40)
-@given(st.lists(requests(), min_size=1, max_size=15))
-def test_what_the_description_allows_is_taken_and_answered_as_described(
-    new_data_directory: Callable[[], DataDirectory], made: list[Any]
+async def test_what_the_description_allows_is_taken_and_answered_as_described(
+    node: Node, monkeypatch: pytest.MonkeyPatch, web: Vm
 ) -> None:
-    trio.run(call_all, new_data_directory(), made)
+    perform = Router.perform
+
+    async def perform_if_harmless(router: Router, operation: Operation, *rest: Any) -> Any:
+        if is_performed(operation):
+            return await perform(router, operation, *rest)
+        return {}
+
+    @settings(max_examples=40)
+    @given(st.lists(requests(), min_size=1, max_size=15))
+    def check(made: list[Any]) -> None:
+        trio.from_thread.run(call_all, node, made)
+
+    monkeypatch.setattr(Router, "perform", perform_if_harmless)
+    await trio.to_thread.run_sync(check)
 
 
-async def call_all(directory: DataDirectory, made: list[Any]) -> None:
-    node = Node(directory)
-    assert node.orchestration is not None
-    node.orchestration.peers.board.node("gone")
-    async with trio.open_nursery() as nursery:
-        await node.security.initialize(nursery)
-        async with calling(node, Role.ADMIN, rate_limit=1e6, rate_burst=10**6) as client:
-            for row, path, query, body in made:
-                answer = await client.request(row.method, path, params=query, json=body)
-                assert answer.status_code == row.status, (path, query, body, answer.text)
+def is_performed(row: Operation) -> bool:
+    return row.method == "GET" or row.name in HARMLESS
+
+
+async def call_all(node: Node, made: list[Any]) -> None:
+    async with calling(node, Role.ADMIN) as client:
+        for row, path, query, body in made:
+            answer = await client.request(row.method, path, params=query, json=body)
+            if answer.status_code == 404 and answer.json()["code"] in NOT_FOUND:
+                continue
+            assert answer.status_code == row.status, (path, query, body, answer.text)
+            if is_performed(row):
                 row.answer_record().model_validate_json(answer.content)
-        await node.security.shutdown()
-        nursery.cancel_scope.cancel()
 
 
 def test_every_member_of_an_answer_is_in_the_description() -> None:

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, cast
 
-import httpx
 import pytest
 
 from novacron.api.errors import InvalidRequestError
@@ -18,12 +17,11 @@ from novacron.api.rest.probes import PROBES
 from novacron.api.rest.served_openapi import served_document
 from novacron.api.rest.validation import parse_query, parse_request
 from novacron.api.websocket.streams import StreamOperation, Streams
-from novacron.security import Role
-from tests.api.conftest import Node
+from tests.api.calling import base_url
 from tests.api.json_schema import check_response, faults, resolved
-from tests.api.rest.test_agreement import NAMES
+from tests.api.nodes import Node
 from tests.api.routes import OPERATIONS
-from tests.api.test_component import base_url, serving
+from tests.api.vm_layer import create_vm
 
 FILES = [
     row
@@ -186,26 +184,26 @@ def test_every_value_that_the_node_accepts_is_admitted(document: dict[str, Any])
     assert not refused
 
 
-async def test_calls_are_answered_as_the_served_document_says(node: Node) -> None:
-    headers = {"authorization": f"Bearer {await node.token(Role.ADMIN)}"}
-    async with (
-        serving(node.api(rate_limit=1e6, rate_burst=10**6)),
-        httpx.AsyncClient(
-            base_url=base_url(node), headers=headers, timeout=60, trust_env=False
-        ) as client,
-    ):
-        document = (await client.get(f"{PREFIX}/openapi.json")).json()
-        for path, calls in document["paths"].items():
-            for method in calls.keys() & ({"get", "put"} if path != SESSION_PATH else calls.keys()):
-                if "{boot_id}" in path or path.endswith("openapi.json"):
-                    continue
-                url = path.format(**NAMES, model="bandwidth", network="backend", target="vault")
-                response = await client.request(method, url, content=b"x" * (method == "put"))
-                assert response.is_success, (url, response.text)
-                check_response(document, response)
+async def test_probes_sessions_files_and_errors_are_as_the_served_document_says(node: Node) -> None:
+    """The operations of the table are in test_every_operation.py."""
+    await create_vm(node)
+    document = await node.get("/openapi.json")
+    async with node.client() as client:
+        responses = [await client.get(base_url(node) + path) for path in PROBES]
+        responses += [await client.request(one, "/session") for one in ("GET", "POST", "DELETE")]
+        export = await client.get("/vms/web/export")
+        files = {
+            "vm.export": export,
+            "vm.import": await client.put("/vms/import?name=db", content=export.content),
+            "image.upload": await client.put("/images/upload?name=a&kind=disk", content=bytes(512)),
+        }
+        assert files.keys() == {row.name for row in FILES}
+        for response in (*responses, *files.values()):
+            assert response.is_success, (response.url, response.text)
+            check_response(document, response)
         for response in (
-            await client.post(f"{PREFIX}/vms", json={"cpus": "many"}),
-            await client.get(f"{PREFIX}/vms/nosuch"),
+            await client.post("/vms", json={"cpus": "many"}),
+            await client.get("/vms/nosuch"),
         ):
             assert response.is_client_error
             check_response(document, response)

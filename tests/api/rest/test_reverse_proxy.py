@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
+import os
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -14,17 +16,19 @@ from trio_websocket import open_websocket_url
 from bench.processes import free_port
 from novacron.config.schema import ApiSettings
 from novacron.security import Role
-from tests.api.calling import calling, records
-from tests.api.conftest import Node
+from tests.api.calling import base_url, calling, records, serving
 from tests.api.grpc.client import DIRECT, Client, grpc
-from tests.api.test_component import base_url, serving
+from tests.api.nodes import Node
+from tests.api.routes import ACTIONS
 from tests.api.test_gate import certificate_der
+from tests.api.vm_layer import Guest, Vm, ended
 from tests.nginx import PATH_PREFIX, PROXY_ADDRESS, nginx
 
 PEER = "192.0.2.7"
 """Where :func:`calling` calls from."""
 CLIENT = "198.51.100.1"
-SESSION, START, WHOAMI = "/api/v1/session", "/api/v1/vms/web/start", "/api/v1/whoami"
+SESSION, CHANGE, WHOAMI = "/api/v1/session", "/api/v1/node/undrain", "/api/v1/whoami"
+UNDRAIN = ACTIONS["POST", CHANGE]
 MIB = 2**20
 
 
@@ -69,12 +73,12 @@ async def test_forwarded_headers_count_only_from_a_trusted_proxy(node: Node, tru
         client.cookies.clear()
         assert ("Secure" in login.headers["set-cookie"]) == trusted
         cookie = {"cookie": login.headers["set-cookie"].partition(";")[0]}
-        assert (await client.post(START, headers=one | cookie)).status_code == 202
-        assert set(sources(node, "vm.start")) == {CLIENT if trusted else PEER}
+        assert (await client.post(CHANGE, headers=one | cookie)).status_code == 202
+        assert set(sources(node, UNDRAIN)) == {CLIENT if trusted else PEER}
         assert (await client.get(SESSION, headers=other | cookie)).json() == {"open": not trusted}
 
         site = {"x-forwarded-host": "vms.example:8443", "origin": "https://vms.example:8443"}
-        answer = await client.post(START, headers=one | cookie | site)
+        answer = await client.post(CHANGE, headers=one | cookie | site)
         assert answer.status_code == (202 if trusted else 403)
 
         guesses = [await client.get(WHOAMI, headers=who) for who in (one, one, other)]
@@ -93,17 +97,17 @@ async def test_where_host_lacks_the_port_only_the_origin_of_the_login_is_the_nod
             login = await client.post(SESSION, headers=token | {"origin": own})
             client.cookies.clear()
             cookie = {"cookie": login.headers["set-cookie"].partition(";")[0]}
-            assert (await client.post(START, headers=cookie | {"origin": own})).status_code == 202
+            assert (await client.post(CHANGE, headers=cookie | {"origin": own})).status_code == 202
             for foreign in {*origins, "https://node:8080", "https://other:8443", "null"} - {own}:
                 page = cookie | {"origin": foreign}
-                assert (await client.post(START, headers=page)).status_code == 403, foreign
+                assert (await client.post(CHANGE, headers=page)).status_code == 403, foreign
                 stream = await client.get("/api/v1/events", headers=page | upgrade)
                 assert stream.status_code == 403, foreign
         # A login is no way to make another site the node's.
         elsewhere = {"origin": "https://other"}
         login = await client.post(SESSION, headers=token | elsewhere)
         cookie = {"cookie": login.headers["set-cookie"].partition(";")[0]}
-        assert (await client.post(START, headers=cookie | elsewhere)).status_code == 403
+        assert (await client.post(CHANGE, headers=cookie | elsewhere)).status_code == 403
 
 
 async def test_a_proxys_certificate_gives_its_clients_no_rights(node: Node) -> None:
@@ -149,18 +153,18 @@ async def test_the_prefix_may_be_stripped_or_not_and_a_reload_changes_it(node: N
 
 @pytest.mark.parametrize("tls", ["off", "on"])
 async def test_rest_websockets_and_grpc_pass_the_shipped_nginx(
-    node: Node, tmp_path: Path, tls: str
+    node: Node, tmp_path: Path, tls: str, web: Vm, guest: Guest
 ) -> None:
-    assert node.orchestration is not None
     token = await node.token(Role.OPERATOR)
     forged = {"x-forwarded-for": CLIENT, "x-forwarded-host": "other"}
+    data = os.urandom(3 * MIB)
 
     async def upload() -> AsyncIterator[bytes]:
-        yield b"x" * MIB
+        yield data[:MIB]
         # A proxy that buffers would keep the node waiting for the end.
         while not sources(node, "image.import"):
             await trio.sleep(0.01)
-        yield b"x" * 2 * MIB
+        yield data[MIB:]
 
     node_ca = node.directory.pki / "ca.pem" if tls == "on" else None
     api = node.api(trusted_proxies=(PROXY_ADDRESS,), path_prefix=PATH_PREFIX, tls=tls)
@@ -173,11 +177,11 @@ async def test_rest_websockets_and_grpc_pass_the_shipped_nginx(
                 await client.post(proxy.url + SESSION, headers=bearer(token))
                 [cookie] = client.cookies.jar
                 assert (cookie.path, cookie.secure) == (f"{PATH_PREFIX}/api/v1", True)
-                url = f"{proxy.url}/api/v1/images/upload?name=a"
-                assert (await client.put(url, content=upload())).status_code == 202
-                assert node.orchestration.calls.pop()[-1] in (3 * MIB, b"x" * 3 * MIB)
+                url = f"{proxy.url}/api/v1/images/upload?name=a&kind=disk"
+                uploaded = await client.put(url, content=upload())
+                assert uploaded.status_code == 202
                 foreign = {"origin": "https://127.0.0.1"}
-                assert (await client.post(proxy.url + START, headers=foreign)).status_code == 403
+                assert (await client.post(proxy.url + CHANGE, headers=foreign)).status_code == 403
 
             async with open_websocket_url(
                 f"{proxy.url.replace('https', 'wss')}/api/v1/vms/web/console",
@@ -192,6 +196,8 @@ async def test_rest_websockets_and_grpc_pass_the_shipped_nginx(
                 caller.options["metadata"] += forged.items()
                 await caller.call("VmStop", vm="web")
 
+    await ended(node, uploaded.json()["task"])
+    assert (await node.get("/images/a"))["sha256"] == hashlib.sha256(data).hexdigest()
     for action in ("session.open", "image.import", "vm.console", "vm.stop"):
         assert set(sources(node, action)) == {"127.0.0.1"}, json.dumps(records(node))
 
@@ -201,7 +207,7 @@ def test_the_shipped_nginx_answers_for_a_stopped_node_with_a_problem_document(
 ) -> None:
     with nginx(tmp_path / "nginx", f"127.0.0.1:{free_port()}") as proxy:
         answer = httpx.post(
-            proxy.url + START, verify=proxy.tls_context(), trust_env=False, timeout=60
+            proxy.url + CHANGE, verify=proxy.tls_context(), trust_env=False, timeout=60
         )
     assert (answer.status_code, answer.headers["content-type"]) == (502, "application/problem+json")
     assert answer.json()["code"] == "proxy.bad_gateway"

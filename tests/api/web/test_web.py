@@ -11,7 +11,7 @@ import pytest
 from novacron.api.web import files, sessions
 from novacron.security import Role
 from tests.api.calling import calling, records
-from tests.api.conftest import Node
+from tests.api.nodes import Node
 
 SESSION = "/api/v1/session"
 
@@ -30,7 +30,8 @@ async def log_in(client: httpx.AsyncClient, token: str) -> dict[str, str]:
 
 
 async def status(client: httpx.AsyncClient, headers: dict[str, str]) -> int:
-    return (await client.post("/api/v1/vms/web/start", headers=headers)).status_code
+    """The status of a change that operators may make."""
+    return (await client.post("/api/v1/node/undrain", headers=headers)).status_code
 
 
 async def test_the_files_need_no_token_and_are_sent_once(node: Node, client) -> None:
@@ -104,7 +105,7 @@ async def test_pages_of_other_sites_cannot_use_the_cookie(node: Node, client) ->
         for stream in ("vms/web/console", "events"):
             opened = await client.get(f"/api/v1/{stream}", headers=cookie | site | upgrade)
             assert opened.status_code == 403
-    assert not node.orchestration.calls
+    assert (await node.get("/tasks"))["tasks"] == []
     assert await status(client, cookie | {"origin": "http://node"}) == 202
 
 

@@ -16,18 +16,16 @@ from novacron.api.websocket import feed, streams
 from novacron.http import websocket
 from novacron.security import Role
 from novacron.tasks.events import MAX_EVENTS, Events
-from tests.api.conftest import Node
-from tests.api.test_component import base_url, serving
+from tests.api.calling import base_url, serving
+from tests.api.nodes import Node
+from tests.api.vm_layer import Guest, Vm, parts
 from tests.api.websocket.test_streams import opened, refusal
 
 
 @pytest.fixture
 async def events(node: Node, request: pytest.FixtureRequest) -> AsyncIterator[Events]:
-    assert node.orchestration is not None
-    async with serving(
-        node.api(rate_limit=1e6, rate_burst=10**6, tls=getattr(request, "param", "off"))
-    ):
-        yield node.orchestration.events
+    async with serving(node.api(tls=getattr(request, "param", "off"))):
+        yield parts(node).events
 
 
 async def take(stream: WebSocketConnection, count: int = 1) -> list[Any]:
@@ -121,7 +119,7 @@ async def test_a_slow_reader_is_cut_off_with_the_reason_and_resumes(
 
 @pytest.mark.parametrize("path", ["/events", "/vms/web/console?replay=0"])
 async def test_a_stream_ends_with_its_token(
-    node: Node, events: Events, monkeypatch: pytest.MonkeyPatch, path: str
+    node: Node, events: Events, monkeypatch: pytest.MonkeyPatch, path: str, web: Vm, guest: Guest
 ) -> None:
     monkeypatch.setattr(streams, "TOKEN_RECHECK_SECONDS", 0.02)
     secret = await node.token(Role.OPERATOR)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -20,16 +21,14 @@ from trio_websocket import (
     wrap_client_stream,
 )
 
-from novacron.api import Api
 from novacron.api.operations.operation import Services
 from novacron.api.websocket.streams import Streams
 from novacron.http import websocket
 from novacron.security import Role
 from novacron.security.access.policy import RULES
-from tests.api.calling import records
-from tests.api.conftest import Node
-from tests.api.stand_ins import TASK_ID
-from tests.api.test_component import base_url, serving
+from tests.api.calling import base_url, outcomes, serving, until
+from tests.api.nodes import Node
+from tests.api.vm_layer import Guest, HeldTask, Vm, create_vm_with_data, ended, features
 from tests.clocks import slowed
 
 MIB = 2**20
@@ -71,65 +70,44 @@ async def refusal(node: Node, path: str, **given: Any) -> tuple[int, dict[str, A
     return error.status_code, json.loads(error.body)
 
 
-def outcomes(node: Node, action: str) -> list[str]:
-    return [record["outcome"] for record in records(node) if record["action"] == action]
-
-
-async def until(node: Node, action: str, *expected: str) -> None:
-    """Wait for the outcomes on record: the last is written after the client has heard of it."""
-    while len(found := outcomes(node, action)) < len(expected):
-        await trio.sleep(0.01)
-    assert tuple(found) == expected
-
-
-@pytest.fixture
-async def served(node: Node) -> AsyncIterator[Api]:
-    api = node.api(rate_limit=1e6, rate_burst=10**6)
-    async with serving(api):
-        yield api
-
-
 async def test_a_console_shows_what_was_there_and_passes_bytes_both_ways(
-    node: Node, served: Api
+    node: Node, guest: Guest, web: Vm
 ) -> None:
-    assert node.orchestration is not None
     async with opened(node, "/vms/web/console") as stream:
         assert await stream.get_message() == b"login: "
-        guest = node.orchestration.vms.guest
         await stream.send_message(b"root\r")
-        assert await guest.receive_some() == b"root\r"
-        await guest.send_all(b"Password: ")
+        assert await guest.end.receive_some() == b"root\r"
+        await guest.end.send_all(b"Password: ")
         assert await stream.get_message() == b"Password: "
         assert outcomes(node, "vm.console") == ["started"]
     await until(node, "vm.console", "started", "success")
 
 
-async def test_a_guest_that_ends_its_console_ends_the_stream(node: Node, served: Api) -> None:
-    assert node.orchestration is not None
+async def test_a_guest_that_ends_its_console_ends_the_stream(
+    node: Node, guest: Guest, web: Vm
+) -> None:
     async with opened(node, "/vms/web/console?replay=0") as stream:
-        await node.orchestration.vms.guest.aclose()
+        await guest.end.aclose()
         with pytest.raises(ConnectionClosed) as closed:
             await stream.get_message()
     assert closed.value.reason.code == 1000
 
 
-async def test_a_port_of_the_guest_can_be_half_closed(node: Node, served: Api) -> None:
-    assert node.orchestration is not None
+async def test_a_port_of_the_guest_can_be_half_closed(node: Node, guest: Guest, web: Vm) -> None:
     async with opened(node, "/vms/web/port/22") as stream:
-        guest = node.orchestration.vms.guest
         await stream.send_message(b"GET /")
         await stream.send_message(json.dumps({"end": True}))
-        assert [await guest.receive_some(), await guest.receive_some()] == [b"GET /", b""]
-        await guest.send_all(b"200")
+        assert [await guest.end.receive_some(), await guest.end.receive_some()] == [b"GET /", b""]
+        await guest.end.send_all(b"200")
         assert await stream.get_message() == b"200"
-    assert node.orchestration.calls == [("port", 22)]
+    assert guest.ports == [22]
 
 
-async def test_a_port_that_does_not_take_its_input_is_a_failure(node: Node, served: Api) -> None:
-    assert node.orchestration is not None
+async def test_a_port_that_does_not_take_its_input_is_a_failure(
+    node: Node, guest: Guest, web: Vm
+) -> None:
     async with opened(node, "/vms/web/port/22") as stream:
-        guest = node.orchestration.vms.guest
-        await guest.send_all(b"busy")
+        await guest.end.send_all(b"busy")
         assert await stream.get_message() == b"busy"
         refused = trio.Event()
 
@@ -137,11 +115,11 @@ async def test_a_port_that_does_not_take_its_input_is_a_failure(node: Node, serv
             refused.set()
             raise trio.BrokenResourceError
 
-        node.orchestration.vms.own.send_stream.send_all_hook = reset
+        guest.node_end.send_stream.send_all_hook = reset
         await stream.send_message(b"GET /")
         await refused.wait()
-        await guest.send_all(b"bye")
-        await guest.send_eof()
+        await guest.end.send_all(b"bye")
+        await guest.end.send_eof()
         assert await stream.get_message() == b"bye"
         assert json.loads(await stream.get_message())["error"]["code"] == "api.guest_away"
         with pytest.raises(ConnectionClosed) as closed:
@@ -149,44 +127,60 @@ async def test_a_port_that_does_not_take_its_input_is_a_failure(node: Node, serv
     assert closed.value.reason.code == 1011
 
 
-@pytest.mark.parametrize("path", ["/images/upload?name=a&kind=iso&size=5", "/vms/import?name=a"])
-async def test_an_upload_is_answered_with_the_task_that_goes_on(
-    node: Node, served: Api, path: str
-) -> None:
-    assert node.orchestration is not None
-    async with opened(node, path) as stream:
-        for _ in range(3):
-            await stream.send_message(b"x" * MIB)
+DATA = os.urandom(3 * MIB)
+
+
+async def file_for(node: Node, path: str) -> bytes:
+    """Return some MiB that the upload route *path* accepts: a disk, or the export of a VM."""
+    if path.startswith("/images"):
+        return DATA
+    await create_vm_with_data(node, DATA)
+    async with node.client() as client:
+        return (await client.get("/vms/web/export")).content
+
+
+async def assert_imported(node: Node, path: str, task: dict[str, Any], name: str) -> None:
+    assert (await ended(node, task))["state"] == "done"
+    if path.startswith("/images"):
+        assert (await node.get(f"/images/{name}"))["sha256"] == hashlib.sha256(DATA).hexdigest()
+    else:  # The import has verified the archive's checksums.
+        assert (await node.get(f"/vms/{name}"))["state"] == "stopped"
+
+
+UPLOADS = ["/images/upload?kind=disk&name=", "/vms/import?name="]
+
+
+@pytest.mark.parametrize("path", UPLOADS)
+async def test_an_upload_is_answered_with_the_task_that_goes_on(node: Node, path: str) -> None:
+    file = await file_for(node, path)
+    async with opened(node, f"{path}a&size={len(file)}") as stream:
+        for start in range(0, len(file), MIB):
+            await stream.send_message(file[start : start + MIB])
         await stream.send_message(json.dumps({"end": True}))
-        assert json.loads(await stream.get_message())["task"]["id"] == TASK_ID
+        task = json.loads(await stream.get_message())["task"]
         with pytest.raises(ConnectionClosed) as closed:
             await stream.get_message()
     assert closed.value.reason.code == 1000
-    [(_, *arguments, received)] = node.orchestration.calls
-    assert arguments[0] == "a"
-    assert received in (3 * MIB, b"x" * 3 * MIB)
+    await assert_imported(node, path, task, "a")
 
 
-@pytest.mark.parametrize("path", ["/images/upload?name=a", "/vms/import?name=a"])
-async def test_a_file_can_be_sent_as_a_body_of_any_size(node: Node, served: Api, path: str) -> None:
-    assert node.orchestration is not None
-    url, size = f"{base_url(node)}/api/v1{path}", 5 * MIB
+@pytest.mark.parametrize("path", UPLOADS)
+async def test_a_file_can_be_sent_as_a_body_of_any_size(node: Node, path: str) -> None:
+    file = await file_for(node, path)
+    assert len(file) > node.settings.max_request_bytes
 
-    async def parts() -> AsyncIterator[bytes]:
-        for _ in range(5):
-            yield b"x" * MIB
+    async def chunks() -> AsyncIterator[bytes]:
+        for start in range(0, len(file), MIB):
+            yield file[start : start + MIB]
 
-    headers = {"authorization": f"Bearer {await node.token(Role.OPERATOR)}"}
-    async with httpx.AsyncClient(headers=headers, timeout=60) as client:
-        for content in (b"x" * size, parts()):
-            answer = await client.put(url, content=content)
+    async with node.client(await node.token(Role.OPERATOR)) as client:
+        for name, content in (("a", file), ("b", chunks())):
+            answer = await client.put(path + name, content=content)
             assert answer.status_code == 202, answer.text
-            assert answer.json()["task"]["id"] == TASK_ID
-            received = node.orchestration.calls.pop()[-1]
-            assert received in (size, b"x" * size)
-        refused = await client.put(f"{url}&kind=tape", content=parts())
+            await assert_imported(node, path, answer.json()["task"], name)
+        refused = await client.put(f"{path}c&kind=tape", content=chunks())
         assert refused.status_code == 422
-        assert (await client.put(f"{base_url(node)}/api/v1/vms/web/console")).status_code == 426
+        assert (await client.put("/vms/web/console")).status_code == 426
 
 
 async def test_an_upload_that_stalls_or_breaks_off_is_ended(node: Node) -> None:
@@ -207,17 +201,21 @@ async def test_an_upload_that_stalls_or_breaks_off_is_ended(node: Node) -> None:
         await until(node, "image.import", *("started", "failure") * 2)
 
 
-async def test_an_export_ends_with_its_hash(node: Node, served: Api) -> None:
+async def test_an_export_ends_with_its_hash(node: Node) -> None:
+    await create_vm_with_data(node, DATA)
     async with opened(node, "/vms/web/export") as stream:
         found = b""
         while isinstance(message := await stream.get_message(), bytes):
             assert len(message) <= MIB
             found += message
-    assert found == b"a" * 3_000_000 + b"b"
+    assert DATA[:4096] in found
+    assert len(found) > len(DATA)
     assert json.loads(message) == {"end": True, "sha256": hashlib.sha256(found).hexdigest()}
 
 
-async def test_a_stream_that_cannot_open_is_refused_as_any_call(node: Node, served: Api) -> None:
+async def test_a_stream_that_cannot_open_is_refused_as_any_call(
+    node: Node, web: Vm, guest: Guest
+) -> None:
     for path, given, status, code in [
         ("/vms/web/console", {"role": None}, 401, "api.unauthenticated"),
         ("/vms/web/console", {"role": Role.VIEWER}, 403, "api.forbidden"),
@@ -234,24 +232,21 @@ async def test_a_stream_that_cannot_open_is_refused_as_any_call(node: Node, serv
 
 
 async def test_a_console_that_does_not_answer_is_no_incident(
-    node: Node, served: Api, monkeypatch: pytest.MonkeyPatch
+    node: Node, guest: Guest, web: Vm
 ) -> None:
-    assert node.orchestration is not None
-
-    async def refuse(reference: str) -> trio.abc.Stream:
-        raise ConnectionRefusedError(111, "Connection refused")
-
-    monkeypatch.setattr(node.orchestration.vms, "console", refuse)
+    guest.error = ConnectionRefusedError(111, "Connection refused")
     status, problem = await refusal(node, "/vms/web/console")
     assert (status, problem["code"]) == (503, "api.guest_away")
 
 
-async def test_a_page_of_the_node_itself_may_open_streams(node: Node, served: Api) -> None:
+async def test_a_page_of_the_node_itself_may_open_streams(
+    node: Node, web: Vm, guest: Guest
+) -> None:
     async with opened(node, "/vms/web/console", origin=base_url(node)) as stream:
         assert await stream.get_message() == b"login: "
 
 
-async def test_a_call_that_opens_no_stream_is_told_to(node: Node, served: Api) -> None:
+async def test_a_call_that_opens_no_stream_is_told_to(node: Node) -> None:
     secret = await node.token(Role.OPERATOR)
     url = f"{base_url(node)}/api/v1/vms/web/console"
     headers = {"authorization": f"Bearer {secret}"}
@@ -266,7 +261,7 @@ async def test_a_call_that_opens_no_stream_is_told_to(node: Node, served: Api) -
         assert ignored.status_code == 200
 
 
-async def test_a_message_that_is_too_large_ends_the_stream(node: Node, served: Api) -> None:
+async def test_a_message_that_is_too_large_ends_the_stream(node: Node) -> None:
     async with opened(node, "/images/upload?name=a") as stream:
         await stream.send_message(b"x" * (websocket.MAX_MESSAGE_BYTES + 1))
         with pytest.raises(ConnectionClosed) as closed:
@@ -275,7 +270,7 @@ async def test_a_message_that_is_too_large_ends_the_stream(node: Node, served: A
     await until(node, "image.import", "started", "failure")
 
 
-async def test_an_upload_that_breaks_off_is_a_failure_and_says_why(node: Node, served: Api) -> None:
+async def test_an_upload_that_breaks_off_is_a_failure_and_says_why(node: Node) -> None:
     async with opened(node, "/images/upload?name=a") as stream:
         await stream.send_message("what?")
         problem = json.loads(await stream.get_message())["error"]
@@ -290,7 +285,7 @@ async def test_an_upload_that_breaks_off_is_a_failure_and_says_why(node: Node, s
 
 
 async def test_a_stop_ends_streams_at_once_and_says_so(
-    node: Node, steered_clock: MockClock
+    node: Node, steered_clock: MockClock, web: Vm, guest: Guest
 ) -> None:
     api = node.api()
     async with (
@@ -309,10 +304,12 @@ async def test_a_stop_ends_streams_at_once_and_says_so(
             assert "shutting down" in closed.value.reason.reason
 
 
-@pytest.mark.parametrize("path", [f"/tasks/{TASK_ID}?version=1&wait=20", "/events?wait=20"])
+@pytest.mark.parametrize("path", ["/tasks/{id}?version={version}&wait=20", "/events?wait=20"])
 async def test_a_call_that_waits_is_answered_when_the_node_stops(
     node: Node, path: str, steered_clock: MockClock
 ) -> None:
+    held = await HeldTask.start(node)
+    path = path.format(id=held.id, version=held.version)
     api = node.api()
     secret = await node.token(Role.VIEWER)
     answers = []
@@ -345,8 +342,7 @@ def test_every_stream_but_the_events_is_a_change_that_somebody_may_make() -> Non
         assert in_path <= set(row.request_record().model_fields)
 
 
-async def test_a_client_that_reads_slowly_is_waited_for(node: Node, served: Api) -> None:
-    assert node.orchestration is not None
+async def test_a_client_that_reads_slowly_is_waited_for(node: Node) -> None:
     produced = 0
 
     async def archive(reference: str, caller: str) -> AsyncIterator[bytes]:
@@ -355,7 +351,7 @@ async def test_a_client_that_reads_slowly_is_waited_for(node: Node, served: Api)
             produced += 1
             yield b"x" * MIB
 
-    node.orchestration.vms.send = archive  # type: ignore[method-assign]
+    (await features(node)).exports.send = archive
     async with opened(node, "/vms/web/export") as stream:
         await stream.get_message()
         held = -1
@@ -371,12 +367,11 @@ async def test_a_client_that_reads_slowly_is_waited_for(node: Node, served: Api)
 
 
 async def test_a_client_that_is_dead_is_let_go_and_a_slow_one_is_not(
-    node: Node, monkeypatch: pytest.MonkeyPatch
+    node: Node, monkeypatch: pytest.MonkeyPatch, web: Vm, guest: Guest
 ) -> None:
     monkeypatch.setattr(websocket, "HEARTBEAT_SECONDS", 0.01)
     monkeypatch.setattr(websocket, "CLOSE_TIMEOUT_SECONDS", 0.05)
-    api = node.api()
-    async with serving(api):
+    async with serving(node.api()):
         host, _, port = node.view.addresses["rest"].rpartition(":")
         head = (
             "GET /api/v1/vms/web/console HTTP/1.1\r\nHost: node\r\nConnection: Upgrade\r\n"

@@ -11,7 +11,7 @@ from novacron.dwcp.hde.report import (
     Decision,
     StageSeconds,
 )
-from tests.api.dwcp_stand_in import transfer_view
+from tests.api.samples import transfer_view
 
 MIB = 1 << 20
 ID = "ab540000" * 4

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 
 from novacron.data_directory import DataDirectory
-from tests.api.dwcp_stand_in import transfer_view
+from tests.api.samples import transfer_view
 from tests.cli.conftest import HANG_UP, Answers, write_node
 from tests.cli.node.test_status import at
 

@@ -18,7 +18,7 @@ from novacron.cli.output.progress import (
     format_summary,
     open_screen,
 )
-from tests.api.dwcp_stand_in import transfer_view
+from tests.api.samples import transfer_view
 
 ID = "ab54" + "0" * 28
 

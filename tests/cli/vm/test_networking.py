@@ -9,7 +9,7 @@ import pytest
 
 from novacron.data_directory import DataDirectory
 from novacron.orchestration.requests import CreateVm
-from tests.api.network_stand_ins import firewall_view, network_view
+from tests.api.samples import firewall_view, network_view
 from tests.cli.conftest import Answers
 from tests.cli.vm.stand_in import VM, ends, port, vm_view
 

@@ -1,0 +1,382 @@
+"""Each operation of the table is called on real nodes, and its response must be as declared.
+
+The same calls are made by REST and by gRPC. The tables below name the few operations whose
+successful response is not validated here.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from novacron.api.grpc.methods import to_camel_case
+from novacron.api.operations import Operation
+from novacron.boot.report import BootReport
+from novacron.boot.report_store import ReportStore
+from novacron.monitoring.alerts.receivers import Webhook
+from novacron.security import Role
+from novacron.security.access.policy import RULES
+from tests.api import vm_layer
+from tests.api.calling import Performed
+from tests.api.grpc.client import connected, failure
+from tests.api.grpc.test_calls import assert_same
+from tests.api.json_schema import check_response
+from tests.api.nodes import Node, Pair, running
+from tests.api.routes import OPERATIONS
+from tests.api.transfers import SLOW_BPS, request
+from tests.api.vm_layer import MIB, SMALL_VM, Guest, HeldTask, Vm
+from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_repository
+
+ROWS = {row.name: row for row in OPERATIONS}
+
+ONLY_BY_ERROR = {
+    "vm.pause": "needs a running guest",
+    "vm.resume": "needs a running guest",
+    "backup.attach": "needs a running guest",
+    "vm.recover": "needs a fail-over VM whose node has died",
+    "replica.clone": "needs the replica of a VM that has run",
+    "replica.delete": "needs the replica of a VM that has run",
+    "ml.rollback": "needs two trained models",
+    "pool.add": "needs Ceph",
+    "pool.remove": "needs Ceph",
+}
+"""Only their problem document is validated. Each shares its response record with another."""
+ELSEWHERE = {
+    "node.join": "test_joining.py, because it takes a join token and TLS",
+    "certificate.revoke": "test_joining.py, because it takes a node that has joined",
+    "cluster.recover": "test_cluster_state.py, because it takes a lost quorum",
+}
+NEED_A_PEER = {
+    *(f"transfer.{verb}" for verb in ("start", "read", "limit", "pause", "resume", "cancel")),
+    *("vm.migrate", "vm.migrate.plan", "cluster.rebalance", "cluster.rebalance.plan"),
+    *("node.drain", "node.drain.plan", "node.undrain", "node.remove"),
+    *("vm.recover", "vm.name.release", "replica.clone", "replica.delete"),
+}
+BACKUPS = {name for name in ROWS if name.startswith("backup.")}
+"""They run restic, and have a test of their own."""
+
+
+class Rest:
+    """Calls operations by name, with the lowest role that may, and validates each response."""
+
+    def __init__(self, performed: list[Performed]) -> None:
+        self.performed = performed
+        self.succeeded: set[str] = set()
+        self.refused: set[str] = set()
+        self.document: dict[str, Any] = {}
+
+    @asynccontextmanager
+    async def at(self, node: Node) -> AsyncIterator[None]:
+        self.document = self.document or await node.get("/openapi.json")
+        await self._use(node)
+        async with node.client() as self.client:
+            yield
+
+    async def _use(self, node: Node) -> None:
+        self.node = node
+        self.tokens = {
+            one: await node.token(one) for one in (Role.VIEWER, Role.OPERATOR, Role.ADMIN)
+        }
+
+    def _bearer(self, row: Operation) -> dict[str, str]:
+        return {"authorization": f"Bearer {self.tokens[RULES[row.action].role]}"}
+
+    async def __call__(self, name: str, /, **fields: Any) -> Any:
+        """Return the response of a call that must succeed."""
+        response = await self._succeed(ROWS[name], fields)
+        ROWS[name].answer_record().model_validate_json(json.dumps(response))
+        self.succeeded.add(name)
+        return response
+
+    async def task(self, name: str, /, **fields: Any) -> Any:
+        """Return the result of a call's task, which must succeed."""
+        task = await vm_layer.ended(self.node, (await self(name, **fields))["task"])
+        assert task["state"] == "done", (name, task["error"])
+        return (await self("task.read", task=task["id"]))["result"]
+
+    async def cancelled(self, name: str, /, **fields: Any) -> None:
+        """Make a call whose task waits behind a held one, and cancel it."""
+        task = (await self(name, **fields))["task"]
+        assert (await self("task.cancel", task=task["id"]))["state"] == "cancelled"
+
+    async def fails(self, name: str, code: str, /, **fields: Any) -> None:
+        assert await self._error_code(ROWS[name], fields) == code, name
+        self.refused.add(name)
+
+    def assert_covered(self, names: set[str]) -> None:
+        assert names - self.succeeded == self.refused == names & ONLY_BY_ERROR.keys()
+
+    async def _send(self, row: Operation, fields: dict[str, Any]) -> Any:
+        rest = {name: value for name, value in fields.items() if name not in row.path_fields}
+        response = await self.client.request(
+            row.method,
+            row.path.format(**fields),
+            headers=self._bearer(row),
+            **{"json" if row.has_body else "params": rest},
+        )
+        check_response(self.document, response)
+        assert response.headers["cache-control"] == "no-store"
+        assert response.headers["x-content-type-options"] == "nosniff"
+        assert len(response.headers["x-request-id"]) == 16
+        return response
+
+    async def _succeed(self, row: Operation, fields: dict[str, Any]) -> Any:
+        response = await self._send(row, fields)
+        assert response.status_code == row.status, (row.name, response.text)
+        return response.json()
+
+    async def _error_code(self, row: Operation, fields: dict[str, Any]) -> str:
+        response = await self._send(row, fields)
+        assert response.is_error, row.name
+        return response.json()["code"]
+
+
+class Grpc(Rest):
+    """Each message must hold exactly the values that REST would have sent as JSON."""
+
+    @asynccontextmanager
+    async def at(self, node: Node) -> AsyncIterator[None]:
+        await self._use(node)
+        async with connected(node) as self.client:
+            yield
+
+    async def _send(self, row: Operation, fields: dict[str, Any]) -> Any:
+        self.client.options["metadata"] = list(self._bearer(row).items())
+        return await self.client.call(to_camel_case(row.name), **fields)
+
+    async def _succeed(self, row: Operation, fields: dict[str, Any]) -> Any:
+        message = await self._send(row, fields)
+        assert self.performed[-1].operation.name == row.name
+        plain = json.loads(json.dumps(self.performed[-1].response))
+        assert_same(message, plain)
+        return plain
+
+    async def _error_code(self, row: Operation, fields: dict[str, Any]) -> str:
+        _, _, trailers = await failure(self._send(row, fields))
+        return trailers["novacron-code"]
+
+
+async def lists(call: Rest, names: set[str]) -> None:
+    """Call those of *names* that read and need no field."""
+    for row in OPERATIONS:
+        if row.name in names and row.method == "GET" and not row.path_fields:
+            await call(row.name)
+
+
+async def the_node(call: Rest) -> None:
+    for component in (await call("component.list"))["components"]:
+        await call("component.read", name=component["name"])
+    await call("health", depth="deep")
+    ReportStore(call.node.directory).write(BootReport(call.node.view.report()))
+    await call("boot.report", boot_id=call.node.view.boot_id)
+    await call("configuration.read", key="api.port")
+    for name in ("environment.refresh", "alert.test", "certificate.renew", "node.doctor"):
+        await call(name)
+    await call("node.cordon", reason="repairs")
+    await call("node.uncordon")
+    await call("ml.read", model="bandwidth")
+    await vm_layer.ended(call.node, (await call("ml.train", model="lifetimes"))["task"])
+    await call("ml.promote", model="lifetimes")
+    await call.fails("ml.rollback", "ml.refused", model="lifetimes")
+
+
+async def access(call: Rest) -> None:
+    token = await call("token.create", name="backup", role="viewer", scope="node")
+    assert (await call("token.rotate", id=token["id"]))["id"] == token["id"]
+    assert token["id"] in {one["id"] for one in (await call("token.list"))["tokens"]}
+    assert (await call("token.revoke", id=token["id"]))["scope"] == "node"
+    await call("join_token.create", node_name="node-b")
+
+
+async def upload(node: Node, name: str, kind: str = "disk") -> None:
+    data = os.urandom(32768) + (b"\1CD001\1" if kind == "iso" else b"").ljust(32768, b"\0")
+    async with node.client() as client:
+        path = f"/images/upload?name={name}&kind={kind}"
+        await vm_layer.done(node, await client.put(path, content=data))
+
+
+async def images_and_pools(call: Rest) -> None:
+    for name in ("base", "spare", "other"):
+        await upload(call.node, name)
+    await call("image.read", image="base")
+    await call("cluster.image.read", image="base")
+    await call("image.delete", image="spare")
+    await call("cluster.image.delete", image="other")
+    # The node's own probe is the web server, and what it sends is no image.
+    fetch = await call("image.import", url=f"{call.node.real.url}/livez", name="fetched")
+    assert (await vm_layer.ended(call.node, fetch["task"]))["state"] == "failed"
+    await call("task.read", task=fetch["task"]["id"])
+    await call("pool.accept", pool="local")
+    await call("pool.check")
+    ceph = {"rbd_pool": "vms", "ceph_config": "", "keyring": ""}
+    await call.fails("pool.add", "vm.invalid", name="ceph", **ceph)
+    await call.fails("pool.remove", "vm.not_found", pool="ceph")
+
+
+async def vms(call: Rest) -> None:
+    web = SMALL_VM | {"name": "web", "image": "base"}
+    await call("vm.create.plan", **web)
+    await call("vm.import.plan", descriptor="name: db\nsata0: local:vm-100-disk-0")
+    await call.task("vm.create", **web)
+    id = (await call("vm.edit", vm="web", cpus=2))["id"]
+    await call.task("vm.snapshot", vm="web", name="before")
+    await call.task("vm.restore", vm="web", snapshot="before")
+    for name in ("vm.read", "vm.log", "vm.cloud_init", "vm.usage", "vm.place"):
+        await call(name, vm="web")
+    await call.task("vm.snapshot.delete", vm="web", snapshot="before")
+    await call.task("vm.clone", vm="web", name="web-2", start=False)
+    await call.task("vm.delete", vm="web-2")
+    await call.task("vm.stop", vm="web")
+    await call("vm.exec", vm="web", command=["echo", "hello"])
+    held = await HeldTask.start(call.node, [id])
+    for name in ("vm.start", "vm.restart"):
+        await call.cancelled(name, vm="web")
+    await held.finish()
+    for name in ("vm.pause", "vm.resume"):
+        await call.fails(name, "vm.conflict", vm="web")
+
+
+async def disks_and_trash(call: Rest) -> None:
+    disk = {"vm": "web", "disk": "data"}
+    await call.task("vm.disk.add", vm="web", name="data", size_bytes=MIB)
+    await call.task("vm.disk.resize", **disk, size_bytes=2 * MIB)
+    await call.task("vm.disk.limit", **disk, limit_iops=100)
+    await call.task("vm.disk.move", **disk, pool="fast")
+    await upload(call.node, "installer", "iso")
+    await call.task("vm.cdrom.change", vm="web", drive="cdrom", iso="installer")
+    await call("vm.read", vm="web")
+    await call.task("vm.disk.remove", **disk)
+    for name in ("one", "two"):
+        await vm_layer.add_disk_with_data(call.node, name)
+        await call.task("vm.disk.remove", vm="web", disk=name)
+    first, last = (await call("trash.list"))["entries"]
+    await call.task("trash.restore", entry=last["id"])
+    await call("cluster.trash.list")
+    await call.task("trash.purge", entry=first["id"])
+
+
+async def networks(call: Rest) -> None:
+    await call("network.create", name="lan", bridge="br0")
+    await call("network.edit", network="lan", default=True)
+    await call.task("vm.nic.add", vm="web", network="lan", mac="52:54:00:00:00:01")
+    nic = {"vm": "web", "nic": "52:54:00:00:00:01"}
+    await call("vm.nic.edit", **nic, limit_bits_per_second=10**8)
+    await call("vm.firewall.add", vm="web", traffic="tcp:22")
+    await call("vm.firewall.edit", vm="web", outbound="deny")
+    await call("vm.firewall.read", vm="web")
+    await call("vm.firewall.remove", vm="web", rule=1)
+    await call("network.read", network="lan")
+    await call("network.list")
+    await call("vm.firewall.edit", vm="web", reset=True)
+    await call.task("vm.nic.remove", **nic)
+    await call("network.delete", network="lan")
+
+
+async def the_cluster_state(call: Rest) -> None:
+    backup = await call("cluster.backup")
+    uploaded = await call("cluster.upload_backup", data=backup["data"])
+    await call("cluster.restore", id=uploaded["id"])
+
+
+async def transfers(call: Rest) -> None:
+    file = trio.Path(call.node.directory.root / "transfers/a")
+    await file.write_bytes(os.urandom(4 * MIB))
+    id = (await call("transfer.start", **request(paths=[str(file)], limit_bps=SLOW_BPS)))["id"]
+    await call("transfer.limit", id=id, limit_bps=2 * SLOW_BPS)
+    while not (await call("link.list"))["links"]:
+        await trio.sleep(0.05)
+    for verb in ("read", "pause", "resume", "cancel"):
+        await call(f"transfer.{verb}", id=id)
+
+
+async def moves(call: Rest, pair: Pair) -> None:
+    await vm_layer.create_vm(pair.a)
+    await call("vm.migrate.plan", vm="web", to="b")
+    await call("vm.place", vm="web")
+    await call("node.drain.plan")
+    await call.task("vm.migrate", vm="web", to="b")
+    await call("cluster.rebalance.plan")
+    for name in ("cluster.rebalance", "node.drain", "node.undrain"):
+        await call.task(name)
+    await call.fails("replica.clone", "vm.not_found", replica="web", name="copy")
+    await call.fails("replica.delete", "vm.not_found", replica="web")
+
+
+async def a_lost_node(call: Rest, pair: Pair) -> None:
+    await pair.b.real.stop()
+    await lists(call, {name for name in ROWS if name.startswith("cluster.")})
+    await call.fails("vm.recover", "vm.conflict", name="web")
+    await call("vm.name.release", name="web")
+    await call("node.remove", node="b")
+
+
+@pytest.fixture(params=[Rest, Grpc])
+def call(request: pytest.FixtureRequest, performed: list[Performed]) -> Rest:
+    return request.param(performed)
+
+
+async def test_every_operation_of_one_node_answers_as_declared(
+    call: Rest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, guest: Guest
+) -> None:
+    async def deliver(webhook: Webhook, alerts: object) -> None:
+        """Sends nothing."""
+
+    monkeypatch.setattr(Webhook, "_deliver_alerts", deliver)
+    monkeypatch.setenv("HOOK", "http://127.0.0.1:1/")
+    (tmp_path / "fast").mkdir()
+    settings = {
+        "vm.pools": {"fast": str(tmp_path / "fast")},
+        "monitoring.alerts.webhook": "env:HOOK",
+    }
+    async with running(tmp_path / "alone", settings) as node, call.at(node):
+        for part in (the_node, access, images_and_pools, vms, disks_and_trash, networks):
+            await part(call)
+        await the_cluster_state(call)
+        await lists(call, ROWS.keys() - BACKUPS)
+    call.assert_covered(ROWS.keys() - BACKUPS - NEED_A_PEER - ELSEWHERE.keys())
+
+
+async def test_every_operation_between_nodes_answers_as_declared(call: Rest, pair: Pair) -> None:
+    async with call.at(pair.a):
+        await transfers(call)
+        await moves(call, pair)
+        await lists(call, ROWS.keys() - BACKUPS - {"interface.read"})
+        await a_lost_node(call, pair)
+    call.assert_covered(NEED_A_PEER)
+
+
+def test_each_response_record_is_validated_by_some_success() -> None:
+    succeeding = {row.answer for row in OPERATIONS if row.name not in ONLY_BY_ERROR}
+    assert {ROWS[name].answer for name in ONLY_BY_ERROR} <= succeeding
+
+
+@pytest.mark.slow
+async def test_every_backup_operation_answers_as_declared(
+    call: Rest, node: Node, web: Vm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    isolate_restic(tmp_path, monkeypatch)
+    location = str(quick_repository(tmp_path / "vault"))
+    on_web = {"vm": "web", "target": "vault"}
+    async with call.at(node):
+        await call("backup.target.add", name="vault", location=location, password=PASSWORD)
+        await call("backup.schedule.set", name="nightly", target="vault", at="02:00", all=True)
+        await call.task("backup.create", **on_web)
+        await lists(call, BACKUPS)
+        [backup] = (await call("backup.list", target="vault"))["backups"]
+        await call.task("backup.verify", target="vault", source="web", boot=False)
+        await call.task("backup.restore", target="vault", source="web", name="restored")
+        await call.task("backup.restore_all", target="vault")
+        await call.task("backup.replace", **on_web)
+        await call.fails("backup.attach", "vm.conflict", **on_web)
+        await call.task("backup.detach", vm="web")
+        await call.task("backup.delete", target="vault", backup=backup["id"])
+        await call("backup.schedule.delete", schedule="nightly")
+        await call("backup.target.remove", target="vault")
+    call.assert_covered(BACKUPS)
