@@ -96,6 +96,7 @@ class Orchestration(Announcer, ObservableComponent):
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Open the records. Raises DatabaseError."""
+        from novacron.orchestration.cluster_records import ClusterRecords
         from novacron.orchestration.host.wiring import build_host, open_host
 
         # Not at the shutdown: a task that fails then must not wait in its rollback.
@@ -110,6 +111,7 @@ class Orchestration(Announcer, ObservableComponent):
             self._node,
             self.peer_access.peers,
             self._state,
+            ClusterRecords(self._state),
             self.hooks,
         )
         self.host, self.rbd_pools = build_host(self.context, self._request_missing_handlers)

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-
-from novacron.orchestration.controller import Loop, log_error, report_error
+from novacron.orchestration.controller import log_error, report_error
 
 
 class contained:
@@ -26,8 +24,3 @@ class contained:
         log_error(self._action, exc, self._vm)
         report_error(exc, f"{self._action} ({self._vm})" if self._vm else self._action)
         return True
-
-
-async def keep_running(action: str, loop: Callable[[], Awaitable[object]]) -> None:
-    """Run *loop* until it returns, restarting it with back-off after an exception."""
-    await Loop(action, loop).run()

@@ -10,6 +10,7 @@ import contextlib
 import logging
 import math
 import random
+import sys
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
 log = logging.getLogger("novacron.orchestration")
 
 DEFAULT_RETRY: Final = RetryPolicy(delay=1.0, max_delay=60.0)
+UNLIMITED: Final = sys.maxsize
+"""As *workers*: no key waits for another."""
 WHOLE: Final = ""
 """The only key of a controller that reconciles everything in one pass."""
 
@@ -39,15 +42,12 @@ _current: ContextVar[BackgroundWork | None] = ContextVar("background_work", defa
 
 
 class BackgroundWork(ABC):
-    """Work that a component runs and reports. *name* completes "cannot ...", as in "sample usage".
-
-    Work that runs inside other work reports its passes and errors to that too.
-    """
+    """Work that a component runs and reports. *name* completes "cannot ...", as in "sample usage"."""
 
     def __init__(self, name: str) -> None:
         self.name = name
         self._state = "stopped"
-        self._parent: BackgroundWork | None = None
+        self._inner: dict[str, BackgroundWork] = {}
         self._runs = 0
         self._errors = 0
         self._last_run: float | None = None
@@ -78,13 +78,18 @@ class BackgroundWork(ABC):
             "errors": self._errors,
         }
 
+    def statuses(self) -> list[JsonObject]:
+        """Return the status of this work, and then of the work that it has started."""
+        return [self.status(), *(one for work in self._inner.values() for one in work.statuses())]
+
     def _is_failing(self) -> bool:
         return self._restarting > 0 or self._last_pass_failed
 
     @contextlib.contextmanager
     def _running(self) -> Iterator[None]:
-        self._parent, self._state = _current.get(), "running"
-        self._last_pass_failed = False
+        if (outer := _current.get()) is not None:
+            outer._inner[self.name] = self
+        self._state, self._last_pass_failed = "running", False
         token = _current.set(self)
         try:
             yield
@@ -95,16 +100,12 @@ class BackgroundWork(ABC):
     def _record_run(self) -> None:
         self._runs += 1
         self._last_run = time.time()
-        if self._parent is not None:
-            self._parent._record_run()
 
     def _record_error(self, text: str, exc: BaseException | None = None) -> None:
         if exc is None or exc is not self._escaping:
             self._errors += 1
         self._escaping = None
         self._error, self._last_error_at = text, time.time()
-        if self._parent is not None:
-            self._parent._record_error(text)
 
     async def _run_until_it_returns(self, function: Callable[[], Awaitable[object]]) -> None:
         """Call *function*, and again with back-off after each exception."""
@@ -236,7 +237,8 @@ class Controller(BackgroundWork):
                 await self._run_until_it_returns(self._after)
                 self._state = "running"
             self.enqueue(*self._delayed)
-            self.enqueue_all()
+            if not self._watches:
+                self.enqueue_all()
             async with trio.open_nursery() as nursery:
                 for watch in self._watches:
                     nursery.start_soon(self._run_until_it_returns, partial(self._watch, watch))
@@ -322,6 +324,8 @@ class Controller(BackgroundWork):
         action = f"{self.name} ({key})" if key else self.name
         if text == previous or isinstance(exc, self._expected):
             log.debug("cannot %s, will retry: %s", action, text)
+        elif isinstance(exc, NovaCronError | OSError):
+            log.warning("cannot %s, will retry: %s", action, text)
         else:
             log_error(action, exc)
         return backoff.next_delay(trio.current_time())

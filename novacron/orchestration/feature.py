@@ -256,4 +256,5 @@ class Feature(ObservableComponent, Generic[Services]):
 
     def statistics(self) -> Mapping[str, Any]:
         """Return whether the feature is loaded, and the state of its background work."""
-        return {"loaded": self.loaded is not None, "loops": [one.status() for one in self._work]}
+        loops = [status for work in self._work for status in work.statuses()]
+        return {"loaded": self.loaded is not None, "loops": loops}

@@ -67,7 +67,7 @@ async def test_a_failing_key_backs_off_alone_and_is_logged_once(autojump_clock, 
         assert Counter(calls) == {"a": 5, "b": 1}
         status = controller.status()
         assert (status["state"], status["errors"], status["retrying"]) == ("failing", 5, 1)
-        assert [one.levelname for one in caplog.records].count("ERROR") == 1
+        assert [one.levelname for one in caplog.records].count("WARNING") == 1
         calls.broken.clear()
         controller.enqueue("a")
         await trio.sleep(0.1)
@@ -256,10 +256,11 @@ async def test_a_loop_reports_its_passes_and_the_errors_that_it_handles(autojump
     ]
 
 
-async def test_work_inside_a_loop_reports_to_that_loop_too(autojump_clock):
+async def test_work_inside_a_loop_is_listed_after_it(autojump_clock):
     inner = Controller("inner", Calls(broken={WHOLE}))
     async with running(Loop("outer", inner.run)) as outer:
-        assert (outer.status()["runs"], outer.status()["error"]) == (1, "the pool is absent")
+        listed = [(one["name"], one["error"]) for one in outer.statuses()]
+        assert listed == [("outer", None), ("inner", "the pool is absent")]
 
 
 def test_passes_and_errors_outside_a_loop_are_ignored():

@@ -53,6 +53,8 @@ class Collections:
         self.is_voter = is_voter
         self.synchronized = trio.Event()
         """Set after the first full listing; until then the replica dates from the last run."""
+        self.stopped = trio.Event()
+        """Set when :meth:`run` ends; a state component that restarts has new collections."""
         self._store = store
         self._copy = ReplicaFile(path)
         self._values: dict[str, bytes] = {}
@@ -197,6 +199,7 @@ class Collections:
                     with trio.CancelScope() as self._watch_scope:
                         await self._watch_cluster_state()
         finally:
+            self.stopped.set()
             with trio.CancelScope(shield=True):
                 await self._save_replica()
                 await trio.to_thread.run_sync(self._copy.close)

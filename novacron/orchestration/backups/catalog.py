@@ -5,9 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-from novacron.cluster.collections.collection import Collection, T
 from novacron.orchestration.backups import core
 from novacron.orchestration.backups.records import (
     SCHEDULES,
@@ -17,6 +15,7 @@ from novacron.orchestration.backups.records import (
     Schedule,
     Target,
 )
+from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.tasks.queue import TaskContext
@@ -25,23 +24,19 @@ from novacron.vm.backups.reader import BackupReader
 from novacron.vm.backups.repository import Repository
 from novacron.vm.backups.restic import Restic
 from novacron.vm.backups.writer import Progress
-from novacron.vm.errors import VmNotFoundError, VmUnavailableError
+from novacron.vm.errors import VmNotFoundError
 from novacron.vm.spec import Vm
-
-if TYPE_CHECKING:
-    from novacron.cluster.collections.service import Collections
-    from novacron.cluster.state.component import StateComponent
 
 
 class BackupCatalog:
     def __init__(
         self,
-        state: StateComponent | None,
+        cluster: ClusterRecords,
         inventory: Inventory,
         neighbours: Neighbours,
         cache: Path,
     ) -> None:
-        self._state = state
+        self.cluster = cluster
         self._inventory = inventory
         self._neighbours = neighbours
         self._cache = cache
@@ -49,42 +44,21 @@ class BackupCatalog:
         """What this node has published, which takes until there is a quorum."""
         inventory.observers.append(self._drop_status)
 
-    async def load(self) -> None:
-        """Wait for the saved records, without starting the cluster state on a standalone node."""
-        if self._state is not None and not self._state.is_standalone:
-            await self._state.service()
-
-    async def collections(self) -> Collections:
-        """Return the cluster's records for a write."""
-        if self._state is None:
-            raise VmUnavailableError(
-                "backups are unavailable", why="the state component is not running"
-            )
-        return await self._state.collections()
-
-    @property
-    def _started(self) -> Collections | None:
-        service = self._state.started_service if self._state is not None else None
-        return None if service is None else service.collections
-
-    def _view(self, collection: Collection[T]) -> Mapping[str, T]:
-        return {} if self._started is None else self._started.view(collection)
-
     @property
     def targets(self) -> Mapping[str, Target]:
-        return self._view(TARGETS)
+        return self.cluster.view(TARGETS)
 
     @property
     def schedules(self) -> Mapping[str, Schedule]:
-        return self._view(SCHEDULES)
+        return self.cluster.view(SCHEDULES)
 
     async def find_target(self, name: str) -> Target:
         """Raises VmNotFoundError."""
-        await self.load()
+        collections = await self.cluster.load()
         target = self.targets.get(name.lower())
-        if target is None and self._started is not None:
+        if target is None and collections is not None:
             # Another node may have added it a moment ago.
-            target, _ = await self._started.read(TARGETS, name.lower())
+            target, _ = await collections.read(TARGETS, name.lower())
         if target is None:
             raise VmNotFoundError(
                 f"backup target {name} does not exist",
@@ -131,22 +105,22 @@ class BackupCatalog:
         return await BackupReader.open(repository, index, found[-1], byte_progress(task))
 
     def status(self, vm_id: str) -> BackupStatus:
-        return self._own_status.get(vm_id) or self._view(STATUS).get(vm_id) or BackupStatus()
+        return self._own_status.get(vm_id) or self.cluster.view(STATUS).get(vm_id) or BackupStatus()
 
     def update_status(self, vm_id: str, change: Callable[[BackupStatus], object]) -> None:
         """Publish the status of a local VM after *change* has modified a copy of it."""
-        if vm_id in self._inventory.vms and self._started is not None:
+        if vm_id in self._inventory.vms and self.cluster.started is not None:
             status = self._own_status[vm_id] = self.status(vm_id).model_copy(deep=True)
             change(status)
-            self._started.publish(STATUS, vm_id, lambda _: status)
+            self.cluster.publish(STATUS, vm_id, lambda _: status)
 
     def _drop_status(self, before: Vm | None, after: Vm | None) -> None:
-        if before is None or after is not None or self._started is None:
+        if before is None or after is not None:
             return
-        known = self._own_status.pop(before.id, None) or before.id in self._view(STATUS)
+        known = self._own_status.pop(before.id, None) or before.id in self.cluster.view(STATUS)
         # After a fail-over this costs the new node one listing, which shows what is done.
         if known and (before.move is None or before.move.state == "arrived"):
-            self._started.publish(STATUS, before.id, lambda _: None)
+            self.cluster.publish(STATUS, before.id, lambda _: None)
 
 
 def byte_progress(task: TaskContext) -> Progress:

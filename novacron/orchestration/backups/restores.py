@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
-
-import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.backups import core
@@ -18,6 +15,7 @@ from novacron.orchestration.images.vm_imports import VmImports
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.requests import CreateNetwork
 from novacron.stored import new_id
+from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.vm.backups.reader import BackupReader
@@ -169,12 +167,7 @@ async def run_subtask(
 ) -> Task:
     """Run a task that holds a VM, and is cancelled with *parent*. Raises its error."""
     child = await tasks.enqueue(arguments, vm_name, caller=parent.task.caller, holds=[vm_id])
-    try:
-        done = await tasks.wait_ended(child.id)
-    finally:
-        if parent.cancelled:
-            with trio.CancelScope(shield=True), contextlib.suppress(VmConflictError):
-                await tasks.cancel(child.id)
+    done = await run_child(tasks, child, parent)
     check_done(done)
     return done
 

@@ -17,6 +17,7 @@ from novacron.orchestration.backups import core
 from novacron.orchestration.backups.catalog import BackupCatalog
 from novacron.orchestration.backups.creation import MAX_PARALLEL_BACKUPS, BackupTask
 from novacron.orchestration.backups.records import Schedule
+from novacron.orchestration.controller import UNLIMITED, WHOLE, Controller
 from novacron.orchestration.drains.drainer import Drain
 from novacron.orchestration.host.inventory import Inventory
 from novacron.tasks.queue import TaskContext, Tasks
@@ -54,37 +55,39 @@ class ScheduleRunner:
         self._catalog = catalog
         self._inventory = inventory
         self._tasks = tasks
-        # These three by schedule and VM.
-        self._running: set[tuple[str, str]] = set()
+        self._running: dict[str, tuple[str, str]] = {}
+        """The schedule and the VM, by the id of the backup's task."""
+        # These two by schedule and VM.
         self._retry_at: dict[tuple[str, str], float] = {}
         self._first_due: dict[tuple[str, str], float] = {}
-        self._slot_freed = trio.Event()
         self._retention_due: dict[str, bool] = {}  # by schedule, whether its target is full
         self._retention_failed: set[str] = set()
+        self.controller = Controller("run backup schedules", self._run_schedules)
+        self.result_controller = Controller(
+            "follow scheduled backups",
+            self._await_backup,
+            keys=lambda: self._running,
+            workers=UNLIMITED,
+        )
         tasks.register(RetentionTask, self._delete_expired, idle=True)
 
-    async def run(self) -> None:
-        async with trio.open_nursery() as nursery:
-            while True:
-                self._update_gauges()
-                now = trio.current_time()
-                self._retry_at = {key: at for key, at in self._retry_at.items() if at > now}
-                self._slot_freed = trio.Event()
-                # A drain cancels backups; the VM's next node makes up for them.
-                if all(task.kind != Drain.KIND for task in self._tasks.unfinished()):
-                    for schedule in list(self._catalog.schedules.values()):
-                        await self._start_due_work(nursery, schedule)
-                with trio.move_on_after(POLL_INTERVAL_SECONDS):
-                    await self._slot_freed.wait()
+    async def _run_schedules(self, key: str) -> float:
+        self._update_gauges()
+        now = trio.current_time()
+        self._retry_at = {key: at for key, at in self._retry_at.items() if at > now}
+        # A drain cancels backups; the VM's next node makes up for them.
+        if all(task.kind != Drain.KIND for task in self._tasks.unfinished()):
+            for schedule in list(self._catalog.schedules.values()):
+                await self._start_due_work(schedule)
+        return POLL_INTERVAL_SECONDS
 
-    async def _start_due_work(self, nursery: trio.Nursery, schedule: Schedule) -> None:
-        name, blocked = schedule.name, self._running | self._retry_at.keys()
+    async def _start_due_work(self, schedule: Schedule) -> None:
+        name, blocked = schedule.name, {*self._running.values(), *self._retry_at}
         due = [one for one in self._overdue(schedule) if (name, one[0].id) not in blocked]
-        free = MAX_PARALLEL_BACKUPS - sum(running == name for running, _ in self._running)
+        free = MAX_PARALLEL_BACKUPS - sum(running == name for running, _ in self._running.values())
         # At random, so that VMs whose backups keep failing cannot starve the others.
         for vm, _ in random.sample(due, min(free, len(due))):
-            self._running.add((name, vm.id))
-            nursery.start_soon(self._back_up, schedule, vm)
+            await self._start_backup(schedule, vm)
         # Only now: a prune cannot run beside a backup.
         if not due and free == MAX_PARALLEL_BACKUPS and name in self._retention_due:
             retention = RetentionTask(schedule=name, target_is_full=self._retention_due.pop(name))
@@ -105,25 +108,35 @@ class ScheduleRunner:
                     noticed = done or self._first_due.setdefault((schedule.name, vm.id), now)
                     yield vm, max(core.next_run(schedule, covered), min(noticed, now))
 
-    async def _back_up(self, schedule: Schedule, vm: Vm) -> None:
+    async def _start_backup(self, schedule: Schedule, vm: Vm) -> None:
         name, due_at = schedule.name, core.latest_run(schedule, time.time())
         arguments = BackupTask(vm=vm.id, target=schedule.target, schedule=name, due_at=due_at)
+        task = await self._tasks.enqueue(arguments, vm.name, caller=f"schedule:{name}")
+        self._running[task.id] = name, vm.id
+        self.result_controller.enqueue(task.id)
+
+    async def _await_backup(self, task_id: str) -> None:
+        """Wait for a scheduled backup, then free its slot and note what follows from its result."""
         try:
-            task = await self._tasks.enqueue(arguments, vm.name, caller=f"schedule:{name}")
-            task = await self._tasks.wait_ended(task.id)
-        finally:
-            self._running.remove((name, vm.id))
-            self._slot_freed.set()
+            task = await self._tasks.wait_ended(task_id)
+        except KeyError:
+            task = None  # It ended and was pruned while this controller was stopped.
+        if (running := self._running.pop(task_id, None)) is None:
+            return
+        self.controller.enqueue(WHOLE)
+        if task is None:
+            return
+        name, _ = running
         if task.state == "done":
-            self._first_due.pop((name, vm.id), None)
+            self._first_due.pop(running, None)
             self._retention_due.setdefault(name, False)
             return
-        self._retry_at[name, vm.id] = trio.current_time() + RETRY_SECONDS
+        self._retry_at[running] = trio.current_time() + RETRY_SECONDS
         if task.error and task.error["code"] == VmCapacityError.code:
             self._retention_due[name] = True
 
     async def _delete_expired(self, task: TaskContext, arguments: RetentionTask) -> None:
-        await self._catalog.load()
+        await self._catalog.cluster.load()
         expired = []
         if schedule := self._catalog.schedules.get(arguments.schedule):
             try:

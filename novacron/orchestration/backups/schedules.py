@@ -33,7 +33,7 @@ class BackupSchedules:
         self._neighbours = neighbours
 
     async def list(self) -> JsonObject:
-        await self._catalog.load()
+        await self._catalog.cluster.load()
         return {
             "schedules": [self._view(one) for _, one in sorted(self._catalog.schedules.items())]
         }
@@ -57,7 +57,7 @@ class BackupSchedules:
             since=time.time(),
             **request.model_dump(include=_RETENTION),
         )
-        collections = await self._catalog.collections()
+        collections = await self._catalog.cluster.start()
         await collections.update(SCHEDULES, new.name, partial(_replacing, new))
         return self._view(new)
 
@@ -71,7 +71,7 @@ class BackupSchedules:
                     remedy="see `novacron backup schedule`",
                 )
 
-        await (await self._catalog.collections()).update(SCHEDULES, name.lower(), remove)
+        await (await self._catalog.cluster.start()).update(SCHEDULES, name.lower(), remove)
         return {"deleted": name.lower()}
 
     def _vm_names(self) -> dict[str, str]:

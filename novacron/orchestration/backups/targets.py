@@ -38,7 +38,7 @@ class BackupTargets:
         tasks.register(DeleteBackupTask, self._run_delete, idle=True)
 
     async def list(self) -> JsonObject:
-        await self._catalog.load()
+        await self._catalog.cluster.load()
         return {"targets": [_target_view(one) for _, one in sorted(self._catalog.targets.items())]}
 
     async def add(self, request: AddBackupTarget) -> JsonObject:
@@ -59,7 +59,7 @@ class BackupTargets:
                 )
             return target
 
-        collections = await self._catalog.collections()
+        collections = await self._catalog.cluster.start()
         known, _ = await collections.read(TARGETS, target.name)
         replace(known)
         with _responding(target):
@@ -71,7 +71,7 @@ class BackupTargets:
     async def remove(self, name: str) -> JsonObject:
         """Forget a target and its secrets; its backups stay."""
         name = (await self._catalog.find_target(name)).name
-        collections = await self._catalog.collections()
+        collections = await self._catalog.cluster.start()
         for schedule in (await collections.read_all(SCHEDULES)).values():
             if schedule.target == name:
                 raise VmConflictError(

@@ -12,7 +12,7 @@ from novacron.orchestration.backups.runner import ScheduleRunner
 from novacron.orchestration.backups.schedules import BackupSchedules
 from novacron.orchestration.backups.targets import BackupTargets
 from novacron.orchestration.backups.verification import BackupVerification
-from novacron.orchestration.controller import BackgroundWork, Loop
+from novacron.orchestration.controller import BackgroundWork
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
@@ -34,7 +34,7 @@ class BackupServices(FeatureServices):
         networks: NetworkServices,
     ) -> None:
         cache = context.data.root / "vm" / "restic-cache"
-        catalog = BackupCatalog(context.state, host.inventory, nodes.neighbours, cache)
+        catalog = BackupCatalog(context.cluster, host.inventory, nodes.neighbours, cache)
         self.targets = BackupTargets(catalog, host.tasks)
         self.schedules = BackupSchedules(catalog, host.inventory, nodes.neighbours)
         self.runner = ScheduleRunner(catalog, host.inventory, host.tasks)
@@ -48,4 +48,4 @@ class BackupServices(FeatureServices):
         self.verification = BackupVerification(host, catalog, storage.vms.provisioner)
 
     def background_work(self) -> Sequence[BackgroundWork]:
-        return (Loop("run backup schedules", self.runner.run),)
+        return self.runner.controller, self.runner.result_controller

@@ -19,10 +19,13 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.pool_records import VmRecordsInPools
 from novacron.orchestration.catalog.records import VMS, VmRecord
 from novacron.orchestration.catalog.volume_sync import sync_with_volumes
-from novacron.orchestration.containment import contained, keep_running
+from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.controller import Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.failover_checks import failover_blocker
 from novacron.orchestration.peers import Node, Peers
+from novacron.orchestration.watches import watch_events
+from novacron.retry import RetryPolicy
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for
@@ -30,8 +33,6 @@ from novacron.vm.storage.transfer import owned_pools
 from novacron.vm.versions import SPEC_VERSION
 
 if TYPE_CHECKING:
-    from novacron.cluster.collections.service import Collections
-    from novacron.cluster.state.component import StateComponent
     from novacron.cluster.state.service import ClusterStateService
 
 log = logging.getLogger("novacron.catalog")
@@ -51,7 +52,7 @@ class VmCatalog:
         own: Node,
         peers: Peers,
         holder: Callable[[str], str],
-        state: StateComponent | None,
+        cluster: ClusterRecords,
     ) -> None:
         self._own = own
         self._records = host.records
@@ -61,55 +62,46 @@ class VmCatalog:
         self._tasks = host.tasks
         self._peers = peers
         self._holder = holder
-        self._state = state
+        self.cluster = cluster
         self.pool_records = VmRecordsInPools(own.id, host.records, host.pools)
-        self._service: ClusterStateService | None = None
-        self.collections: Collections | None = None
-        self.connected = trio.Event()
-        """Set once :attr:`collections` exists; never on a node that has had no peer."""
         self._latest: dict[str, VmRecord] = {}
         """The last record built for each VM, until its departure has been handled."""
         self._in_pool: dict[str, VmRecord] = {}
         self._pool_locks: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
-        self._pool_errors: dict[str, str] = {}
-        self._outdated: set[str] = set()
-        self._update_requested = trio.Event()
-        self._pending: set[str] = set()
-        """VMs whose pool record needs reconciling, which must not delay the cluster state."""
-        self._pool_write_requested = trio.Event()
+        self.controller = Controller(
+            "publish VM records",
+            self._update_vm_record,
+            keys=self._all_ids,
+            watches=[watch_events(host.events, "vm"), self.cluster.watch(VMS, self._id_if_own_vm)],
+        )
+        # Apart from the first, which enqueues its keys: a pool must not delay the cluster state.
+        self.pool_controller = Controller(
+            "update a VM's record in its pool",
+            self._update_pool_record,
+            keys=tuple,
+            workers=CONCURRENT_POOL_WRITES,
+            retry=RetryPolicy(delay=RETRY_SECONDS, factor=1),
+        )
         host.inventory.subscribe_volumes(self._on_volumes_changed)
 
     def view(self) -> Mapping[str, VmRecord]:
         """Return the catalog records of all VMs by id: a live view that may be stale."""
-        return {} if self.collections is None else self.collections.view(VMS)
+        return self.cluster.view(VMS)
 
     async def service(self) -> ClusterStateService:
         """Return the cluster state service. Raises VmUnavailableError on a standalone node."""
-        if self.is_in_cluster():
-            with trio.move_on_after(RETRY_SECONDS):
-                await self.connected.wait()
-        if self._service is None:
+        await self.cluster.load(RETRY_SECONDS)
+        if (service := self.cluster.service) is None:
             raise VmUnavailableError(
                 "this node has no records of other nodes' VMs",
                 why="this node is not in a cluster",
                 remedy="check `novacron cluster status`",
             )
-        return self._service
-
-    def is_in_cluster(self) -> bool:
-        return self._state is not None and not self._state.is_standalone
-
-    async def wait_synchronized(self) -> None:
-        await self.connected.wait()
-        assert self.collections is not None
-        await self.collections.synchronized.wait()
-
-    def is_synchronized(self) -> bool:
-        return self.collections is not None and self.collections.synchronized.is_set()
+        return service
 
     def is_removed(self, node: str) -> bool:
         """Return whether an operator removed *node*. Reuse of its name does not prove it is off."""
-        service = self._service
+        service = self.cluster.service
         return service is not None and node in service.network.members.removed_by_operator
 
     def name_of(self, node: str) -> str:
@@ -118,7 +110,8 @@ class VmCatalog:
             return self._own.name
         if known := next((one.name for one in self._peers.all_nodes() if one.id == node), ""):
             return known
-        return self._service.network.members.name_of(node) if self._service else node[:8]
+        service = self.cluster.service
+        return service.network.members.name_of(node) if service else node[:8]
 
     def build_record(self, vm: Vm) -> VmRecord:
         """Build the full catalog record of a local VM."""
@@ -142,85 +135,35 @@ class VmCatalog:
             pool_stamps={pool.name: self._pools.stamp(pool) for pool in shared},
         )
 
-    async def run(self) -> None:
-        """Keep the records of this node's VMs current in the cluster state and shared pools."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(keep_running, "track VM changes", self._outdate_on_vm_events)
-            nursery.start_soon(
-                keep_running, "save VM records in pools", self._write_pending_pool_records
-            )
-            nursery.start_soon(self._update_outdated_records)
-            if self._state is None:
-                return
-            self._service = await self._state.wait_started()
-            collections = self.collections = self._service.collections
-            collections.subscribe(VMS, self._outdate_if_own_vm)
-            collections.subscribe_reload(self._queue_all_record_updates)
-            self.connected.set()
-            self._queue_all_record_updates()
-            try:
-                await trio.sleep_forever()
-            finally:
-                collections.unsubscribe(self._outdate_if_own_vm)
-                collections.unsubscribe(self._queue_all_record_updates)
-
-    async def _outdate_on_vm_events(self) -> None:
-        """Queue a catalog update for each VM with a new event; for all if events were lost."""
-        position = 0
-        while True:
-            if self._events.lost(position):
-                self._queue_all_record_updates()
-            else:
-                for id in {event.subject for event in self._events.since(position, "vm", None)}:
-                    self._queue_record_update(id)
-            position = self._events.number - 1
-            await self._events.wait_after(position)
-
-    def _queue_all_record_updates(self) -> None:
+    def _all_ids(self) -> set[str]:
         own = {id for id, record in self.view().items() if record.node == self._own.id}
-        for id in {*own, *self._inventory.vms, *self._latest, *self.pool_records.written_ids()}:
-            self._queue_record_update(id)
+        return {*own, *self._inventory.vms, *self._latest, *self.pool_records.written_ids()}
 
-    def _outdate_if_own_vm(self, id: str) -> None:
-        """Queue a catalog update for a VM that is local, or that the catalog lists here."""
+    def _id_if_own_vm(self, id: str) -> list[str]:
+        """Return *id* if that VM is local, or the catalog lists it here."""
         record = self.view().get(id)
-        if id in self._inventory.vms or (record is not None and record.node == self._own.id):
-            self._queue_record_update(id)
+        is_listed_here = record is not None and record.node == self._own.id
+        return [id] if is_listed_here or id in self._inventory.vms else []
 
-    def _queue_record_update(self, id: str) -> None:
-        self._outdated.add(id)
-        self._update_requested.set()
-
-    async def _update_outdated_records(self) -> None:
-        while True:
-            while self._outdated:
-                with contained("update a VM's record", id := self._outdated.pop()):
-                    self._update_vm_record(id)
-                await trio.lowlevel.checkpoint()
-            self._update_requested = trio.Event()
-            await self._update_requested.wait()
-
-    def _update_vm_record(self, id: str) -> None:
+    async def _update_vm_record(self, id: str) -> None:
         vm = self._inventory.vms.get(id)
         if vm is not None:
             if not _is_publishable(vm):
                 return
-            if self.collections is not None:
+            if self.cluster.started is not None:
                 self._latest[id] = self.build_record(vm)
                 self._publish_record_change(id, partial(self._choose_record_to_publish, id))
             if not self.pool_records.is_pool_shared(vm.pool):
                 return
-        self._pending.add(id)
-        self._pool_write_requested.set()
+        self.pool_controller.enqueue(id)
 
     def _publish_record_change(
         self, id: str, change: Callable[[VmRecord | None], VmRecord | None]
     ) -> None:
         """Publish a change to a VM's record in the cluster state, unless it changes nothing."""
-        assert self.collections is not None
         known = self.view().get(id)
         if change(known) is not known:
-            self.collections.publish(VMS, id, change)
+            self.cluster.publish(VMS, id, change)
 
     def _choose_record_to_publish(self, id: str, old: VmRecord | None) -> VmRecord | None:
         """Return the local VM's latest catalog record, unless the published *old* wins."""
@@ -234,51 +177,29 @@ class VmCatalog:
         new = latest.for_shared_state()
         return old if new.equals_ignoring_time(old) else new
 
-    async def _write_pending_pool_records(self) -> None:
-        failed: set[str] = set()
-
-        async def reconcile_pool_records(ids: set[str]) -> None:
-            while ids:
-                if not await self._reconcile(id := ids.pop()):
-                    failed.add(id)
-
-        while True:
-            with trio.move_on_after(RETRY_SECONDS if failed else float("inf")):
-                await self._pool_write_requested.wait()
-            self._pool_write_requested = trio.Event()
-            ids, self._pending = self._pending | failed, set()
-            failed.clear()
-            async with trio.open_nursery() as nursery:
-                for _ in range(min(len(ids), CONCURRENT_POOL_WRITES)):
-                    nursery.start_soon(reconcile_pool_records, ids)
-
-    async def _reconcile(self, id: str) -> bool:
-        """Reconcile a VM's pool record with the inventory; return False if it must be retried."""
-        try:
-            if id in self._inventory.vms:
-                await self.save_in_pool(id)
-            elif self._tasks.busy(id):
-                # It is being recovered here, or its departure is not complete.
-                with trio.move_on_after(RETRY_SECONDS / 5):
-                    for task in self._tasks.active(id)[:1]:
-                        await self._tasks.wait_ended(task.id)
-                        return await self._reconcile(id)
-                return False
-            else:
-                await self._release(id)
-        except (NovaCronError, OSError) as exc:
-            if self._pool_errors.get(id) != str(exc):
-                log.warning("cannot update a VM's record in its pool: %s", exc, extra={"vm": id})
-            self._pool_errors[id] = str(exc)
-            return False
-        self._pool_errors.pop(id, None)
-        return True
+    async def _update_pool_record(self, id: str) -> float | None:
+        """Reconcile a VM's pool record with the inventory; return a delay while a task has the VM."""
+        if id in self._inventory.vms:
+            await self.save_in_pool(id)
+        elif self._tasks.busy(id):
+            # It is being recovered here, or its departure is not complete.
+            with trio.move_on_after(RETRY_SECONDS / 5):
+                for task in self._tasks.active(id)[:1]:
+                    await self._tasks.wait_ended(task.id)
+                    return 0.0
+            return RETRY_SECONDS
+        else:
+            await self._release(id)
+        return None
 
     async def _on_volumes_changed(self, id: str) -> None:
         """Update the pool's record, so that it names a new volume before the guest writes to it."""
         with trio.move_on_after(POOL_WRITE_SECONDS, shield=True):
-            if id in self._inventory.vms:
-                await self._reconcile(id)
+            try:
+                await self.save_in_pool(id)
+            except (NovaCronError, OSError):
+                # The controller tries again, and reports a failure that lasts.
+                self.pool_controller.enqueue(id)
 
     async def save_in_pool(self, id: str) -> None:
         """Update the VM's record in its shared pool, if it has one. Raises VmError."""
@@ -348,7 +269,7 @@ class VmCatalog:
         self._latest.pop(id, None)
         self._in_pool.pop(id, None)
         self._pool_locks.pop(id, None)
-        if record is None or self.collections is None:
+        if record is None:
             return
         successor: VmRecord | None = None
         if newer is not None and newer.generation > record.generation:
@@ -372,7 +293,7 @@ class VmCatalog:
 
         # Even if the view lacks the record: its publication may be in flight.
         if departed is not None:
-            self.collections.publish(VMS, id, replace_departed_vm_record)
+            self.cluster.publish(VMS, id, replace_departed_vm_record)
         else:
             self._publish_record_change(id, replace_departed_vm_record)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from novacron.orchestration.ceph.pools import CephPools
-from novacron.orchestration.controller import BackgroundWork, Loop
+from novacron.orchestration.controller import BackgroundWork
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.nodes.wiring import NodeServices
@@ -21,7 +21,7 @@ class CephServices(FeatureServices):
         nodes: NodeServices,
         storage: StorageServices,
     ) -> None:
-        self.pools = CephPools(context.state, saved, storage.pools, nodes.neighbours.pool_names)
+        self.pools = CephPools(context.cluster, saved, storage.pools, nodes.neighbours.pool_names)
 
     def background_work(self) -> Sequence[BackgroundWork]:
-        return (Loop("follow the Ceph pools of the cluster", self.pools.run),)
+        return (self.pools.controller,)

@@ -10,7 +10,6 @@ import time
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -38,9 +37,6 @@ from novacron.vm.networks.bridges import Bridges
 from novacron.vm.networks.client import NetworkServiceClient
 from novacron.vm.qemu.launcher import Launcher
 from novacron.vm.storage.pools import Pools
-
-if TYPE_CHECKING:
-    pass
 
 log = logging.getLogger("novacron.orchestration")
 

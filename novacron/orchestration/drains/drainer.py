@@ -28,6 +28,7 @@ from novacron.orchestration.scheduler.candidates import host_of_neighbour, need_
 from novacron.orchestration.storage.temporary_snapshots import cancel_backups
 from novacron.orchestration.vms.lifetimes import LifetimePredictor
 from novacron.record import Record
+from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.vm.errors import VmConflictError, VmError
@@ -262,12 +263,7 @@ class NodeDrainer:
             task = await self._migration.migrate(
                 MigrateVm(vm=vm.id, to=node.id), caller, drained=True
             )
-            try:
-                done = await self._tasks.wait_ended(task.id)
-            except trio.Cancelled:
-                with trio.CancelScope(shield=True), contextlib.suppress(VmConflictError):
-                    await self._tasks.cancel(task.id)
-                raise
+            done = await run_child(self._tasks, task)
         except NovaCronError as exc:
             return str(exc)
         if done.state == "done":

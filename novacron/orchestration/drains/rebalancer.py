@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -11,6 +12,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError, UnansweredError
+from novacron.orchestration.controller import Controller, report_error
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.migration.source import MigrationSource
@@ -29,7 +31,7 @@ from novacron.placement.balance import Placed, Step, apply, best_step
 from novacron.record import Record
 from novacron.security import Principal, Role
 from novacron.tasks.queue import ENDED, Task, TaskContext
-from novacron.tasks.record import TaskArguments
+from novacron.tasks.record import TaskArguments, check_done
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 
 if TYPE_CHECKING:
@@ -90,29 +92,38 @@ class Rebalancer:
         self._neighbours = nodes.neighbours
         self._forwarder = nodes.forwarder
         self._fill_to = context.settings.fill_to
+        self._after_seconds = context.settings.rebalance_after
+        self._too_full_since: float | None = None
+        # The setting 0 disables it, so it waits forever.
+        self._interval = min(self._after_seconds / 4, MAX_POLL_INTERVAL_SECONDS) or math.inf
+        self.controller = Controller(
+            "rebalance VMs", self._check_load, after=partial(trio.sleep, self._interval)
+        )
         host.tasks.register(RebalanceCluster, self._run, idle=True)
 
-    async def run(self, after_seconds: float) -> None:
-        """Migrate one VM away whenever this host is too full for *after_seconds*; 0 disables it."""
-        since: float | None = None
-        while after_seconds:
-            await trio.sleep(min(after_seconds / 4, MAX_POLL_INTERVAL_SECONDS))
-            layout = await self._read_cluster_layout(Rebalance())
-            own = layout.fleet.host_index(self._neighbours.own.id)
-            layout.vms[:] = [placed for placed in layout.vms if placed.host == own]
-            move = await self._next_migration(layout, None, {})
-            now = trio.current_time()
-            if move is None:
-                since = None
-            elif since is None:
-                since = now
-            elif now - since >= after_seconds:
-                log.info("this host is too full: migrating %s to %s", move.name, move.target.name)
-                with contextlib.suppress(NovaCronError):
-                    request = MigrateVm(vm=move.vm, to=move.target.id)
-                    task = await self._migration.migrate(request, "node")
-                    await self._tasks.wait_ended(task.id)
-                since = None
+    async def _check_load(self, key: str) -> float:
+        await self._migrate_if_too_full()
+        return self._interval
+
+    async def _migrate_if_too_full(self) -> None:
+        """Migrate one VM away once this host has been too full for long enough."""
+        # An attempt, or a check that fails, starts the time anew.
+        since, self._too_full_since = self._too_full_since, None
+        layout = await self._read_cluster_layout(Rebalance())
+        own = layout.fleet.host_index(self._neighbours.own.id)
+        layout.vms[:] = [placed for placed in layout.vms if placed.host == own]
+        if (move := await self._next_migration(layout, None, {})) is None:
+            return
+        now = trio.current_time()
+        if since is None or now - since < self._after_seconds:
+            self._too_full_since = now if since is None else since
+            return
+        log.info("this host is too full: migrating %s to %s", move.name, move.target.name)
+        try:
+            task = await self._migration.migrate(MigrateVm(vm=move.vm, to=move.target.id), "node")
+            check_done(await self._tasks.wait_ended(task.id))
+        except NovaCronError as exc:
+            report_error(exc, f"migrate {move.name} to {move.target.name}")
 
     async def plan(self, request: Rebalance, principal: Principal) -> JsonObject:
         """Return the migrations that a rebalance would perform, with their costs and gains."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 
 from novacron.orchestration.controller import BackgroundWork, Loop
 from novacron.orchestration.drains.drainer import NodeDrainer
@@ -27,7 +26,6 @@ class DrainServices(FeatureServices):
         migration: MigrationServices,
         networks: NetworkServices,
     ) -> None:
-        self._rebalance_after = context.settings.rebalance_after
         self.rebalancer = Rebalancer(host, context, nodes, migration.source)
         self.drainer = NodeDrainer(
             host, context, nodes, scheduling.predictor, migration.source, networks.gateways.handover
@@ -36,5 +34,5 @@ class DrainServices(FeatureServices):
     def background_work(self) -> Sequence[BackgroundWork]:
         return (
             Loop("bring VMs back after a host shutdown", self.drainer.after_start),
-            Loop("rebalance VMs", partial(self.rebalancer.run, self._rebalance_after)),
+            self.rebalancer.controller,
         )

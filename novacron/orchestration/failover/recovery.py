@@ -21,6 +21,7 @@ from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import TAKEOVERS, VMS, Takeover, VmRecord, takeover_key
 from novacron.orchestration.catalog.volume_sync import sync_with_volumes
+from novacron.orchestration.controller import WHOLE, Controller
 from novacron.orchestration.failover.takeovers import Takeovers
 from novacron.orchestration.fence.core import RANK_DELAY_SECONDS, backoff_seconds
 from novacron.orchestration.fence.engine import OWNER_PREFIX, SPEC_PREFIX, TAKEN_PREFIX
@@ -95,7 +96,18 @@ class VmRecovery:
         self._own = neighbours.own
         self.refusals: dict[str, str] = {}
         """By VM id: why this node has not recovered a fail-over VM of a removed node."""
-        self._wakeup = trio.Event()
+        self._rounds = 0
+        """The attempts to recover those VMs since the last change."""
+        cluster = fencing.catalog.cluster
+        self.controller = Controller(
+            "recover VMs of removed nodes",
+            self._recover_due_vms,
+            watches=[
+                cluster.watch(VMS, self._on_record_change),
+                cluster.watch(MEMBERS, self._start_over),
+            ],
+            after=cluster.wait_started,
+        )
         host.tasks.register(RecoverTask, self._run_recover_task)
         host.tasks.register(ForgetTask, self._delete_vm_from_catalog)
 
@@ -363,51 +375,37 @@ class VmRecovery:
 
         Records of VMs with disks on that host are deleted; the node republishes them if it rejoins.
         """
-        collections = self._catalog.collections
         records = {id: one for id, one in self._catalog.view().items() if one.node == node}
         for id, record in records.items():
-            if collections is not None and record.obstacle and not record.pool_ids:
-                collections.publish(VMS, id, lambda now: None if now and now.node == node else now)
-        self._wakeup.set()
+            if record.obstacle and not record.pool_ids:
+                self._catalog.cluster.publish(
+                    VMS, id, lambda now: None if now and now.node == node else now
+                )
+        self.controller.enqueue(*self._start_over(node))
         return sorted(
             starmap(_vm_fate_after_node_removal, records.items()), key=lambda vm: vm["name"].lower()
         )
 
-    async def run(self) -> None:
+    async def _recover_due_vms(self, key: str) -> float | None:
         """Recover removed nodes' VMs that fail-over skips: busy, or stopped with a replica."""
-        await self._catalog.connected.wait()
-        collections = await self._cluster_collections()
-        collections.subscribe(VMS, self._wake_if_recovery_needed)
-        collections.subscribe(MEMBERS, self._wake_on_member_change)
-        try:
-            rounds = 0
-            while True:
-                self._wakeup = trio.Event()
-                due = [
-                    id
-                    for id, record in self._catalog.view().items()
-                    if self._needs_recovery(record)
-                ]
-                self.refusals = {id: why for id, why in self.refusals.items() if id in due}
-                rounds = rounds + 1 if due else 0
-                await self._recover_vms_by_rank(due)
-                with trio.move_on_after(backoff_seconds(rounds) or float("inf")):
-                    await self._wakeup.wait()
-                    rounds = 0
-                    await trio.sleep(DEBOUNCE_SECONDS)
-        finally:
-            collections.unsubscribe(self._wake_if_recovery_needed)
-            collections.unsubscribe(self._wake_on_member_change)
+        await trio.sleep(DEBOUNCE_SECONDS)
+        due = [id for id, record in self._catalog.view().items() if self._needs_recovery(record)]
+        self.refusals = {id: why for id, why in self.refusals.items() if id in due}
+        self._rounds = self._rounds + 1 if due else 0
+        await self._recover_vms_by_rank(due)
+        return backoff_seconds(self._rounds) or None
 
-    def _wake_on_member_change(self, node: str) -> None:
-        self._wakeup.set()
+    def _start_over(self, changed: str) -> list[str]:
+        """End the back-off, since a change may have lifted a refusal; return the key to enqueue."""
+        self._rounds = 0
+        return [WHOLE]
 
     def _needs_recovery(self, record: VmRecord) -> bool:
         return record.fails_over and not record.obstacle and self._catalog.is_removed(record.node)
 
-    def _wake_if_recovery_needed(self, id: str) -> None:
-        if (record := self._catalog.view().get(id)) and self._needs_recovery(record):
-            self._wakeup.set()
+    def _on_record_change(self, id: str) -> list[str]:
+        record = self._catalog.view().get(id)
+        return self._start_over(id) if record and self._needs_recovery(record) else []
 
     async def _recover_vms_by_rank(self, ids: Sequence[str]) -> None:
         """Recover removed nodes' VMs, each after a delay set by this node's placement rank."""

@@ -50,6 +50,6 @@ class FailoverServices(FeatureServices):
 
     def background_work(self) -> Sequence[BackgroundWork]:
         return (
-            Loop("recover VMs of removed nodes", self.recovery.run),
+            self.recovery.controller,
             Loop("probe shared pools", self._probe_pools),
         )

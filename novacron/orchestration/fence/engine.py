@@ -20,7 +20,8 @@ from novacron.cluster.state.errors import StateError
 from novacron.cluster.state.store import Delete, Put, Revision, StateStore
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import TAKEOVERS, takeover_key
-from novacron.orchestration.containment import contained, keep_running
+from novacron.orchestration.containment import contained
+from novacron.orchestration.controller import Loop, loop_pass
 from novacron.orchestration.fence.contract import LocalVms
 from novacron.orchestration.fence.core import VmView, backoff_seconds, may_take_over, next_step
 from novacron.orchestration.fence.reclaim import VmReclaimer
@@ -224,16 +225,17 @@ class Failover:
         """Renew this node's lease forever, publishing its VMs and watching for lost nodes."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            nursery.start_soon(keep_running, "watch for lost nodes", self._monitor_peers)
+            nursery.start_soon(Loop("watch for lost nodes", self._monitor_peers).run)
             nursery.start_soon(
-                keep_running, "publish fail-over VMs", self._reconcile_changed_vms_forever
+                Loop("publish fail-over VMs", self._reconcile_changed_vms_forever).run
             )
             failure = ""
             while True:
                 began = trio.current_time()
                 try:
                     if not self.why_unavailable() or self._hosted.marked_ids():
-                        await self.renew_lease()
+                        with loop_pass():
+                            await self.renew_lease()
                     failure, pause = "", HEARTBEAT_SECONDS
                 except NovaCronError as exc:
                     if str(exc) != failure:
@@ -257,7 +259,8 @@ class Failover:
                 if trio.current_time() >= all_at:
                     all_at = trio.current_time() + RECONCILE_SECONDS
                     ids.update(self._hosted.vm_ids(), self._owned)
-                await self.reconcile(ids)
+                with loop_pass():
+                    await self.reconcile(ids)
                 self._reconciled.unpark_all()
             else:
                 all_at = trio.current_time()
@@ -416,7 +419,8 @@ class Failover:
         while True:
             if not self.why_unavailable():
                 try:
-                    await self.take_over_lost_vms()
+                    with loop_pass():
+                        await self.take_over_lost_vms()
                 except NovaCronError as exc:
                     # The gap resets the failure detector's timers.
                     log.debug("cannot read the heartbeats of other nodes: %s", exc)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from typing import Final
 
 import trio
@@ -17,10 +17,11 @@ import trio
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import TAKEOVERS, VMS, Takeover, VmRecord, takeover_key
 from novacron.orchestration.catalog.service import VmCatalog
-from novacron.orchestration.containment import contained
+from novacron.orchestration.controller import Controller, report_error
 from novacron.orchestration.host import Host
 from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.peers import Node
+from novacron.retry import RetryPolicy
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Vm
 
@@ -57,8 +58,18 @@ class VmOwnership:
         self._drop = drop
         self._own = own.id
         self._state_deadline = 0.0
-        self._suspects: set[str] = set()
-        self._wakeup = trio.Event()
+        self._cluster = cluster = catalog.cluster
+        self.controller = Controller(
+            "drop VMs that other nodes own",
+            self._resolve_owner,
+            keys=self._suspects,
+            watches=[
+                self._check_shared_pools_once,
+                cluster.watch(VMS, self._id_if_superseded),
+                cluster.watch(TAKEOVERS, self._id_if_taken_over),
+            ],
+            retry=RetryPolicy(delay=RETRY_SECONDS, factor=1),
+        )
 
     def start_grace_period(self) -> None:
         """Start the time for which replicated VMs wait for the cluster state before starting."""
@@ -80,7 +91,7 @@ class VmOwnership:
         vm = self._inventory.vms.get(id)
         if vm is None or _is_migrating(vm):
             return
-        if starting and vm.replicate_seconds and self._catalog.is_in_cluster():
+        if starting and vm.replicate_seconds and self._cluster.is_in_cluster:
             await self._check_replica_unused(vm)
         try:
             node_name = await self.new_owner_name(id)
@@ -89,7 +100,7 @@ class VmOwnership:
                 raise
             return
         if node_name:
-            self._schedule_owner_check(id)
+            self.controller.enqueue(id)
             raise VmConflictError(
                 f"{vm.name} is no longer on this node",
                 why=f"the VM moved to {node_name} after this node's record was saved",
@@ -102,8 +113,8 @@ class VmOwnership:
         No shared pool records such a recovery, so without a quorum the peers are queried.
         """
         with trio.move_on_at(self._state_deadline):
-            await self._catalog.wait_synchronized()
-        if self._catalog.is_synchronized() or vm.id in self._marked():
+            await self._cluster.wait_synchronized()
+        if self._cluster.is_synchronized or vm.id in self._marked():
             return
         for one in await self._query_neighbours():
             listed = one.vms.get(vm.id) if one.state == "answers" else None
@@ -127,7 +138,7 @@ class VmOwnership:
 
         Checked before a fail-over claim, which would make that node drop its newer copy.
         """
-        collections = self._catalog.collections
+        collections = self._cluster.started
         if collections is None or (vm := self._inventory.vms.get(id)) is None:
             return False
         # The view may be as old as a restored data directory.
@@ -140,8 +151,7 @@ class VmOwnership:
         return any(self._record_supersedes(record, vm) for record in records)
 
     def _find_takeover_record(self, vm: Vm) -> Takeover | None:
-        collections = self._catalog.collections
-        found = collections and collections.view(TAKEOVERS).get(takeover_key(self._own, vm.id))
+        found = self._cluster.view(TAKEOVERS).get(takeover_key(self._own, vm.id))
         return found if found and found.generation > vm.current_generation() else None
 
     def _record_if_superseding(self, vm: Vm, record: VmRecord | None) -> VmRecord | None:
@@ -169,69 +179,42 @@ class VmOwnership:
             record = in_pool[-1] if in_pool else None
         return self._record_if_superseding(self._inventory.vms.get(vm.id, vm), record)
 
-    async def run(self) -> None:
-        """Check suspect local VMs forever, and drop those that another node owns."""
+    async def _check_shared_pools_once(self, controller: Controller) -> None:
+        # Not at every reload: this reads a file for each VM.
         for vm in self._inventory.vms.values():
             if self._catalog.pool_records.is_pool_shared(vm.pool):
-                self._schedule_owner_check(vm.id)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._watch_cluster_state)
-            while True:
-                self._wakeup = trio.Event()
-                for id in list(self._suspects):
-                    self._suspects.discard(id)
-                    decided = False
-                    with contained("drop a VM that another node owns", id):
-                        decided = await self._resolve_owner(id)
-                    if not decided:
-                        self._suspects.add(id)
-                with trio.move_on_after(RETRY_SECONDS if self._suspects else float("inf")):
-                    await self._wakeup.wait()
+                controller.enqueue(vm.id)
 
-    async def _watch_cluster_state(self) -> None:
-        await self._catalog.connected.wait()
-        collections = self._catalog.collections
-        assert collections is not None
-        collections.subscribe(VMS, self._recheck_if_superseded)
-        collections.subscribe(TAKEOVERS, self._recheck_on_takeover_notice)
-        try:
-            for id in self._inventory.vms:
-                self._recheck_if_superseded(id)
-            for key in collections.view(TAKEOVERS):
-                self._recheck_on_takeover_notice(key)
-            await trio.sleep_forever()
-        finally:
-            collections.unsubscribe(self._recheck_if_superseded)
-            collections.unsubscribe(self._recheck_on_takeover_notice)
+    def _suspects(self) -> Iterator[str]:
+        """Yield the ids of the VMs that the cluster's records give to another node."""
+        yield from (id for id, vm in self._inventory.vms.items() if self.is_superseded(vm))
+        for key in self._cluster.view(TAKEOVERS):
+            yield from self._id_if_taken_over(key)
 
-    def _recheck_if_superseded(self, id: str) -> None:
-        """Schedule an ownership check if another node has a newer record of this local VM."""
-        if (vm := self._inventory.vms.get(id)) and self.is_superseded(vm):
-            self._schedule_owner_check(id)
+    def _id_if_superseded(self, id: str) -> list[str]:
+        """Return *id* if another node has a newer record of this local VM."""
+        return [id] if (vm := self._inventory.vms.get(id)) and self.is_superseded(vm) else []
 
-    def _recheck_on_takeover_notice(self, key: str) -> None:
+    def _id_if_taken_over(self, key: str) -> list[str]:
+        """Return the id of the VM in a takeover notice that is addressed to this node."""
         node, _, id = key.partition("/")
-        if node == self._own:
-            self._schedule_owner_check(id)
+        return [id] if node == self._own else []
 
-    def _schedule_owner_check(self, id: str) -> None:
-        self._suspects.add(id)
-        self._wakeup.set()
-
-    async def _resolve_owner(self, id: str) -> bool:
-        """Drop the VM if another node owns it. Return False if the owner is still unknown."""
+    async def _resolve_owner(self, id: str) -> float | None:
+        """Drop the VM if another node owns it. Return a delay if the owner is still unknown."""
         vm = self._inventory.vms.get(id)
         if vm is not None and self._find_takeover_record(vm):
             await self.drop_vm(id)
         elif vm is not None and not _is_migrating(vm):
             try:
                 newer = await self._find_newer_record(vm)
-            except VmError:
-                return False
+            except VmError as exc:
+                report_error(exc, f"check the owner of {vm.name}")
+                return RETRY_SECONDS
             if newer is not None and not await self._drop_vm_if_peer_confirms(vm, newer):
-                return False
+                return RETRY_SECONDS
         self._acknowledge_takeover(id)
-        return True
+        return None
 
     async def _drop_vm_if_peer_confirms(self, vm: Vm, newer: VmRecord) -> bool:
         taken = newer.vm().taken
@@ -257,11 +240,11 @@ class VmOwnership:
 
     def _acknowledge_takeover(self, id: str) -> None:
         """Delete the notice that another node took a VM over, once it no longer applies here."""
-        collections, key = self._catalog.collections, takeover_key(self._own, id)
-        if collections is not None and (seen := collections.view(TAKEOVERS).get(key)):
+        key = takeover_key(self._own, id)
+        if seen := self._cluster.view(TAKEOVERS).get(key):
             vm = self._inventory.vms.get(id)
             if vm is None or not self._find_takeover_record(vm):
-                collections.publish(TAKEOVERS, key, lambda now: None if now == seen else now)
+                self._cluster.publish(TAKEOVERS, key, lambda now: None if now == seen else now)
 
     async def drop_vm(self, id: str) -> None:
         await self._drop(id)

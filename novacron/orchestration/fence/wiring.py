@@ -42,7 +42,7 @@ class FenceServices(FeatureServices):
         self._wait_for_peer = wait_for_peer
         status = vms.replica_status
         self.fence = ClusterFence(host.records, host.inventory, host.pools, status)
-        self.catalog = VmCatalog(host, context.own, context.peers, status.holder, context.state)
+        self.catalog = VmCatalog(host, context.own, context.peers, status.holder, context.cluster)
         self.ownership = VmOwnership(
             host,
             context.own,
@@ -66,8 +66,9 @@ class FenceServices(FeatureServices):
     def background_work(self) -> Sequence[BackgroundWork]:
         return (
             Loop("renew the lease", self._run_engine),
-            Loop("publish VM records", self.catalog.run),
-            Loop("drop VMs that other nodes own", self.ownership.run),
+            self.catalog.controller,
+            self.catalog.pool_controller,
+            self.ownership.controller,
         )
 
     async def _run_engine(self) -> None:

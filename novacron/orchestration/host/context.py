@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from novacron.component import NodeView
     from novacron.config.schema import OrchestrationSettings, VmSettings
     from novacron.data_directory import DataDirectory
+    from novacron.orchestration.cluster_records import ClusterRecords
     from novacron.orchestration.host.hooks import Hooks
     from novacron.orchestration.peers import Node, Peers
 
@@ -25,6 +26,7 @@ class NodeContext(Record):
     view: NodeView
     peers: Peers
     state: StateComponent | None
+    cluster: ClusterRecords
     hooks: Hooks
 
     @property

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 import trio
 
-from novacron.cluster.collections.collection import Collection, T
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.store import Delete, Put
+from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.images.records import (
     IMAGE_NAMES,
@@ -31,7 +31,6 @@ from novacron.vm.storage.pools import Pools
 
 if TYPE_CHECKING:
     from novacron.cluster.collections.service import Collections
-    from novacron.cluster.state.component import StateComponent
 
 COMMIT_ATTEMPTS: Final = 50
 """All nodes that mount a pool change the record of a new image at once, and one wins each round."""
@@ -54,81 +53,51 @@ class ImageCatalog:
     """The cluster's images, read from the local replica of the state, so it needs no quorum.
 
     Attributes:
-      collections: None until the cluster state is running; always None on a standalone node.
       arriving: The images that are about to be stored here, by id.
       held_until: By image id, when a deletion's hold expires, on Trio's clock.
+      on_outdated: Called with the checksum of an image that needs reconciling.
     """
 
     def __init__(
-        self, inventory: Inventory, pools: Pools, peers: Peers, neighbours: Neighbours
+        self,
+        inventory: Inventory,
+        pools: Pools,
+        peers: Peers,
+        neighbours: Neighbours,
+        cluster: ClusterRecords,
     ) -> None:
         self._inventory = inventory
         self._pools = pools
         self._peers = peers
-        self._state: StateComponent | None = None
         self._neighbours = neighbours
-        self._connected = trio.Event()
-        self.collections: Collections | None = None
+        self.cluster = cluster
         self.own = neighbours.own
         self.arriving: dict[str, Image] = {}
         self.held_until: dict[str, float] = {}
-        self._outdated: set[str] = set()
-        self._outdated_added = trio.Event()
+        self.on_outdated: list[Callable[[str], None]] = []
 
-    async def connect(self, state: StateComponent) -> Collections:
-        """Wait until the cluster state has started, and return its collections."""
-        self._state = state
-        self.collections = (await state.wait_started()).collections
-        self._connected.set()
-        return self.collections
+    async def load(self) -> Collections | None:
+        """Return the cluster's collections, waiting briefly if the cluster state is starting."""
+        return await self.cluster.load(STATE_TIMEOUT_SECONDS)
 
-    @property
-    def is_connecting(self) -> bool:
-        """Whether this node is in a cluster, but the cluster state is not running here yet."""
-        state = self._state
-        return state is not None and self.collections is None and not state.is_standalone
-
-    async def connected(self) -> Collections | None:
-        """Return :attr:`collections`, waiting briefly if the cluster state is starting."""
-        if self.is_connecting:
-            with trio.move_on_after(STATE_TIMEOUT_SECONDS):
-                await self._connected.wait()
-        return self.collections
-
-    def view(self, collection: Collection[T]) -> Mapping[str, T]:
-        """Return the local replica of a cluster state collection; empty until it is running."""
-        return {} if self.collections is None else self.collections.view(collection)
-
-    def mark_outdated(self, *hashes: str) -> None:
-        """Queue the images with these checksums for reconciliation."""
-        if self.collections is not None:
-            self._outdated.update(hashes)
-            self._outdated_added.set()
-
-    def mark_all_outdated(self) -> None:
-        self.mark_outdated(
-            *self.view(IMAGES), *(one.sha256 for one in self._inventory.images.values())
-        )
-
-    async def take_outdated(self) -> set[str]:
-        """Wait for outdated images, then return their checksums and clear the queue."""
-        await self._outdated_added.wait()
-        hashes, self._outdated, self._outdated_added = self._outdated, set(), trio.Event()
-        return hashes
+    def mark_outdated(self, sha256: str) -> None:
+        """Have the image with this checksum reconciled."""
+        for notify in self.on_outdated:
+            notify(sha256)
 
     def members(self) -> set[str]:
         """Return the ids of all cluster members, whether up or down."""
         return {self.own.id, *(node.id for node in self._peers.all_nodes())}
 
     def node_has_published_images(self, node_id: str) -> bool:
-        return node_id in self.view(POOLS)
+        return node_id in self.cluster.view(POOLS)
 
     def nodes_with_pool(self, pool_id: str) -> dict[str, str]:
         """Return the names, by id, of the members that mount the pool with this identity."""
         members = self.members()
         return {
             id: record.node_name
-            for id, record in self.view(POOLS).items()
+            for id, record in self.cluster.view(POOLS).items()
             if pool_id and id in members and any(pool.id == pool_id for pool in record.pools)
         }
 
@@ -149,7 +118,7 @@ class ImageCatalog:
 
     def file_record(self, image: Image) -> ImageFile | None:
         """Return the cluster catalog's record of an image's file, if any."""
-        content = self.view(IMAGES).get(image.sha256)
+        content = self.cluster.view(IMAGES).get(image.sha256)
         return content.files.get(image.id) if content else None
 
     def is_held_for_deletion(self, image: Image) -> bool:
@@ -177,7 +146,7 @@ class ImageCatalog:
         *listed* overrides what those nodes have published, and *contents* the local replica of the
         collection. *importing* includes copies that are not stored yet.
         """
-        contents = self.view(IMAGES) if contents is None else contents
+        contents = self.cluster.view(IMAGES) if contents is None else contents
         local = [*self._inventory.images.values(), *(self.arriving.values() if importing else ())]
         older = _reported_images(
             one for one in self.neighbours() if not self.node_has_published_images(one.node.id)
@@ -245,11 +214,11 @@ class ImageCatalog:
 
     def _require_collections(self) -> Collections:
         """Return the cluster state's collections; raise while the node is still starting."""
-        if self.collections is None:
+        if (collections := self.cluster.started) is None:
             raise StateUnavailableError(
                 "cannot access the cluster's image catalog", why="the node is starting"
             )
-        return self.collections
+        return collections
 
 
 def concurrent_change_error() -> StateUnavailableError:

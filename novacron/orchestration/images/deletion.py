@@ -76,10 +76,10 @@ class ImageDeletion:
         image = self._inventory.image(reference)
         file = self._catalog.file_record(image)
         shared = self._pools.get(image.pool).shared or (file is not None and bool(file.pool_id))
-        await self._catalog.connected()
+        await self._catalog.load()
         # Even while the cluster state is starting, other nodes may be using a shared file.
-        alone = not (self._catalog.is_connecting and self._peers.all_nodes())
-        if not shared or (self._catalog.collections is None and alone):
+        alone = not (self._catalog.cluster.is_starting and self._peers.all_nodes())
+        if not shared or (self._catalog.cluster.started is None and alone):
             return await self._local.delete(image.id)
         found = await self._survey.collect(principal)
         if copies := [copy for copy in found.copies if copy.image.id == image.id]:
@@ -91,7 +91,7 @@ class ImageDeletion:
         found = await self._survey.collect(principal)
         copies = self._survey.group(reference, found)
         only_here = all(copy.node == self._catalog.own and not copy.shared for copy in copies)
-        if self._catalog.collections is None and not self._peers.all_nodes():
+        if self._catalog.cluster.started is None and not self._peers.all_nodes():
             return await self._local.delete(copies[0].image.id)
         try:
             await self._delete_copies_if_unused(copies, found, principal)

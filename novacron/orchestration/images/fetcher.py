@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import secrets
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
@@ -21,6 +20,7 @@ from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import CreateVm, ImportImage
 from novacron.record import Record
+from novacron.tasks.children import run_child
 from novacron.tasks.record import check_done
 from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Image
@@ -32,7 +32,6 @@ from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pools import LOCAL
 
 MAX_UNOPENED_STREAMS: Final = 64
-PROGRESS_INTERVAL_SECONDS: Final = 0.2
 
 IMAGE_FIELDS: Final = {"image": "disk", "iso": "iso", "kernel": "boot", "initrd": "boot"}
 """The image kind for each field of a new VM that names an image."""
@@ -117,22 +116,9 @@ class ImageFetcher:
         async with self._locks[stored_name(name)]:
             if is_catalog_name((await self.resolve_catalog_name(request)).image):
                 wanted = ImportImage(url=name, kind="disk", pool=request.pool)
-                await self._follow_task((await self._images.fetch(wanted, caller)).id, progress)
+                task = await self._images.fetch(wanted, caller)
+                check_done(await run_child(self._tasks, task, progress=progress))
         return request.model_copy(update={"image": stored_name(name)})
-
-    async def _follow_task(self, id: str, progress: Callable[..., None]) -> None:
-        """Wait for a task and pass on its progress; cancel it if the wait is cancelled."""
-        try:
-            while True:
-                with trio.move_on_after(PROGRESS_INTERVAL_SECONDS):
-                    check_done(await self._tasks.wait_ended(id))
-                    return
-                if step := self._tasks.view(id)["progress"]:
-                    progress(step["text"], step["done"], step["total"], step["unit"])
-        except trio.Cancelled:
-            with trio.CancelScope(shield=True), contextlib.suppress(VmConflictError):
-                await self._tasks.cancel(id)
-            raise
 
     async def required_images(self, request: CreateVm) -> dict[ImageKey, HeldImage]:
         """Return the images of a new VM. Raises VmNotFoundError, VmInvalidError."""
@@ -145,7 +131,7 @@ class ImageFetcher:
         try:
             return resolve(reference, self._image_copies_of_kind(kind))
         except VmNotFoundError:
-            await self._catalog.connected()
+            await self._catalog.load()
         # It may not be published yet.
         copies = self._image_copies_of_kind(kind, await self._catalog.query_hosts())
         try:

@@ -85,7 +85,7 @@ class ClusterImageNames:
     @contextlib.asynccontextmanager
     async def claimed(self, image: Image, *, exact: bool) -> AsyncIterator[Image]:
         """Reserve the image's name cluster-wide while the block stores the image."""
-        collections = await self._catalog.connected()
+        collections = await self._catalog.load()
         listed = await self._catalog.query_hosts()
         try:
             for number in count(1):

@@ -10,12 +10,10 @@ from __future__ import annotations
 import contextlib
 import logging
 from functools import partial
-from typing import TYPE_CHECKING, Final
 
 import trio
 
 from novacron.cluster.state.errors import StateError
-from novacron.errors import NovaCronError
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.images.catalog import ImageCatalog
 from novacron.orchestration.images.local import ImageInUseError, Images
@@ -33,13 +31,7 @@ from novacron.vm.storage.images import store
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools
 
-if TYPE_CHECKING:
-    from novacron.cluster.collections.service import Collections
-
 log = logging.getLogger("novacron.orchestration")
-
-FIRST_RETRY_SECONDS: Final = 1.0
-MAX_RETRY_SECONDS: Final = 8.0
 
 
 class ImageReconciler:
@@ -59,50 +51,16 @@ class ImageReconciler:
         self._lock = trio.Lock()
         self._adopting = trio.Lock()
 
-    async def run(self, collections: Collections) -> None:
-        """Reconcile each image whose cluster record changes, retrying until there is a quorum."""
-        catalog = self._catalog
-        collections.subscribe(IMAGES, catalog.mark_outdated)
-        collections.subscribe_reload(catalog.mark_all_outdated)
-        try:
-            await collections.synchronized.wait()
-            catalog.mark_all_outdated()
-            delay_seconds = FIRST_RETRY_SECONDS
-            while True:
-                if failed := await self._reconcile_each(await catalog.take_outdated()):
-                    await trio.sleep(delay_seconds)
-                    delay_seconds = min(MAX_RETRY_SECONDS, 2 * delay_seconds)
-                    catalog.mark_outdated(*failed)
-                else:
-                    delay_seconds = FIRST_RETRY_SECONDS
-                    # Last: from then on other nodes rely on the published images alone.
-                    self._publish_mounted_pools(collections)
-        finally:
-            collections.unsubscribe(catalog.mark_outdated)
-            collections.unsubscribe(catalog.mark_all_outdated)
-
-    async def _reconcile_each(self, hashes: set[str]) -> set[str]:
-        """Reconcile each image, and return the checksums to retry once there is a quorum."""
-        while hashes:
-            sha256 = hashes.pop()
-            try:
-                await self.reconcile(sha256)
-            except StateError as exc:
-                log.debug("cannot publish this node's images yet: %s", exc)
-                return {sha256, *hashes}
-            except (NovaCronError, OSError) as exc:
-                log.warning("cannot reconcile image %s: %s", sha256[:12], exc)
-        return set()
-
-    def _publish_mounted_pools(self, collections: Collections) -> None:
+    def publish_mounted_pools(self) -> None:
+        """Publish this node's pools. From then on, other nodes rely on its published images."""
         own = self._catalog.own
         pools = tuple(
             MountedPool(name=pool.name, id=self._pools.status(pool).id, shared=pool.shared)
             for pool in self._pools.all()
         )
         record = NodePools(node_name=own.name, pools=pools)
-        if collections.view(POOLS).get(own.id) != record:
-            collections.publish(POOLS, own.id, lambda old: record)
+        if self._catalog.cluster.view(POOLS).get(own.id) != record:
+            self._catalog.cluster.publish(POOLS, own.id, lambda old: record)
 
     async def reconcile(self, sha256: str, *, fresh: bool = False) -> list[str]:
         """Reconcile one image; return the users that made this node cancel its deletion.
@@ -110,7 +68,7 @@ class ImageReconciler:
         *fresh* bypasses the local replica. Raises NovaCronError without a quorum or a pool.
         """
         async with self._lock:
-            content = self._catalog.view(IMAGES).get(sha256) or ImageContent()
+            content = self._catalog.cluster.view(IMAGES).get(sha256) or ImageContent()
             if fresh or any(file.state == "deleting" for file in content.files.values()):
                 content = await self._catalog.read(sha256)
             for file in content.files.values():
@@ -166,7 +124,7 @@ class ImageReconciler:
         """Adopt another node's image without copying it, if this node shares its pool."""
         if id in self._inventory.images or not any(pool.shared for pool in self._pools.all()):
             return
-        content = self._catalog.view(IMAGES).get(sha256) or ImageContent()
+        content = self._catalog.cluster.view(IMAGES).get(sha256) or ImageContent()
         if id not in content.files:
             with contextlib.suppress(StateError):
                 content = await self._catalog.read(sha256)

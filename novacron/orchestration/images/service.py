@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import logging
+from collections.abc import Iterator
+from typing import Final
 
-import trio
-
+from novacron.cluster.state.errors import StateError
+from novacron.errors import NovaCronError
+from novacron.orchestration.controller import Controller, report_error
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.inventory import images_of
 from novacron.orchestration.images.catalog import ImageCatalog
@@ -14,12 +17,18 @@ from novacron.orchestration.images.local import Images
 from novacron.orchestration.images.reconciler import ImageReconciler
 from novacron.orchestration.images.records import IMAGES
 from novacron.orchestration.images.survey import ImageSurvey
-from novacron.orchestration.images.uses import VM, ImageUses
+from novacron.orchestration.images.uses import ImageUses
 from novacron.orchestration.nodes.forwarder import Forwarder
 from novacron.orchestration.peers import Peers
+from novacron.orchestration.watches import watch_events, watch_signal
+from novacron.retry import RetryPolicy
+from novacron.tasks.events import Event
 
-if TYPE_CHECKING:
-    from novacron.cluster.state.component import StateComponent
+log = logging.getLogger("novacron.orchestration")
+
+RETRY: Final = RetryPolicy(delay=1.0, max_delay=8.0)
+MOUNTED_POOLS: Final = "pools"
+"""The key for this node's record of its pools; every other key is the checksum of an image."""
 
 
 class ClusterImages:
@@ -33,54 +42,60 @@ class ClusterImages:
         peers: Peers,
     ) -> None:
         self._inventory = host.inventory
-        self._pools = host.pools
-        self._events = host.events
-        self._uses = uses
+        self.uses = uses
         self.catalog = catalog
         self.reconciler = ImageReconciler(host.inventory, host.pools, local, catalog, uses)
         self.survey = ImageSurvey(host.inventory, catalog, uses, forwarder)
         self.deletion = ImageDeletion(host, local, catalog, self.reconciler, self.survey, peers)
+        self.controller = Controller(
+            "publish images",
+            self._reconcile,
+            keys=self._all_keys,
+            watches=[
+                catalog.cluster.watch(IMAGES),
+                watch_events(host.events, "vm,image", self._checksums_of),
+                watch_signal(host.pools.wait_changed),
+            ],
+            after=catalog.cluster.wait_synchronized,
+            retry=RETRY,
+            expected=(StateError,),
+        )
+        catalog.on_outdated.append(self.controller.enqueue)
 
-    async def run(self, state: StateComponent | None) -> None:
-        """Keep this node's images and their uses synchronised with the cluster state."""
-        if state is None:
+    def _all_keys(self) -> list[str]:
+        local = (image.sha256 for image in self._inventory.images.values())
+        return [*self.catalog.cluster.view(IMAGES), *local, MOUNTED_POOLS]
+
+    def _checksums_of(self, event: Event) -> Iterator[str]:
+        """Yield the checksums of the images that an event about a VM or an image concerns."""
+        images, absent = self._inventory.images, set[str | None]()
+        if event.kind == "vm":
+            # A VM that was taken over cancels the deletion of an image that was released here.
+            if vm := self._inventory.vms.get(event.subject):
+                absent = {id for id in images_of(vm) if id and id not in images}
+        elif image := images.get(event.subject):
+            yield image.sha256
+        else:
+            absent = {event.subject}
+        if absent:
+            contents = self.catalog.cluster.view(IMAGES).items()
+            yield from (key for key, one in contents if not absent.isdisjoint(one.files))
+
+    async def _reconcile(self, key: str) -> None:
+        if key == MOUNTED_POOLS:
+            # Only after every image, each of which enqueues this key again.
+            if self.controller.pending() == {MOUNTED_POOLS}:
+                self.reconciler.publish_mounted_pools()
             return
-        collections = await self.catalog.connect(state)
-        position = self._events.number - 1
-        self._uses.start_publishing(collections)
         try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self.reconciler.run, collections)
-                nursery.start_soon(self._publish_changes_on_events, position)
-                while True:
-                    await self._pools.wait_changed()
-                    self.catalog.mark_all_outdated()
-        finally:
-            self._uses.stop_publishing(collections)
-
-    async def _publish_changes_on_events(self, position: int) -> None:
-        while True:
-            await self._events.wait_after(position)
-            if self._events.lost(position):
-                self._uses.publish_all()
-                self.catalog.mark_all_outdated()
-            for event in self._events.since(position, "vm,image", None):
-                if event.kind == "vm":
-                    self._uses.changed(VM, event.subject)
-                    # A VM that was taken over cancels the deletion of an image that was released here.
-                    if vm := self._inventory.vms.get(event.subject):
-                        for id in filter(None, images_of(vm)):
-                            if id not in self._inventory.images:
-                                self._mark_image_outdated(id)
-                elif image := self._inventory.images.get(event.subject):
-                    self.catalog.mark_outdated(image.sha256)
-                else:
-                    self._mark_image_outdated(event.subject)
-            position = self._events.number - 1
-
-    def _mark_image_outdated(self, image_id: str) -> None:
-        contents = self.catalog.view(IMAGES).items()
-        self.catalog.mark_outdated(*(key for key, one in contents if image_id in one.files))
+            await self.reconciler.reconcile(key)
+        except StateError:
+            raise
+        except (NovaCronError, OSError) as exc:
+            # The next change of the image or of a pool tries again.
+            log.warning("cannot reconcile image %s: %s", key[:12], exc)
+            report_error(exc, f"reconcile image {key[:12]}")
+        self.controller.enqueue(MOUNTED_POOLS)
 
     def pool_nodes(self, pool_id: str | None) -> list[str]:
         """Return the names of the nodes, including this one, that mount the pool *pool_id*."""

@@ -59,7 +59,7 @@ class ImageSurvey:
 
     async def collect(self, principal: Principal) -> ImageSurveyResult:
         """Query all nodes for their images and the images' users."""
-        await self._catalog.connected()
+        await self._catalog.load()
         listed: dict[Node, list[Image]] = {}
         users: dict[str, set[ImageUser]] = {}
         for node, response in await self.forwarder.broadcast("image.list", ListImages(), principal):

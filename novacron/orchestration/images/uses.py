@@ -10,17 +10,17 @@ import json
 import re
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from novacron.orchestration.catalog.records import VMS, VmRecord
+from novacron.orchestration.controller import Controller
 from novacron.orchestration.host.inventory import Inventory, images_of
 from novacron.orchestration.images.catalog import ImageCatalog
 from novacron.orchestration.images.records import IMAGE_USES, ImageUse
 from novacron.orchestration.vms.trash.entries import trash_entries_of_folder
 from novacron.orchestration.vms.trash.store import TrashStore
-
-if TYPE_CHECKING:
-    from novacron.cluster.collections.service import Collections
+from novacron.orchestration.watches import watch_events
+from novacron.tasks.events import Events
 
 VM: Final = "vm"
 TRASH: Final = "trash"
@@ -45,21 +45,32 @@ class ImageUses:
         trash: TrashStore,
         replicas: ReplicaImages,
         catalog: ImageCatalog,
+        events: Events,
     ) -> None:
         self._inventory = inventory
         self._trash = trash
         self._replicas = replicas
         self._catalog = catalog
         self._published: dict[str, ImageUse] = {}
-        trash.on_change.append(partial(self.changed, TRASH))
-        replicas.on_change.append(partial(self.changed, REPLICA))
+        self.controller = Controller(
+            "publish the uses of images",
+            self._reconcile,
+            keys=self._all_record_keys,
+            watches=[
+                catalog.cluster.watch(IMAGE_USES, self._key_if_deleted),
+                watch_events(events, "vm", lambda event: self._key_if_changed(VM, event.subject)),
+            ],
+            after=catalog.cluster.wait_started,
+        )
+        trash.on_change.append(partial(self._on_change, TRASH))
+        replicas.on_change.append(partial(self._on_change, REPLICA))
 
     def all_uses(self) -> dict[str, ImageUse]:
         """Return all image uses by key: this node's current ones, and others' as published."""
         own, members = self._catalog.own.id, self._catalog.members()
         others = {
             key: use
-            for key, use in self._catalog.view(IMAGE_USES).items()
+            for key, use in self._catalog.cluster.view(IMAGE_USES).items()
             if use.node != own and use.node in members
         }
         return others | {
@@ -84,7 +95,7 @@ class ImageUses:
 
     def _uses_from_vm_catalog(self, matches: Callable[[VmRecord], bool]) -> list[ImageUse]:
         found = []
-        for record in self._catalog.view(VMS).values():
+        for record in self._catalog.cluster.view(VMS).values():
             if matches(record) and not record.obstacle:
                 # Search the text, which also works for the spec of a later release.
                 images = tuple(_ID.findall(json.dumps(record.spec)))
@@ -127,48 +138,36 @@ class ImageUses:
         own = self._catalog.own
         return ImageUse(user=user, node=own.id, node_name=own.name, images=images)
 
-    def start_publishing(self, collections: Collections) -> None:
-        collections.subscribe(IMAGE_USES, self._republish_if_deleted)
-        collections.subscribe_reload(self.publish_all)
-        self.publish_all()
+    def _all_record_keys(self) -> set[str]:
+        view, own = self._catalog.cluster.view(IMAGE_USES), self._catalog.own.id
+        published = (key for key, use in view.items() if use.node == own)
+        return {*self._local_record_keys(), *self._published, *published}
 
-    def stop_publishing(self, collections: Collections) -> None:
-        collections.unsubscribe(self._republish_if_deleted)
-        collections.unsubscribe(self.publish_all)
+    def _on_change(self, kind: str, id: str) -> None:
+        if self.controller.is_active:
+            self.controller.enqueue(*self._key_if_changed(kind, id))
 
-    def changed(self, kind: str, id: str) -> None:
-        """Publish the image uses of a VM, trash folder or replica that has changed."""
-        if self._catalog.collections is not None:
-            key = self._record_key(kind, id)
-            if (use := self._build_use_record(key)) != self._published.get(key):
-                self._publish_use_record(key, use)
+    def _key_if_changed(self, kind: str, id: str) -> list[str]:
+        # Not compared with the view: both ends of a migration would overwrite each other's record.
+        key = self._record_key(kind, id)
+        return [key] if self._build_use_record(key) != self._published.get(key) else []
 
-    def publish_all(self) -> None:
-        view, own = self._catalog.view(IMAGE_USES), self._catalog.own.id
-        for key in {
-            *self._local_record_keys(),
-            *(key for key, use in view.items() if use.node == own),
-        }:
-            self._publish_use_record(key, self._build_use_record(key))
-
-    def _republish_if_deleted(self, key: str) -> None:
-        """Publish this node's record of an image use again if another node deleted it."""
+    def _key_if_deleted(self, key: str) -> list[str]:
         # The other end of a migration or fail-over overwrote this node's record, then deleted it.
-        if key in self._published and key not in self._catalog.view(IMAGE_USES):
-            self._publish_use_record(key, self._published[key])
+        deleted = key in self._published and key not in self._catalog.cluster.view(IMAGE_USES)
+        return [key] if deleted else []
 
-    def _publish_use_record(self, key: str, use: ImageUse | None) -> None:
-        """Publish which images a VM, trash folder or replica uses; None withdraws that."""
-        collections = self._catalog.collections
-        assert collections is not None
+    async def _reconcile(self, key: str) -> None:
+        """Publish which images a VM, trash folder or replica uses, or withdraw that."""
+        cluster, use = self._catalog.cluster, self._build_use_record(key)
         # A publication that is pending must be replaced, even if the view agrees with *use*.
         unchanged = self._published.get(key) in (None, use)
         if use is None:
             self._published.pop(key, None)
         else:
             self._published[key] = use
-        if not unchanged or collections.view(IMAGE_USES).get(key) != use:
-            collections.publish(IMAGE_USES, key, partial(self._choose_record_to_store, use))
+        if not unchanged or cluster.view(IMAGE_USES).get(key) != use:
+            cluster.publish(IMAGE_USES, key, partial(self._choose_record_to_store, use))
 
     def _choose_record_to_store(
         self, use: ImageUse | None, old: ImageUse | None

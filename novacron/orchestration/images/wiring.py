@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 from pathlib import Path
 
 from novacron.orchestration.containment import contained
-from novacron.orchestration.controller import BackgroundWork, Loop
+from novacron.orchestration.controller import BackgroundWork
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
@@ -30,16 +29,17 @@ class ImageServices(FeatureServices):
         self, host: Host, context: NodeContext, vms: VmServices, nodes: NodeServices
     ) -> None:
         self._host = host
-        self._state = context.state
         peers, catalog_file = context.peers, context.vm_settings.image_catalog
 
         def other_users(image: Image) -> list[str]:
             return vms.replica_index.users(image) + vms.trash_store.image_users(image)
 
-        catalog = self.catalog = ImageCatalog(host.inventory, host.pools, peers, nodes.neighbours)
+        catalog = self.catalog = ImageCatalog(
+            host.inventory, host.pools, peers, nodes.neighbours, context.cluster
+        )
         names = ClusterImageNames(host.inventory, catalog)
         self.images = Images(host, other_users, names, Path(catalog_file) if catalog_file else None)
-        uses = ImageUses(host.inventory, vms.trash_store, vms.replica_index, catalog)
+        uses = ImageUses(host.inventory, vms.trash_store, vms.replica_index, catalog, host.events)
         self.cluster = ClusterImages(host, self.images, catalog, uses, nodes.forwarder, peers)
         self.fetcher = ImageFetcher(host, self.images, self.cluster, peers)
         self.cdroms = Cdroms(host, vms.overlays, self.fetcher)
@@ -51,4 +51,4 @@ class ImageServices(FeatureServices):
                 await self._host.records.erase_history()
 
     def background_work(self) -> Sequence[BackgroundWork]:
-        return (Loop("publish images", partial(self.cluster.run, self._state)),)
+        return self.cluster.controller, self.cluster.uses.controller

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import contextlib
-
-import trio
-
 from novacron.errors import NovaCronError
 from novacron.observe import Gauge
+from novacron.orchestration.controller import UNLIMITED, Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.metrics.usage import SAMPLE_INTERVAL_SECONDS
-from novacron.vm.storage.pool import Pool
+from novacron.orchestration.watches import watch_events, whole
 
 MIN_UPDATE_INTERVAL_SECONDS = 1.0
 
@@ -44,23 +41,31 @@ _free = Gauge("novacron_pool_free_bytes", "Free space in a pool.", ("pool",))
 
 class FaultMetrics:
     def __init__(self, host: Host, fence: Fence) -> None:
-        self._events = host.events
         self._pools = host.pools
         self._inventory = host.inventory
         self._tasks = host.tasks
         self._power = host.power
         self._fence = fence
+        self._measured: set[str] = set()
+        self.controller = Controller(
+            "update the metrics of VMs",
+            self._update_vm_metrics,
+            watches=[
+                watch_events(host.events, "vm", whole, gather_seconds=MIN_UPDATE_INTERVAL_SECONDS)
+            ],
+            resync=SAMPLE_INTERVAL_SECONDS,
+        )
+        self.pool_controller = Controller(
+            "update the metrics of pools",
+            self._update_pool_gauges,
+            keys=lambda: {*self._measured, *(pool.name for pool in host.pools.all())},
+            resync=SAMPLE_INTERVAL_SECONDS,
+            workers=UNLIMITED,
+            expected=(NovaCronError,),
+        )
 
-    async def run(self) -> None:
-        """Keep the gauges for VM faults, replicas and pool space up to date."""
-        async with trio.open_nursery() as nursery:
-            for pool in self._pools.all():
-                nursery.start_soon(self._poll_pool_space, pool)
-            while True:
-                position = self._events.number - 1
-                self._update_vm_gauges()
-                await self._events.read(position, SAMPLE_INTERVAL_SECONDS, "vm")
-                await trio.sleep(MIN_UPDATE_INTERVAL_SECONDS)
+    async def _update_vm_metrics(self, key: str) -> None:
+        self._update_vm_gauges()
 
     def _update_vm_gauges(self) -> None:
         for gauge in (_down, _crashed, _taken, _copied, _interval):
@@ -80,10 +85,13 @@ class FaultMetrics:
                 _copied.set(replica["copied_at"] or 0, name)
                 _interval.set(vm.replicate_seconds, name)
 
-    async def _poll_pool_space(self, pool: Pool) -> None:
-        while True:
-            with contextlib.suppress(NovaCronError):
-                space = await self._pools.space(pool)
-                _size.set(space.size_bytes, pool.name)
-                _free.set(space.free_bytes, pool.name)
-            await trio.sleep(SAMPLE_INTERVAL_SECONDS)
+    async def _update_pool_gauges(self, name: str) -> None:
+        if (pool := next((one for one in self._pools.all() if one.name == name), None)) is None:
+            self._measured.discard(name)
+            for gauge in (_size, _free):
+                gauge.values.pop((name,), None)
+            return
+        space = await self._pools.space(pool)
+        self._measured.add(name)
+        _size.set(space.size_bytes, name)
+        _free.set(space.free_bytes, name)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import itertools
 import logging
 import os
 import time
@@ -16,6 +15,7 @@ from novacron import observe
 from novacron.component import JsonObject
 from novacron.durable import write_atomically
 from novacron.orchestration.containment import contained
+from novacron.orchestration.controller import Controller
 from novacron.orchestration.host.power import VmPower
 from novacron.orchestration.metrics.history import HOST_SUBJECT, UsageSampleHistory
 from novacron.vm.errors import VmError
@@ -77,17 +77,21 @@ class UsageSampler:
         self._shown: set[str] = set()
         self._loaded = False
         self._using_file = trio.Lock()
+        self._passes = 0
+        self.controller = Controller("sample usage", self._sample)
 
-    async def run(self) -> None:
-        """Sample the usage of the host and its VMs forever, saving the history periodically."""
+    async def _sample(self, key: str) -> float:
+        """Sample the usage of the host and its VMs, saving the history periodically."""
         await self._load_history_once()
-        for number in itertools.count(1):
-            await self.sample_vms()
-            await trio.sleep(SAMPLE_INTERVAL_SECONDS)
+        # Unlike the VMs' gauges, the history gets its first sample after a whole interval.
+        if self._passes:
             await self._sample_host()
             self._unsaved = True
-            if number % SAMPLES_PER_SAVE == 0:
+            if self._passes % SAMPLES_PER_SAVE == 0:
                 await self.save()
+        self._passes += 1
+        await self.sample_vms()
+        return SAMPLE_INTERVAL_SECONDS
 
     async def _load_history_once(self) -> None:
         async with self._using_file:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from novacron.orchestration.controller import BackgroundWork, Loop
+from novacron.orchestration.controller import BackgroundWork
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
@@ -20,6 +20,7 @@ class MetricServices(FeatureServices):
 
     def background_work(self) -> Sequence[BackgroundWork]:
         return (
-            Loop("sample usage", self.usage.run),
-            Loop("update the metrics of VMs and pools", self.faults.run),
+            self.usage.controller,
+            self.faults.controller,
+            self.faults.pool_controller,
         )

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import logging
+from functools import partial
 
 import trio
 
 from novacron.errors import NovaCronError
+from novacron.orchestration.controller import Controller, report_error
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.peers import Peers
 from novacron.vm.spec import Image
@@ -26,13 +28,16 @@ class ImageIndexer:
         self._peers = peers
         self._seen: set[str] = set()
         """Ids of images that are indexed or failed to index; a failure is logged once."""
+        self.controller = Controller(
+            "index images",
+            self._index_if_in_cluster,
+            after=partial(trio.sleep, POLL_INTERVAL_SECONDS),
+        )
 
-    async def run(self) -> None:
-        """Periodically build the missing page indexes of images while this node has peers."""
-        while True:
-            await trio.sleep(POLL_INTERVAL_SECONDS)
-            if self._peers.all_nodes():
-                await self.index_images()
+    async def _index_if_in_cluster(self, key: str) -> float:
+        if self._peers.all_nodes():
+            await self.index_images()
+        return POLL_INTERVAL_SECONDS
 
     async def index_images(self) -> None:
         """Build the missing page indexes, one at a time."""
@@ -48,6 +53,7 @@ class ImageIndexer:
                         image.name,
                         exc,
                     )
+                    report_error(exc, f"index image {image.name}")
 
     async def _build_page_index(self, pool: Pool, image: Image) -> None:
         """Index an image's pages, so that migrations need not send RAM that matches them."""

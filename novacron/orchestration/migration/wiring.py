@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from novacron.orchestration.containment import contained
-from novacron.orchestration.controller import BackgroundWork, Loop
+from novacron.orchestration.controller import BackgroundWork
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
@@ -42,4 +42,4 @@ class MigrationServices(FeatureServices):
             await self.history.restore()
 
     def background_work(self) -> Sequence[BackgroundWork]:
-        return (Loop("index images", self.indexer.run),)
+        return (self.indexer.controller,)

@@ -36,12 +36,11 @@ class NetworkAvailability:
         """Like :meth:`check_now`, but give this node time to learn of a network and set it up."""
         if not (names := networks_of(vm)):
             return
-        state = self._catalog.state
-        if arriving and state is not None and state.is_standalone:
+        if arriving and not self._catalog.cluster.is_in_cluster:
             # It has no network, and a refusal must not start the cluster state.
             self.check_now(vm, what, arriving=True)
         with trio.move_on_after(REPORT_SECONDS):
-            collections = await self._catalog.collections()
+            collections = await self._catalog.cluster.start()
             if not names <= self._catalog.networks.keys():
                 await collections.synchronized.wait()
             while True:
@@ -56,7 +55,7 @@ class NetworkAvailability:
         A VM that is already here just tries: this node's record may date from its previous boot.
         """
         for name in sorted(networks_of(vm)):
-            if name not in self._catalog.networks and not self._catalog.is_complete:
+            if name not in self._catalog.networks and not self._catalog.cluster.is_complete:
                 raise VmUnavailableError(
                     what,
                     why=f"this node has no record of network {name}, and has not reached a quorum since it started",

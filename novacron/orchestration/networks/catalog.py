@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
-from novacron.cluster.collections.collection import Collection, T
 from novacron.orchestration.catalog.records import VMS, VmRecord
+from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.networks.records import (
     CLAIMS,
     GATEWAYS,
@@ -19,71 +18,44 @@ from novacron.orchestration.networks.records import (
     NicRecord,
     NodeRecord,
 )
-from novacron.vm.errors import VmNotFoundError, VmUnavailableError
-
-if TYPE_CHECKING:
-    from novacron.cluster.collections.service import Collections
-    from novacron.cluster.state.component import StateComponent
+from novacron.vm.errors import VmNotFoundError
 
 
 class NetworkCatalog:
-    """Live views by key; never iterate one across ``await``. They are empty until :meth:`load`."""
+    """Live views by key; never iterate one across ``await``. They are empty until loaded."""
 
-    def __init__(self, state: StateComponent | None) -> None:
-        self.state = state
-
-    async def load(self) -> None:
-        """Wait for the saved replica, without starting the cluster state on a standalone node."""
-        if self.state is not None and not self.state.is_standalone:
-            await self.state.service()
-
-    async def collections(self) -> Collections:
-        """Return the cluster's records for a write, starting the cluster state if necessary."""
-        if self.state is None:
-            raise VmUnavailableError(
-                "guest networks are unavailable",
-                why="the state component is not running",
-                remedy="see `novacron status`",
-            )
-        return await self.state.collections()
+    def __init__(self, cluster: ClusterRecords) -> None:
+        self.cluster = cluster
 
     @property
     def networks(self) -> Mapping[str, GuestNetwork]:
-        return self._view(NETWORKS)
+        return self.cluster.view(NETWORKS)
 
     @property
     def nics(self) -> Mapping[str, NicRecord]:
-        return self._view(NICS)
+        return self.cluster.view(NICS)
 
     @property
     def claims(self) -> Mapping[str, Claim]:
-        return self._view(CLAIMS)
+        return self.cluster.view(CLAIMS)
 
     @property
     def vms(self) -> Mapping[str, VmRecord]:
-        return self._view(VMS)
+        return self.cluster.view(VMS)
 
     @property
     def own_id(self) -> str:
         """This node's id in the records; empty while the cluster state is not running."""
-        service = self.state.started_service if self.state is not None else None
+        service = self.cluster.service
         return "" if service is None else service.node_id
 
     @property
-    def is_complete(self) -> bool:
-        """Whether a record that the replica lacks does not exist, as far as this node can know."""
-        if self.state is None or self.state.is_standalone:
-            return True
-        service = self.state.started_service
-        return service is not None and service.collections.synchronized.is_set()
-
-    @property
     def nodes(self) -> Mapping[str, NodeRecord]:
-        return self._view(NODES)
+        return self.cluster.view(NODES)
 
     @property
     def gateways(self) -> Mapping[str, GatewayRecord]:
-        return self._view(GATEWAYS)
+        return self.cluster.view(GATEWAYS)
 
     def find(self, name: str) -> GuestNetwork:
         """Return the network *name*, in any letter case. Raises VmNotFoundError."""
@@ -94,7 +66,3 @@ class NetworkCatalog:
                 remedy="see `novacron network list`, or create it with `novacron network create`",
             )
         return network
-
-    def _view(self, collection: Collection[T]) -> Mapping[str, T]:
-        service = self.state.started_service if self.state is not None else None
-        return {} if service is None else service.collections.view(collection)

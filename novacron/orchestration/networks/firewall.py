@@ -91,7 +91,7 @@ class Firewalls:
 
     async def _peer_fields(self, text: str) -> dict[str, str]:
         """Return the fields of a rule for the peer *text*. Raises VmError."""
-        await self._catalog.load()
+        await self._catalog.cluster.load()
         kind, colon, name = (part.strip() for part in text.partition(":"))
         if colon and kind.lower() in ("network", "net"):
             network = self._catalog.find(name)

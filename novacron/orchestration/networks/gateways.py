@@ -19,6 +19,7 @@ from novacron.cluster.fence.heartbeat import POLL_INTERVAL_SECONDS, boot_time
 from novacron.cluster.state.errors import StateError
 from novacron.errors import NovaCronError
 from novacron.observe import Gauge
+from novacron.orchestration.controller import loop_pass
 from novacron.orchestration.networks import gateway_core
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.gateway_lease import (
@@ -116,16 +117,13 @@ class GatewayOwnership:
         self._lease = lease
         self.handover.start(lease)
         self._quorum_at = self._now()
-        state.collections.subscribe(GATEWAYS, self._publish_event)
-        for collection in (NETWORKS, NODES, GATEWAYS):
-            state.collections.subscribe(collection, self._wake)
-        try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._renew_forever, state, lease)
-                nursery.start_soon(self._supervise_forever, state, lease, nursery)
-        finally:
-            state.collections.unsubscribe(self._publish_event)
-            state.collections.unsubscribe(self._wake)
+        changes = [(one, self._wake) for one in (NETWORKS, NODES, GATEWAYS)]
+        async with trio.open_nursery() as nursery:
+            await nursery.start(
+                self._catalog.cluster.follow, [(GATEWAYS, self._publish_event), *changes]
+            )
+            nursery.start_soon(self._renew_forever, state, lease)
+            nursery.start_soon(self._supervise_forever, state, lease, nursery)
 
     async def leave(self) -> None:
         """Extend the lease before a planned stop, so that the gateways keep working. Idempotent."""
@@ -178,7 +176,8 @@ class GatewayOwnership:
             if lease.is_needed and self._private_networks():
                 began = trio.current_time()
                 try:
-                    await lease.renew()
+                    with loop_pass():
+                        await lease.renew()
                 except NovaCronError as exc:
                     # A node without a network service is no gateway; that problem is logged.
                     if str(exc) != self._renewal_failure and lease.owned:
@@ -204,8 +203,9 @@ class GatewayOwnership:
             )
             pause_seconds = POLL_INTERVAL_SECONDS
             try:
-                pause_seconds = await self._claim_vacant_gateways(state, lease, monitor)
-                await self._delete_leftovers(state)
+                with loop_pass():
+                    pause_seconds = await self._claim_vacant_gateways(state, lease, monitor)
+                    await self._delete_leftovers(state)
             except NovaCronError as exc:
                 log.debug("cannot check the gateways of other nodes: %s", exc)
                 pause_seconds = RETRY_SECONDS / 5 if isinstance(exc, StateError) else pause_seconds

@@ -98,7 +98,7 @@ class GatewayHandover:
             )
         is_own = reference.lower() in (self._own.id, self._own.name.lower())
         target = self._own if is_own else await self._peers.find_node(reference)
-        owner, _ = await (await self._catalog.collections()).read(GATEWAYS, network.name)
+        owner, _ = await (await self._catalog.cluster.start()).read(GATEWAYS, network.name)
         if owner is None:
             raise VmConflictError(
                 f"network {network.name} has no gateway to hand over",
@@ -117,7 +117,7 @@ class GatewayHandover:
                     why=str(exc),
                     remedy=f"start that node; if it is lost for good: novacron node remove {owner.node_name}",
                 ) from exc
-            await (await self._catalog.collections()).read(GATEWAYS, network.name)
+            await (await self._catalog.cluster.start()).read(GATEWAYS, network.name)
 
     async def _hand_over_on_request(self, caller: str, request: _HandOver) -> Empty:
         if request.node != self._own.id:
@@ -156,7 +156,7 @@ class GatewayHandover:
             except NovaCronError as exc:
                 refusals.append(f"{target.name}: {exc}")
                 with contextlib.suppress(NovaCronError):
-                    owner, _ = await (await self._catalog.collections()).read(
+                    owner, _ = await (await self._catalog.cluster.start()).read(
                         GATEWAYS, network.name
                     )
                     if owner is not None and owner.node != self._own.id:
@@ -228,7 +228,7 @@ class GatewayHandover:
             await _despite_stalls(lease.renew)
             if trio.current_time() >= give_up + STALL_SECONDS:
                 break
-        owner, _ = await (await self._catalog.collections()).read(GATEWAYS, name)
+        owner, _ = await (await self._catalog.cluster.start()).read(GATEWAYS, name)
         if owner is None or owner.node != target.id:
             raise _owner_changed_error(name)
 
@@ -254,7 +254,7 @@ class GatewayHandover:
     async def _prepare(self, caller: str, request: _OfGateway) -> Empty:
         name = request.network
         # The owner may have just edited the network.
-        await (await self._catalog.collections()).read(NETWORKS, name)
+        await (await self._catalog.cluster.start()).read(NETWORKS, name)
         await self._host.sync()
         if self.shuts_down or name not in self._host.ready:
             raise VmConflictError(

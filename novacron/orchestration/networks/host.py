@@ -11,6 +11,7 @@ import trio
 
 from novacron.cluster.state.errors import StateError
 from novacron.observe import Gauge
+from novacron.orchestration.controller import loop_pass
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import NicLedger
@@ -104,25 +105,18 @@ class HostNetworks:
     async def wait_in_use(self) -> ClusterStateService:
         """Wait until the cluster has a guest network, and return the cluster state."""
         await self._in_use.wait()
-        assert self._catalog.state is not None
-        return await self._catalog.state.wait_started()
+        return await self._catalog.cluster.wait_started()
 
     async def run(self) -> None:
         """Apply every change of the records, the members and the local VMs."""
-        if self._catalog.state is None:
-            return
-        state = await self._catalog.state.wait_started()
-        for collection in (NETWORKS, NICS, NODES, GATEWAYS):
-            state.collections.subscribe(collection, self._note_change)
-        state.collections.subscribe_reload(self._note_reload)
-        try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._follow_members, state)
-                while True:
-                    await self._apply_next_change()
-        finally:
-            state.collections.unsubscribe(self._note_change)
-            state.collections.unsubscribe(self._note_reload)
+        cluster = self._catalog.cluster
+        state = await cluster.wait_started()
+        changes = [(one, self._note_change) for one in (NETWORKS, NICS, NODES, GATEWAYS)]
+        async with trio.open_nursery() as nursery:
+            await nursery.start(cluster.follow, changes, self._note_reload)
+            nursery.start_soon(self._follow_members, state)
+            while True:
+                await self._apply_next_change()
 
     async def _apply_next_change(self) -> None:
         self._wakeup = trio.Event()
@@ -131,7 +125,7 @@ class HostNetworks:
             return
         self._in_use.set()
         # The failure is in the problems, which are logged.
-        with contextlib.suppress(VmError):
+        with contextlib.suppress(VmError), loop_pass():
             await self._apply(refresh=trio.current_time() >= self._refresh_time())
         self._forget_removed_nodes()
         with trio.move_on_at(self._refresh_time()):
@@ -170,7 +164,7 @@ class HostNetworks:
     async def load_records(self) -> None:
         """Wait for the saved replica; a state component that has failed never loads it."""
         with trio.move_on_after(LOAD_SECONDS):
-            await self._catalog.load()
+            await self._catalog.cluster.load()
 
     async def sync(self, *, refresh: bool = False) -> None:
         """Apply the current records and local VMs now. Raises VmError.
@@ -267,7 +261,7 @@ class HostNetworks:
 
     @property
     def _state(self) -> ClusterStateService | None:
-        return self._catalog.state.started_service if self._catalog.state is not None else None
+        return self._catalog.cluster.service
 
     def peer_records(self) -> dict[str, NodeRecord]:
         """Return the records of the other nodes that are still members, by node id."""

@@ -152,7 +152,7 @@ class NicLedger:
         *network_revision* is that of the network against which a new record was checked.
         Raises TakenError, NetworkChangedError or StateError.
         """
-        collections = await self._catalog.collections()
+        collections = await self._catalog.cluster.start()
         for attempt in range(MAX_ATTEMPTS):
             # What the replica lacks is most likely free, and the commit verifies that.
             guess = attempt == 0 and network_revision is not None and mac not in self._catalog.nics
@@ -191,7 +191,7 @@ class NicLedger:
         *,
         guess: bool,
     ) -> None:
-        collections = await self._catalog.collections()
+        collections = await self._catalog.cluster.start()
         had, wanted = _claims_of(old), _claims_of(new)
         added = {key for key, _ in wanted - had}
         needed = {key for key, _ in wanted}

@@ -35,7 +35,7 @@ async def change_network(
 
     *with_nics*: the decision depends on the network's NICs, so none may be reserved meanwhile.
     """
-    collections = await catalog.collections()
+    collections = await catalog.cluster.start()
     deadline = trio.current_time() + DEADLINE_SECONDS
     while trio.current_time() < deadline:
         # Each guard is read before the records that it guards.

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
@@ -19,6 +18,7 @@ import trio
 from novacron.cluster.members import MEMBERS
 from novacron.cluster.state.errors import StateError
 from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.controller import Controller
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.addresses import why_misfit
 from novacron.orchestration.networks.catalog import NetworkCatalog
@@ -29,6 +29,7 @@ from novacron.orchestration.networks.ledger import (
     taken_error,
 )
 from novacron.orchestration.networks.records import NETWORKS, NICS, NicRecord
+from novacron.retry import RetryPolicy
 from novacron.tasks.queue import Tasks
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Nic, Vm
@@ -57,15 +58,26 @@ class NicPublisher:
         self._destinations: dict[str, str] = {}
         """The node to which a NIC has migrated, by MAC, until its record says so."""
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
-        self._outdated: set[str] = set()
-        self._deferred: set[str] = set()
-        """MACs to look at again soon: an operation is using them, or there was no quorum."""
         self._waiting: set[str] = set()
         """MACs to look at again when another record changes."""
         self._conflicts: dict[str, str] = {}
         self._removed_nodes: set[str] = set()
-        self._wakeup = trio.Event()
-        self._running = False
+        cluster = catalog.cluster
+        self.controller = Controller(
+            "maintain the reservations of NICs",
+            self._reconcile,
+            keys=self._all_macs,
+            watches=[
+                cluster.watch(NICS, self._on_record_change),
+                cluster.watch(VMS, self._on_catalog_change),
+                cluster.watch(NETWORKS, self._on_network_change),
+                cluster.watch(MEMBERS, self._on_member_change),
+            ],
+            after=cluster.wait_synchronized,
+            workers=CONCURRENT_WRITES,
+            retry=RetryPolicy(delay=RETRY_SECONDS, factor=1),
+            expected=(StateError, NetworkChangedError),
+        )
         for vm in inventory.vms.values():
             self._on_vm_change(None, vm)
         inventory.observers.append(self._on_vm_change)
@@ -82,7 +94,7 @@ class NicPublisher:
             yield
         finally:
             self._holds -= Counter([mac])
-            self._outdate([mac])
+            self.controller.enqueue(mac)
 
     def promise(self, mac: str, seconds: float) -> None:
         """Keep a record for *seconds*, or until a VM has the NIC."""
@@ -93,7 +105,7 @@ class NicPublisher:
         macs = [mac for mac in macs if mac in self._catalog.nics]
         for mac in macs:
             self._promised.pop(mac, None)
-        self._outdate(macs)
+        self.controller.enqueue(*macs)
         with trio.move_on_after(SETTLE_SECONDS, shield=True), contextlib.suppress(StateError):
             for mac in macs:
                 async with self.lock(mac):
@@ -103,59 +115,33 @@ class NicPublisher:
 
     async def settle(self, macs: Iterable[str] | None = None) -> None:
         """Bring records up to date now if there is a quorum; by default all that are due."""
-        due = {*self._deferred, *self._outdated} if macs is None else set(macs)
-        if self._running:
+        due = self.controller.pending() if macs is None else set(macs)
+
+        async def settle_remaining() -> None:
+            while due:
+                mac, is_settled = due.pop(), False
+                try:
+                    with contextlib.suppress(StateError, NetworkChangedError):
+                        is_settled = await self._reconcile(mac) is None
+                finally:
+                    if not is_settled:
+                        self.controller.enqueue(mac)
+
+        if self.controller.is_active:
             with trio.move_on_after(SETTLE_SECONDS):
-                await self._update_each(due)
+                async with trio.open_nursery() as nursery:
+                    for _ in range(min(len(due), CONCURRENT_WRITES)):
+                        nursery.start_soon(settle_remaining)
+            self.controller.enqueue(*due)
 
-    async def run(self) -> None:
-        """Maintain the records, once something else has started the cluster state."""
-        if self._catalog.state is None:
-            return
-        collections = (await self._catalog.state.wait_started()).collections
-        await collections.synchronized.wait()
+    def _all_macs(self) -> Iterator[str]:
+        self._removed_nodes = set(filter(self._is_removed, self._catalog.cluster.view(MEMBERS)))
+        yield from (mac for vm in self._inventory.vms.values() for mac in reserved_macs(vm))
+        yield from (mac for mac, one in self._catalog.nics.items() if self._maintains(one))
 
-        def on_member_change(node: str) -> None:
-            member = collections.view(MEMBERS).get(node)
-            if member is None or not (member.removed and member.by_operator):
-                self._removed_nodes.discard(node)
-            elif node not in self._removed_nodes:
-                self._removed_nodes.add(node)
-                self._outdate(mac for mac, one in self._catalog.nics.items() if one.node == node)
-
-        subscriptions = (
-            (NICS, self._on_record_change),
-            (VMS, self._on_catalog_change),
-            (NETWORKS, self._on_network_change),
-            (MEMBERS, on_member_change),
-        )
-        for collection, callback in subscriptions:
-            collections.subscribe(collection, callback)
-        collections.subscribe_reload(self._outdate_all)
-        self._running = True
-        try:
-            for node in collections.view(MEMBERS):
-                on_member_change(node)
-            self._outdate_all()
-            while True:
-                with trio.move_on_after(RETRY_SECONDS if self._deferred else math.inf):
-                    await self._wakeup.wait()
-                self._wakeup = trio.Event()
-                await self._update_each({*self._outdated, *self._deferred})
-        finally:
-            self._running = False
-            collections.unsubscribe(self._outdate_all)
-            for _, callback in subscriptions:
-                collections.unsubscribe(callback)
-
-    def _outdate(self, macs: Iterable[str]) -> None:
-        if self._running and (macs := set(macs)):
-            self._outdated |= macs
-            self._wakeup.set()
-
-    def _outdate_all(self) -> None:
-        self._outdate(mac for vm in self._inventory.vms.values() for mac in reserved_macs(vm))
-        self._outdate(mac for mac, one in self._catalog.nics.items() if self._maintains(one))
+    def _is_removed(self, node: str) -> bool:
+        member = self._catalog.cluster.view(MEMBERS).get(node)
+        return member is not None and member.removed and member.by_operator
 
     def _maintains(self, record: NicRecord) -> bool:
         return record.node == self._catalog.own_id or record.node in self._removed_nodes
@@ -174,59 +160,46 @@ class NicPublisher:
                 self.local.setdefault(mac, set()).add(after.id)
                 self._promised.pop(mac, None)
                 self._destinations.pop(mac, None)
-        self._outdate([*reserved_macs(before), *reserved_macs(after)])
+        self.controller.enqueue(*reserved_macs(before), *reserved_macs(after))
 
-    def _on_record_change(self, mac: str) -> None:
+    def _on_record_change(self, mac: str) -> Iterator[str]:
+        yield from self._waiting
         record = self._catalog.nics.get(mac)
-        self._outdate(self._waiting)
         if mac in self.local or (record is not None and self._maintains(record)):
-            self._outdate([mac])
+            yield mac
 
-    def _on_catalog_change(self, vm_id: str) -> None:
-        self._outdate(self._waiting)
+    def _on_catalog_change(self, vm_id: str) -> Iterator[str]:
+        yield from self._waiting
         if vm_id not in self._catalog.vms:
-            self._outdate(mac for mac, one in self._catalog.nics.items() if one.vm_id == vm_id)
+            yield from (mac for mac, one in self._catalog.nics.items() if one.vm_id == vm_id)
 
-    def _on_network_change(self, name: str) -> None:
+    def _on_network_change(self, name: str) -> Iterator[str]:
         for vm in self._inventory.vms.values():
             if any(nic.network == name for nic in vm.nics):
-                self._outdate(reserved_macs(vm))
+                yield from reserved_macs(vm)
 
-    async def _update_each(self, macs: set[str]) -> None:
-        async def update_remaining() -> None:
-            while macs:
-                mac, done = macs.pop(), False
-                self._outdated.discard(mac)
-                self._waiting.discard(mac)
-                try:
-                    done = await self._update(mac)
-                except (StateError, NetworkChangedError) as exc:
-                    log.debug("cannot update the reservation of NIC %s, will retry: %s", mac, exc)
-                finally:
-                    if done:
-                        self._deferred.discard(mac)
-                    elif mac not in self._deferred:
-                        self._deferred.add(mac)
-                        self._wakeup.set()
+    def _on_member_change(self, node: str) -> Iterator[str]:
+        if not self._is_removed(node):
+            self._removed_nodes.discard(node)
+        elif node not in self._removed_nodes:
+            self._removed_nodes.add(node)
+            yield from (mac for mac, one in self._catalog.nics.items() if one.node == node)
 
-        async with trio.open_nursery() as nursery:
-            for _ in range(min(len(macs), CONCURRENT_WRITES)):
-                nursery.start_soon(update_remaining)
-
-    async def _update(self, mac: str) -> bool:
-        """Publish or release one record; return False if that must be tried again."""
+    async def _reconcile(self, mac: str) -> float | None:
+        """Publish or release one record; return a delay while an operation may need it."""
+        self._waiting.discard(mac)
         if mac in self._holds:
-            return True  # The end of the hold outdates it.
+            return None  # The end of the hold enqueues it.
         async with self.lock(mac):
             if mac in self._holds:
-                return True
+                return None
             record = self._catalog.nics.get(mac)
             owners = [self._inventory.vms[id] for id in sorted(self.local.get(mac, ()))]
             owners = [vm for vm in owners if mac in reserved_macs(vm)]
             vm = next((vm for vm in owners if record and record.vm_id == vm.id), None)
             if vm is None and record is not None:
                 if not await self._release_if_gone(mac, record):
-                    return False
+                    return RETRY_SECONDS
             elif record is None:
                 self._promised.pop(mac, None)
                 self._destinations.pop(mac, None)
@@ -235,7 +208,7 @@ class NicPublisher:
                 self._conflicts.pop(mac, None)
             elif vm.move is None or vm.move.state != "arriving":
                 await self._publish(vm, next(nic for nic in vm.nics if nic.mac.lower() == mac))
-            return True
+            return None
 
     async def _publish(self, vm: Vm, nic: Nic) -> None:
         mac, wanted = nic.mac.lower(), self._ledger.record_of(vm, nic)
@@ -260,7 +233,7 @@ class NicPublisher:
         try:
             revision = None
             if nic.network is not None:
-                collections = await self._catalog.collections()
+                collections = await self._catalog.cluster.start()
                 network, revision = await collections.read(NETWORKS, nic.network)
                 why = why_misfit(nic, network) if network else f"network {nic.network} is missing"
                 if why:
@@ -305,7 +278,7 @@ class NicPublisher:
         elif id not in self._inventory.vms or record.node != self._catalog.own_id:
             listed = self._catalog.vms.get(id)
             if listed is None:
-                listed, _ = await (await self._catalog.collections()).read(VMS, id)
+                listed, _ = await (await self._catalog.cluster.start()).read(VMS, id)
             if listed is not None and (
                 listed.generation <= record.generation
                 or any(nic["mac"].lower() == mac for nic in listed.spec.get("nics", ()))
@@ -315,7 +288,7 @@ class NicPublisher:
         await self._ledger.write(mac, lambda old: successor if old == record else old)
         self._promised.pop(mac, None)
         # Another NIC of the VM may have lent this one its address.
-        self._outdate(reserved_macs(self._inventory.vms.get(id)))
+        self.controller.enqueue(*reserved_macs(self._inventory.vms.get(id)))
         return True
 
 

@@ -83,7 +83,7 @@ class NicReservations:
     async def with_default_network(self, request: CreateVm) -> CreateVm:
         """Return *request* with a NIC in the default network, if it asks for no other."""
         with trio.move_on_after(LOAD_SECONDS):
-            await self._catalog.load()
+            await self._catalog.cluster.load()
         defaults = [one for one in self._catalog.networks.values() if one.default]
         if request.nics or request.bridge or not defaults:
             return request
@@ -154,7 +154,7 @@ class NicReservations:
         no port, or with *exactly* TakenError is raised. Raises VmError or StateError.
         """
         with trio.move_on_after(LOAD_SECONDS):
-            await self._catalog.load()
+            await self._catalog.cluster.load()
         current = self._inventory.vms.get(vm.id)
         has = {_identity(nic) for nic in current.nics} if current else set()
         for now in current.nics if current and not exactly else ():
@@ -215,10 +215,10 @@ class NicReservations:
 
     async def find_network(self, name: str) -> GuestNetwork:
         """Return a network, even one that has not reached the replica. Raises VmNotFoundError."""
-        await self._catalog.load()
+        await self._catalog.cluster.load()
         if name.lower() not in self._catalog.networks and self._catalog.own_id:
             with contextlib.suppress(StateUnavailableError):
-                collections = await self._catalog.collections()
+                collections = await self._catalog.cluster.start()
                 await collections.read(NETWORKS, name.lower(), within=LOAD_SECONDS)
         return self._catalog.find(name)
 
@@ -279,7 +279,7 @@ class NicReservations:
         claim = self._catalog.claims.get(address_key(network.name, address))
         for mac in list(claim.holders.values()) if claim else ():
             await self.publisher.settle([mac])
-            collections = await self._catalog.collections()
+            collections = await self._catalog.cluster.start()
             holder, _ = await collections.read(NICS, mac, within=QUORUM_SECONDS)
             if holder is not None and holder.vm_id != vm.id and address in holder.addresses:
                 raise taken_error(vm.name, address, "address", holder.vm_name)
@@ -367,7 +367,7 @@ class NicReservations:
     async def _read_network(self, vm: Vm, name: str) -> tuple[GuestNetwork, Revision | None]:
         await self.find_network(name)
         try:
-            collections = await self._catalog.collections()
+            collections = await self._catalog.cluster.start()
             network, revision = await collections.read(NETWORKS, name, within=QUORUM_SECONDS)
         except StateUnavailableError as exc:
             raise StateUnavailableError(

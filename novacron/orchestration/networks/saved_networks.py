@@ -6,19 +6,19 @@ That happens when a standalone node joins a cluster, and when the cluster state 
 from __future__ import annotations
 
 import logging
-import math
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
-import trio
-
 from novacron.cluster.state.errors import StateError
 from novacron.database.host_records import HostRecords, Put, Remove
+from novacron.orchestration.controller import WHOLE, Controller
 from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.records import NETWORKS, GuestNetwork, NicRecord
+from novacron.orchestration.watches import whole
+from novacron.retry import RetryPolicy
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Vm
 
@@ -35,14 +35,29 @@ class SavedNetworks:
         self._records = records
         self._saved: dict[str, GuestNetwork] = {}
         self._refusals: dict[str, str] = {}
-        self._wakeup = trio.Event()
+        self._is_loaded = False
+        self.controller = Controller(
+            "save the networks of VMs",
+            self._reconcile,
+            watches=[catalog.cluster.watch(NETWORKS, whole)],
+            retry=RetryPolicy(delay=RETRY_SECONDS, factor=1),
+            expected=(StateError,),
+        )
         inventory.observers.append(self._on_vm_change)
 
-    async def run(self) -> None:
+    async def _reconcile(self, key: str) -> None:
         """Do nothing until a local VM has a guest network."""
-        while not self._needed():
-            self._wakeup = trio.Event()
-            await self._wakeup.wait()
+        if not self._is_loaded:
+            if not self._needed():
+                return
+            await self._load()
+            await self._catalog.cluster.start()
+            self._is_loaded = True
+        await self._save()
+        if self._catalog.cluster.is_synchronized:
+            await self._restore_missing()
+
+    async def _load(self) -> None:
         for body in await self._records.load(_KIND):
             try:
                 network = NETWORKS.decode(body.encode(errors="replace"))
@@ -50,31 +65,11 @@ class SavedNetworks:
                 log.warning("ignoring an unreadable saved network: %s", exc)
             else:
                 self._saved[network.name] = network
-        collections = await self._catalog.collections()
-        collections.subscribe(NETWORKS, self._wake)
-        collections.subscribe_reload(self._wake)
-        try:
-            while True:
-                self._wakeup, delay_seconds = trio.Event(), math.inf
-                await self._save()
-                try:
-                    if collections.synchronized.is_set():
-                        await self._restore_missing()
-                except StateError as exc:
-                    log.debug("cannot restore a network, will retry: %s", exc)
-                    delay_seconds = RETRY_SECONDS
-                with trio.move_on_after(delay_seconds):
-                    await self._wakeup.wait()
-        finally:
-            collections.unsubscribe(self._wake)
-
-    def _wake(self, name: str = "") -> None:
-        self._wakeup.set()
 
     def _on_vm_change(self, before: Vm | None, after: Vm | None) -> None:
         old, new = (networks_of(vm) if vm else frozenset() for vm in (before, after))
         if old != new:
-            self._wake()
+            self.controller.enqueue(WHOLE)
 
     def _needed(self) -> set[str]:
         return {name for vm in self._inventory.vms.values() for name in networks_of(vm)}

@@ -161,7 +161,7 @@ class NetworkAdministration:
         return self._describe(network, len(nics)) | {"nics": nics}
 
     async def list(self) -> JsonObject:
-        await self._catalog.load()
+        await self._catalog.cluster.load()
         counts = Counter(nic.network for nic in self._catalog.nics.values())
         networks = sorted(self._catalog.networks.items())
         return {"networks": [self._describe(one, counts[name]) for name, one in networks]}
@@ -226,10 +226,10 @@ class NetworkAdministration:
 
     async def _current_networks(self) -> Collection[GuestNetwork]:
         """Return all networks without starting the cluster state, which a refusal must not do."""
-        await self._catalog.load()
+        await self._catalog.cluster.load()
         if self._catalog.own_id:
             with contextlib.suppress(StateUnavailableError):
-                collections = await self._catalog.collections()
+                collections = await self._catalog.cluster.start()
                 return (await collections.read_all(NETWORKS, within=READ_SECONDS)).values()
         return [*self._catalog.networks.values()]
 
@@ -239,7 +239,7 @@ class NetworkAdministration:
         own = await trio.to_thread.run_sync(host_fit.host_addresses)
         users = {one.address or "": f"node {one.name}" for one in self._catalog.nodes.values()}
         if self._catalog.own_id:
-            members = (await self._catalog.collections()).view(MEMBERS).values()
+            members = (await self._catalog.cluster.start()).view(MEMBERS).values()
             users |= {
                 host_of(one.address): f"node {one.name}" for one in members if not one.removed
             }

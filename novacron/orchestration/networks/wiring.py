@@ -30,7 +30,7 @@ from novacron.vm.networks.host_service import NetworkService
 class NetworkServices(FeatureServices):
     def __init__(self, host: Host, context: NodeContext, vms: VmServices) -> None:
         inventory, own, peers = host.inventory, context.own, context.peers
-        catalog = self.catalog = NetworkCatalog(context.state)
+        catalog = self.catalog = NetworkCatalog(context.cluster)
         self.availability = NetworkAvailability(catalog)
         self.reservations = NicReservations(catalog, inventory, host.tasks)
         self.saved_networks = SavedNetworks(catalog, inventory, host.records)
@@ -58,8 +58,8 @@ class NetworkServices(FeatureServices):
             Loop("apply the guest networks", self.host_networks.run),
             Loop("hold gateways", self.gateways.run),
             Loop("relay connections to guests", self._relay_to_guests),
-            Loop("maintain the reservations of NICs", self.reservations.publisher.run),
-            Loop("save the networks of VMs", self.saved_networks.run),
+            self.reservations.publisher.controller,
+            self.saved_networks.controller,
         )
 
     async def _relay_to_guests(self) -> None:

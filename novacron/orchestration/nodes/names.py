@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 from functools import partial
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 
 import trio
 
@@ -18,6 +18,8 @@ from novacron.cluster.collections.collection import Collection, SharedRecord
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.cluster_records import ClusterRecords
+from novacron.orchestration.controller import Controller
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.names import VmNameGuard
 from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours, ambiguous_name
@@ -25,9 +27,6 @@ from novacron.orchestration.peers import Node, Peers
 from novacron.record import Record
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.spec import Vm
-
-if TYPE_CHECKING:
-    from novacron.cluster.state.service import ClusterStateService
 
 log = logging.getLogger("novacron.orchestration")
 
@@ -65,14 +64,19 @@ class VmNameRegistry:
     """Implements :class:`novacron.orchestration.host.names.ClusterVmNames`."""
 
     def __init__(
-        self, inventory: Inventory, names: VmNameGuard, neighbours: Neighbours, peers: Peers
+        self,
+        inventory: Inventory,
+        names: VmNameGuard,
+        neighbours: Neighbours,
+        peers: Peers,
+        cluster: ClusterRecords,
     ) -> None:
         self._peers = peers
         self._inventory = inventory
         self._names = names
         self._neighbours = neighbours
         self._own = Holder(node=neighbours.own.id, node_name=neighbours.own.name)
-        self._service: ClusterStateService | None = None
+        self._cluster = cluster
         self._arrived: dict[str, set[str]] = {}
         """By key, the VMs whose entries this node takes over, once only: after a fail-over two
         nodes may have the same VM on record, and would overwrite each other forever."""
@@ -80,6 +84,14 @@ class VmNameRegistry:
         """Node and VM ids of names released here that the node's last report still shows."""
         self._missing: set[str] = set()
         """Ids of the VMs that are in the catalog, but not on their node."""
+        self.controller = Controller(
+            "publish VM names to the cluster",
+            self._publish_entry,
+            keys=self._all_names,
+            watches=[cluster.watch(VM_NAMES), cluster.watch(VMS, self._track_missing_vm)],
+            after=cluster.wait_started,
+        )
+        inventory.observers.append(self._reconcile_on_name_change)
 
     async def check(self, name: str, vm_id: str) -> None:
         """Raise VmConflictError if a VM on another node has this name."""
@@ -105,8 +117,7 @@ class VmNameRegistry:
 
     async def _commit_name(self, name: str, vm_id: str) -> bool:
         """Reserve a VM name in the cluster state. Return False if the record keeps changing."""
-        assert self._service is not None
-        collections, key = self._service.collections, name.lower()
+        collections, key = await self._cluster.start(), name.lower()
         own = VM_NAMES.put(key, VmName(vms={vm_id: self._own}))
         record, revision = None, None
         for _ in range(COMMIT_ATTEMPTS):
@@ -163,8 +174,8 @@ class VmNameRegistry:
             )
 
         self._released |= {(node.id, id) for id, node in silent.items()}
-        if self._service is not None:
-            collections, key = self._service.collections, name.lower()
+        if (collections := self._cluster.started) is not None:
+            key = name.lower()
             try:
                 await collections.update(
                     VM_NAMES, key, without_unreachable_holders, within=RESERVE_SECONDS
@@ -199,15 +210,9 @@ class VmNameRegistry:
 
         A VM missing from the catalog no longer exists, unless its node is just slow to publish it.
         """
-        if (
-            self._service is None
-            or holder.node == self._own.node
-            or (holder.node, vm_id) in self._released
-        ):
+        if holder.node == self._own.node or (holder.node, vm_id) in self._released:
             return False
-        return (
-            vm_id in self._service.collections.view(VMS) or holder.node in self._peers.round_trips()
-        )
+        return vm_id in self._cluster.view(VMS) or holder.node in self._peers.round_trips()
 
     def _possible_holders(self, name: str) -> set[str]:
         """Return the ids of remote VMs that may have the name, from cached entries and reports."""
@@ -224,7 +229,7 @@ class VmNameRegistry:
 
     def _claims_of_recoverable_vms(self, name: str) -> dict[str, _Claim]:
         """Return the claims to *name* by VMs that the catalog lists but their node has lost."""
-        records = self._service.collections.view(VMS) if self._service else {}
+        records = self._cluster.view(VMS)
         return {
             id: _Claim(id, Node(record.node, record.node_name), "missing")
             for id in self._missing
@@ -253,12 +258,10 @@ class VmNameRegistry:
 
     def _cached_entry(self, name: str) -> VmName | None:
         """Return the cached cluster record of which VMs hold a name, if any."""
-        if self._service is None:
-            return None
-        return self._service.collections.view(VM_NAMES).get(name.lower())
+        return self._cluster.view(VM_NAMES).get(name.lower())
 
     def _has_quorum(self) -> bool:
-        service = self._service
+        service = self._cluster.service
         return (
             service is not None
             and service.in_cluster.is_set()
@@ -266,34 +269,16 @@ class VmNameRegistry:
             and not service.mode.gossip_reason
         )
 
-    async def run(self, service: ClusterStateService) -> None:
-        """Keep this node's name entries in sync. Call after the inventory is loaded."""
-        collections = service.collections
-        self._service = service
-        collections.subscribe(VM_NAMES, self.reconcile)
-        collections.subscribe(VMS, self._track_missing_vm)
-        collections.subscribe_reload(self._reconcile_all_names)
-        self._inventory.observers.append(self._reconcile_on_name_change)
-        try:
-            self._missing = {id for id, record in collections.view(VMS).items() if record.missing}
-            if collections.synchronized.is_set():
-                self._reconcile_all_names()
-            await trio.sleep_forever()
-        finally:
-            self._inventory.observers.remove(self._reconcile_on_name_change)
-            for callback in (self.reconcile, self._track_missing_vm, self._reconcile_all_names):
-                collections.unsubscribe(callback)
-            self._service = None
-
     def reconcile(self, name: str) -> None:
-        """Update the cluster's entry for *name* to match this node's VMs and reservations."""
-        if self._service is None:
-            return
-        key, known = name.lower(), self._cached_entry(name)
+        """Have the cluster's entry for *name* match this node's VMs and reservations."""
+        self.controller.enqueue(name.lower())
+
+    async def _publish_entry(self, key: str) -> None:
+        known = self._cached_entry(key)
         if self._desired_entry(key, known) == known:
             self._arrived.pop(key, None)
         else:
-            self._service.collections.publish(VM_NAMES, key, partial(self._desired_entry, key))
+            self._cluster.publish(VM_NAMES, key, partial(self._desired_entry, key))
 
     def _desired_entry(self, key: str, old: VmName | None) -> VmName | None:
         """Return the name record *old* with this node's entries brought up to date."""
@@ -307,25 +292,27 @@ class VmNameRegistry:
             vms.setdefault(vm.id, self._own)
         return _name_record_with_holders(old, vms)
 
-    def _reconcile_all_names(self) -> None:
-        assert self._service is not None
-        for vm in self._inventory.vms.values():
-            self._reconcile_on_name_change(None, vm)
-        for key in list(self._service.collections.view(VM_NAMES)):
-            self.reconcile(key)
+    def _all_names(self) -> list[str]:
+        """Return every name to reconcile, and take over the entries of this node's VMs."""
+        self._missing = {id for id, record in self._cluster.view(VMS).items() if record.missing}
+        if not self._cluster.is_synchronized:
+            return []
+        for vm in filter(_is_here, self._inventory.vms.values()):
+            self._arrived.setdefault(vm.name.lower(), set()).add(vm.id)
+        return [*self._arrived, *self._cluster.view(VM_NAMES)]
 
-    def _track_missing_vm(self, vm_id: str) -> None:
+    def _track_missing_vm(self, vm_id: str) -> tuple[()]:
         """Update the set of VMs that the catalog lists but their node has no record of."""
-        assert self._service is not None
-        record = self._service.collections.view(VMS).get(vm_id)
+        record = self._cluster.view(VMS).get(vm_id)
         if record is not None and record.missing:
             self._missing.add(vm_id)
         else:
             self._missing.discard(vm_id)
+        return ()
 
     def _reconcile_on_name_change(self, before: Vm | None, after: Vm | None) -> None:
         old, new = (vm.name.lower() if vm and _is_here(vm) else None for vm in (before, after))
-        if old == new:
+        if old == new or not self.controller.is_active:
             return
         if old is not None:
             self.reconcile(old)

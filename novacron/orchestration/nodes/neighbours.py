@@ -17,6 +17,7 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.observe import Gauge
+from novacron.orchestration.controller import loop_pass
 from novacron.orchestration.nodes.calls import HOST_READ, ROOM, Hearsay, HostQuery, HostReport, Room
 from novacron.orchestration.nodes.status import HostStatus, read_host
 from novacron.orchestration.nodes.vm_list import VmList
@@ -118,7 +119,8 @@ class Neighbours:
                     # Gossip carries the changes that raise no event.
                     changes_only = True if id in self._reports else None
                     questions[id] = HostQuery(number=one.number or None, changes_only=changes_only)
-            await self._refresh_node_states(POLL_TIMEOUT_SECONDS, questions)
+            with loop_pass():
+                await self._refresh_node_states(POLL_TIMEOUT_SECONDS, questions)
             await trio.sleep(POLL_INTERVAL_SECONDS)
 
     def receive_report(self, id: str, report: HostReport | None) -> None:

@@ -2,27 +2,30 @@
 
 from __future__ import annotations
 
-import logging
+from collections.abc import Awaitable, Callable
 
-import trio
-
-from novacron.errors import NovaCronError
+from novacron.orchestration.controller import Controller
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.nodes.neighbours import Neighbours
-
-log = logging.getLogger("novacron.orchestration")
+from novacron.retry import RetryPolicy
 
 POLL_INTERVAL_SECONDS = 2.0
 RETRY_DELAY_SECONDS = 60.0
 
 
-async def follow_renames(inventory: Inventory, neighbours: Neighbours) -> None:
-    """Update affinity rules after remote VMs are renamed, using only cached reports."""
-    while True:
-        await trio.sleep(POLL_INTERVAL_SECONDS)
+def follow_renames(
+    inventory: Inventory, neighbours: Neighbours, wait_for_peer: Callable[[], Awaitable[None]]
+) -> Controller:
+    """Return the controller that updates affinity rules, using only cached reports."""
+
+    async def refresh_references(key: str) -> float:
         names = {vm["id"]: vm["name"] for one in neighbours.cached() for vm in one.vms}
-        try:
-            await inventory.refresh_references(names)
-        except NovaCronError as exc:
-            log.warning("cannot update references to renamed VMs: %s", exc)
-            await trio.sleep(RETRY_DELAY_SECONDS)
+        await inventory.refresh_references(names)
+        return POLL_INTERVAL_SECONDS
+
+    return Controller(
+        "update references to renamed VMs",
+        refresh_references,
+        after=wait_for_peer,
+        retry=RetryPolicy(delay=RETRY_DELAY_SECONDS, max_delay=RETRY_DELAY_SECONDS),
+    )

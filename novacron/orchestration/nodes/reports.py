@@ -18,6 +18,7 @@ from novacron.cluster.state.errors import StateCompactedError, StateError
 from novacron.cluster.state.gossip.store import PREFIX, owner_of_gossip_key, prefix_of
 from novacron.cluster.state.store import Change, Delete, Entry, Put, StateStore
 from novacron.component import JsonObject
+from novacron.orchestration.controller import loop_pass
 from novacron.orchestration.nodes.calls import HostQuery, HostReport
 from novacron.orchestration.nodes.neighbours import POLL_INTERVAL_SECONDS, Neighbours
 from novacron.tasks.events import Events
@@ -66,7 +67,8 @@ class HostGossip:
             report = await self._report(query)
             number = report.number
             try:
-                await self._publish(report, written)
+                with loop_pass():
+                    await self._publish(report, written)
             except StateError as exc:
                 log.warning(
                     "cannot gossip this node's VMs, so other nodes must poll for them: %s", exc

@@ -35,7 +35,9 @@ class NodeServices(FeatureServices):
         self.local_vms = vms.vms
         self.own = OwnHost(host, context.own, vms.vms, peers, context.settings.labels, mode)
         self.neighbours = Neighbours(context.own, peers, self.own.report)
-        self.names = VmNameRegistry(host.inventory, host.admission.names, self.neighbours, peers)
+        self.names = VmNameRegistry(
+            host.inventory, host.admission.names, self.neighbours, peers, context.cluster
+        )
         self.forwarder = Forwarder(
             peers, self.neighbours, self.names, vms.vms, host.tasks, vms.trash_store
         )
@@ -45,8 +47,8 @@ class NodeServices(FeatureServices):
         return (
             Loop("monitor the other nodes", self.neighbours.run),
             Loop("exchange host reports", self._gossip),
-            Loop("publish VM names to the cluster", self._share_names),
-            Loop("update references to renamed VMs", self._follow_renames),
+            self.names.controller,
+            follow_renames(self._host.inventory, self.neighbours, self._wait_for_peer),
         )
 
     async def _gossip(self) -> None:
@@ -58,11 +60,3 @@ class NodeServices(FeatureServices):
         from novacron.orchestration.nodes.reports import HostGossip
 
         await HostGossip(store, self.neighbours, self._host.events, self.own.report).run()
-
-    async def _share_names(self) -> None:
-        if self._state is not None:
-            await self.names.run(await self._state.wait_started())
-
-    async def _follow_renames(self) -> None:
-        await self._wait_for_peer()
-        await follow_renames(self._host.inventory, self.neighbours)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections import Counter
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator
 from functools import partial
 from math import inf
 from typing import Final
@@ -13,7 +13,7 @@ from typing import Final
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.orchestration.containment import keep_running
+from novacron.orchestration.controller import UNLIMITED, Controller, report_error
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.failover_checks import check_replicable
@@ -28,6 +28,8 @@ from novacron.orchestration.replication.rounds import REPLY_TIMEOUT_SECONDS, sen
 from novacron.orchestration.scheduler.candidates import build_fleet, host_of_neighbour, need_of
 from novacron.orchestration.spec_versions import SpecUnsupportedError, check_spec_supported
 from novacron.orchestration.vms.replica_status import Replicated, ReplicationStatus
+from novacron.orchestration.watches import watch_events
+from novacron.tasks.events import Event
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import point_in_time
@@ -43,7 +45,6 @@ REASSIGN_SECONDS: Final = 300.0
 """How long rounds may fail before the replica moves: a reboot must not cost a full copy."""
 MAX_PARALLEL_ROUNDS: Final = 4
 """Initial copies, which may take hours, have a separate limit of the same size."""
-EVENT_WAIT_SECONDS: Final = 3600.0
 
 
 class _RoundState:
@@ -89,33 +90,22 @@ class Replication:
         self._rounds: dict[str, _RoundState] = {}
         self._slots = trio.CapacityLimiter(MAX_PARALLEL_ROUNDS)
         self._first_slots = trio.CapacityLimiter(MAX_PARALLEL_ROUNDS)
+        self.controller = Controller(
+            "replicate VMs",
+            self._reconcile,
+            keys=lambda: {*self._rounds, *filter(self._vm_if_replicated, self._vms)},
+            watches=[watch_events(host.events, "vm", self._id_if_newly_replicated)],
+            workers=UNLIMITED,
+        )
 
     def open(self) -> None:
         """Start serving replicas. Call after the replication status is loaded."""
         self._rounds = {id: _RoundState() for id in self._status.by_vm}
         self.replica_store.serve()
 
-    async def run(self) -> None:
-        """Run a replication loop for each local VM that has replication enabled."""
-        async with trio.open_nursery() as nursery:
-            for id in self._rounds:
-                nursery.start_soon(
-                    keep_running, f"replicate VM {id}", partial(self._keep_vm_replicated, id)
-                )
-            changed: Collection[str] = self._vms
-            while True:
-                position = self._events.number - 1
-                for id in changed:
-                    if id in self._vms and id not in self._rounds and self._vm_if_replicated(id):
-                        self._rounds[id] = _RoundState()
-                        nursery.start_soon(
-                            keep_running,
-                            f"replicate VM {id}",
-                            partial(self._keep_vm_replicated, id),
-                        )
-                await self._events.read(position, EVENT_WAIT_SECONDS, "vm")
-                await trio.sleep(POLL_INTERVAL_SECONDS / 5)
-                changed = self._events.subjects_since(position, "vm") or self._vms
+    def _id_if_newly_replicated(self, event: Event) -> list[str]:
+        id = event.subject
+        return [id] if id not in self._rounds and self._vm_if_replicated(id) else []
 
     async def pause_for_task(self, id: str) -> None:
         """Abort the VM's replication round for a task, and run the next as soon as it ends."""
@@ -147,26 +137,27 @@ class Replication:
         moves = vm.move is not None and vm.move.state != "arrived"
         return None if moves or self._tasks.busy(id) else vm
 
-    async def _keep_vm_replicated(self, id: str) -> None:
-        rounds = self._rounds[id]
-        while self._vm_if_replicated(id) or id in self._status.by_vm:
-            if not self._vm_if_replicated(id):
+    async def _reconcile(self, id: str) -> float | None:
+        """Run a VM's replication round if one is due, or remove a replica that it no longer wants."""
+        if not self._vm_if_replicated(id) and id not in self._status.by_vm:
+            self._rounds.pop(id, None)
+            self._status.errors.pop(id, None)
+            self._status.inherit(id, None)
+            return None
+        if (rounds := self._rounds.get(id)) is None:
+            rounds = self._rounds[id] = _RoundState()
+        if not self._vm_if_replicated(id):
+            with contextlib.suppress(*ROUND_ERRORS):
+                await self._stop_replicating(id)
+            if id in self._status.by_vm:
+                return BACKOFF_SECONDS + POLL_INTERVAL_SECONDS
+        elif trio.current_time() >= rounds.not_before and self._vm_if_round_due(id, rounds):
+            async with self._slots if self.holder(id) else self._first_slots, rounds.lock:
+                await self._try_replication_round(id, rounds)
+            if id not in self._status.errors:
                 with contextlib.suppress(*ROUND_ERRORS):
-                    await self._stop_replicating(id)
-                await trio.sleep(BACKOFF_SECONDS if id in self._status.by_vm else 0)
-            elif trio.current_time() >= rounds.not_before and self._vm_if_round_due(id, rounds):
-                async with (
-                    self._slots if self._status.holder(id) else self._first_slots,
-                    rounds.lock,
-                ):
-                    await self._try_replication_round(id, rounds)
-                if id not in self._status.errors:
-                    with contextlib.suppress(*ROUND_ERRORS):
-                        await self._remove_stale_replicas(id)
-            await trio.sleep(POLL_INTERVAL_SECONDS)
-        del self._rounds[id]
-        self._status.errors.pop(id, None)
-        self._status.inherit(id, None)
+                    await self._remove_stale_replicas(id)
+        return POLL_INTERVAL_SECONDS
 
     async def _try_replication_round(self, id: str, rounds: _RoundState) -> None:
         vm = self._vm_if_round_due(id, rounds)
@@ -189,6 +180,7 @@ class Replication:
                 rounds.failures.clear()
         except ROUND_ERRORS as exc:
             why = f"{node.name}: {describe_failure(exc)}" if node.id else describe_failure(exc)
+            report_error(why, f"replicate {vm.name}")
             if why != self._status.errors.get(id):
                 log.warning(
                     "replication failed, the replica is falling behind: %s",

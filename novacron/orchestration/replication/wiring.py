@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from novacron.orchestration.controller import BackgroundWork, Loop
+from novacron.orchestration.controller import BackgroundWork
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
@@ -36,4 +36,4 @@ class ReplicationServices(FeatureServices):
         self.replication.open()
 
     def background_work(self) -> Sequence[BackgroundWork]:
-        return (Loop("replicate VMs", self.replication.run),)
+        return (self.replication.controller,)

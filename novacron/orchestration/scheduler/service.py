@@ -8,8 +8,6 @@ import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-import trio
-
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError, RemoteProtocolError
 from novacron.orchestration.host import Host as LocalHost
@@ -32,11 +30,11 @@ from novacron.orchestration.vms.lifetimes import LifetimePredictor, VmLifetime
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk, pci_amounts
 from novacron.placement.processors import features
 from novacron.stored import Stored
+from novacron.tasks.children import run_child
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.vm.errors import (
     VmCapacityError,
-    VmConflictError,
     VmInvalidError,
     VmNotFoundError,
     VmUnavailableError,
@@ -334,12 +332,7 @@ class Scheduler:
 
     async def _await_task(self, task: Task) -> Task:
         """Wait for a task, cancelling it if the wait is cancelled. Raises VmError if it fails."""
-        try:
-            done = await self._tasks.wait_ended(task.id)
-        except trio.Cancelled:
-            with trio.CancelScope(shield=True), contextlib.suppress(VmConflictError):
-                await self._tasks.cancel(task.id)
-            raise
+        done = await run_child(self._tasks, task)
         check_done(done)
         return done
 

@@ -15,6 +15,7 @@ import trio
 
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.errors import NovaCronError
+from novacron.orchestration.controller import loop_pass
 from novacron.orchestration.host.pool_sharing import POOL_IDENTITY, IdentityRequest, PoolSharing
 from novacron.orchestration.peers import Peers
 from novacron.stored import Stored
@@ -77,7 +78,7 @@ class PoolSharingProofs:
             """Test again that *node* shares *pool*, and schedule the next test."""
             delay_seconds = RETRY_SECONDS
             # If the node is down or runs an older release, the last proof stays.
-            with contextlib.suppress(NovaCronError):
+            with contextlib.suppress(NovaCronError), loop_pass():
                 if await self.prove(pool, node):
                     delay_seconds = RENEW_SECONDS
             due[pool.name, node] = trio.current_time() + delay_seconds

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 import trio
 
 from novacron.orchestration.containment import contained
+from novacron.orchestration.controller import Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.storage.capture import Capture, capture
 from novacron.orchestration.vms.overlays import Overlays
@@ -74,6 +75,9 @@ class TemporarySnapshots:
         self._requests: dict[str, _Request] = {}
         self._readers: Counter[str] = Counter()
         """Both by the snapshot's name."""
+        self.controller = Controller(
+            "delete leftover temporary snapshots", self._sweep, resync=SWEEP_INTERVAL_SECONDS
+        )
         for create, delete in map(_task_kinds, ("", BACKUP_PREFIX)):
             host.tasks.register(create, self._create_snapshot)
             host.tasks.register(delete, self._delete_snapshot, despite_rollback=True)
@@ -116,15 +120,13 @@ class TemporarySnapshots:
             if task.arguments.get("snapshot") == name:
                 await self._tasks.wait_ended(task.id)
 
-    async def sweep(self) -> None:
-        """Periodically delete the temporary snapshots left by a node that stopped."""
-        while True:
-            for vm in list(self._inventory.vms.values()):
-                for name in (one.name for one in vm.snapshots if one.temporary):
-                    if name not in self._readers and not self._pools.absence_error({vm.pool}):
-                        with contained("delete a snapshot", vm.name):
-                            await self._release(vm.id, name)
-            await trio.sleep(SWEEP_INTERVAL_SECONDS)
+    async def _sweep(self, key: str) -> None:
+        """Delete the temporary snapshots left by a node that stopped."""
+        for vm in list(self._inventory.vms.values()):
+            for name in (one.name for one in vm.snapshots if one.temporary):
+                if name not in self._readers and not self._pools.absence_error({vm.pool}):
+                    with contained("delete a snapshot", vm.name):
+                        await self._release(vm.id, name)
 
     async def _create_snapshot(self, task: TaskContext, arguments: CreateExportSnapshot) -> None:
         request = self._requests.get(arguments.snapshot)

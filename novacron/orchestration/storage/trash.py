@@ -12,6 +12,7 @@ import trio
 from novacron.component import JsonObject
 from novacron.database.host_records import Put
 from novacron.orchestration.containment import contained
+from novacron.orchestration.controller import Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.requests import OfTrashEntry, RestoreTrashEntry
 from novacron.orchestration.storage.disks import Disks
@@ -81,6 +82,10 @@ class Trash:
         self._countdown = Countdown()
         self._counted_at: float | None = None
         self._retry_at: dict[str, float] = {}
+        self._last_clock: float | None = None
+        self.controller = Controller(
+            "purge expired trash entries", self._purge_expired, after=self._load_countdown
+        )
         host.tasks.register(RestoreEntryTask, self._run_restore_task)
         host.tasks.register(PurgeEntryTask, self._run_purge_task, despite_rollback=True)
 
@@ -187,37 +192,35 @@ class Trash:
                 await self._store.purge(folder, arguments.entry)
             await context.commit(result={"entry": arguments.entry})
 
-    async def run(self) -> None:
-        """Periodically purge expired trash entries."""
+    async def _load_countdown(self) -> None:
         # If it is unreadable, every countdown restarts, so nothing is purged early.
         stored, _ = await load_records(self._records, COUNTDOWN_RECORD, Countdown, "countdown")
         self._countdown = stored[0] if stored else Countdown()
+
+    async def _purge_expired(self, key: str) -> float:
         retention = self._store.retention_seconds
-        interval = min(MAX_SWEEP_INTERVAL_SECONDS, max(MIN_SWEEP_INTERVAL_SECONDS, retention / 10))
-        last_clock: float | None = None
-        while True:
-            with contained("scan the trash for unrecorded directories"):
-                await self._store.adopt_unrecorded(self._may_be_shared)
-            now, clock = trio.current_time(), time.time()
-            entries, before = self._store.entries(), self._countdown
-            self._countdown = before.advanced(
-                {entry.id: entry.displaced.expires_at - clock for entry in entries},
-                0.0 if self._counted_at is None else now - self._counted_at,
-                None if last_clock is None else clock - last_clock,
-                retention,
-            )
-            self._counted_at, last_clock = now, clock
-            self._retry_at = {id: at for id, at in self._retry_at.items() if at > now}
-            if self._countdown != before:
-                with contained("save the trash expiry countdown"):
-                    body = self._countdown.model_dump_json()
-                    await self._records.apply(Put(COUNTDOWN_RECORD, "node", None, body))
-            for entry in entries:
-                if self._should_purge(entry):
-                    self._retry_at[entry.id] = now + PURGE_RETRY_SECONDS
-                    with contained("purge an expired trash entry", _entry_display_name(entry)):
-                        await self._enqueue_purge(entry, "")
-            await trio.sleep(interval)
+        with contained("scan the trash for unrecorded directories"):
+            await self._store.adopt_unrecorded(self._may_be_shared)
+        now, clock = trio.current_time(), time.time()
+        entries, before = self._store.entries(), self._countdown
+        self._countdown = before.advanced(
+            {entry.id: entry.displaced.expires_at - clock for entry in entries},
+            0.0 if self._counted_at is None else now - self._counted_at,
+            None if self._last_clock is None else clock - self._last_clock,
+            retention,
+        )
+        self._counted_at, self._last_clock = now, clock
+        self._retry_at = {id: at for id, at in self._retry_at.items() if at > now}
+        if self._countdown != before:
+            with contained("save the trash expiry countdown"):
+                body = self._countdown.model_dump_json()
+                await self._records.apply(Put(COUNTDOWN_RECORD, "node", None, body))
+        for entry in entries:
+            if self._should_purge(entry):
+                self._retry_at[entry.id] = now + PURGE_RETRY_SECONDS
+                with contained("purge an expired trash entry", _entry_display_name(entry)):
+                    await self._enqueue_purge(entry, "")
+        return min(MAX_SWEEP_INTERVAL_SECONDS, max(MIN_SWEEP_INTERVAL_SECONDS, retention / 10))
 
     def _should_purge(self, entry: TrashEntry) -> bool:
         if self._countdown.seconds_left[entry.id] > 0 or entry.id in self._retry_at:

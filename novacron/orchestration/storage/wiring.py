@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from novacron.orchestration.controller import BackgroundWork, Loop
+from novacron.orchestration.controller import BackgroundWork
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
@@ -43,6 +43,6 @@ class StorageServices(FeatureServices):
 
     def background_work(self) -> Sequence[BackgroundWork]:
         return (
-            Loop("delete leftover temporary snapshots", self.temporary_snapshots.sweep),
-            Loop("purge expired trash entries", self.trash.run),
+            self.temporary_snapshots.controller,
+            self.trash.controller,
         )

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import logging
+from functools import partial
 from itertools import takewhile
 
 import trio
 
 from novacron.config.schema import OrchestrationSettings
-from novacron.orchestration.containment import contained
+from novacron.orchestration.controller import Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.vms.autostart import Autostart
@@ -48,6 +49,19 @@ class Agent:
         """Set once the interrupted tasks are rolled back, and new ones run."""
         self._out_of_space: dict[str, tuple[float, int]] = {}
         """By VM id: when the VM last ran out of space, and how many times."""
+        self.space_controller = Controller(
+            "resume VMs that ran out of space",
+            self._resume_out_of_space_vm,
+            keys=lambda: [
+                id for id, guest in host.power.guests.items() if guest.full_disk is not None
+            ],
+            resync=SPACE_POLL_SECONDS,
+        )
+        self.log_controller = Controller(
+            "trim the logs of VMs",
+            self._trim_logs,
+            after=partial(trio.sleep, TRIM_INTERVAL_SECONDS),
+        )
 
     async def start(self, nursery: trio.Nursery) -> None:
         """Roll back interrupted tasks, then run tasks and automatic starts in *nursery*."""
@@ -76,18 +90,12 @@ class Agent:
         for id in task.holds:
             await self._fence.confirm_owner(id)
 
-    async def resume_out_of_space_vms(self) -> None:
-        """Resume VMs that were paused by a full pool once it has free space."""
-        while True:
-            await trio.sleep(SPACE_POLL_SECONDS)
-            for id, guest in list(self._power.guests.items()):
-                if guest.full_disk is None:
-                    continue
-                vm = self._inventory.vms.get(id)
-                # A VM in migration hand-over may already be running on the destination.
-                if vm is not None and not (vm.move and vm.move.state == "leaving"):
-                    with contained("resume a VM that ran out of space", vm.name):
-                        await self._resume_if_space_free(vm, guest)
+    async def _resume_out_of_space_vm(self, id: str) -> None:
+        """Resume a VM that was paused by a full pool once that has free space."""
+        vm, guest = self._inventory.vms.get(id), self._power.guests.get(id)
+        # A VM in migration hand-over may already be running on the destination.
+        if vm is not None and guest is not None and not (vm.move and vm.move.state == "leaving"):
+            await self._resume_if_space_free(vm, guest)
 
     async def _resume_if_space_free(self, vm: Vm, guest: Guest) -> None:
         name = guest.full_disk
@@ -113,12 +121,11 @@ class Agent:
                 await guest.resume()
                 log.info("VM resumed: the storage pool has free space again", extra={"vm": vm.name})
 
-    async def trim_logs(self) -> None:
-        """Periodically trim console and QEMU logs, which a guest can grow without limit."""
-        while True:
-            await trio.sleep(TRIM_INTERVAL_SECONDS)
-            for id in list(self._power.guests):
-                for name in (CONSOLE_LOG, error_log.FILE_NAME):
-                    path = self._hypervisor.directory(id) / name
-                    with contextlib.suppress(OSError):
-                        await trio.to_thread.run_sync(console_log.trim, path)
+    async def _trim_logs(self, key: str) -> float:
+        """Trim console and QEMU logs, which a guest can grow without limit."""
+        for id in list(self._power.guests):
+            for name in (CONSOLE_LOG, error_log.FILE_NAME):
+                path = self._hypervisor.directory(id) / name
+                with contextlib.suppress(OSError):
+                    await trio.to_thread.run_sync(console_log.trim, path)
+        return TRIM_INTERVAL_SECONDS

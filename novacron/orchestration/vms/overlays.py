@@ -5,10 +5,12 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Final, TypeVar
 
 import trio
 
+from novacron.orchestration.controller import Controller, report_error
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.power import check_not_handed_over
@@ -68,6 +70,12 @@ class Overlays:
         self._power = host.power
         self._tasks = host.tasks
         self._retries: dict[str, _Retry] = {}
+        self.controller = Controller(
+            "retry postponed merges",
+            self._retry_merge_when_due,
+            keys=self._suspect_every_vm,
+            after=partial(trio.sleep, FIRST_RETRY_SECONDS),
+        )
         host.tasks.register(MergeOverlays, self._run_merge_task, despite_rollback=True)
         host.tasks.register_undo(DiscardOverlays, self._discard)
 
@@ -176,6 +184,7 @@ class Overlays:
             await self._merge_unneeded_overlays(id, volumes, task)
         except BaseException as exc:
             self._retries[id] = _Retry(trio.current_time() + delay_seconds, delay_seconds, volumes)
+            self.controller.enqueue(id)
             if not isinstance(exc, VmCapacityError | VmConflictError | PoolUnavailableError):
                 raise
             log.warning("overlay merge postponed: %s: %s", exc.what, exc.why, extra={"vm": id})
@@ -229,15 +238,20 @@ class Overlays:
                 raise refusals[0]
             return
 
-    async def retry_merges(self) -> None:
-        """Retry postponed overlay merges forever, including those of an earlier run of the node."""
+    def _suspect_every_vm(self) -> list[str]:
+        """Return the ids of all VMs to check: an earlier run of the node may have left merges."""
         for id in self._inventory.vms:
             self._retries.setdefault(id, _Retry(0.0, FIRST_RETRY_SECONDS, frozenset()))
-        while True:
-            await trio.sleep(FIRST_RETRY_SECONDS)
-            for id, retry in list(self._retries.items()):
-                if retry.due <= trio.current_time():
-                    await self._retry_postponed_merge(id, retry)
+        return list(self._retries)
+
+    async def _retry_merge_when_due(self, id: str) -> float | None:
+        if (retry := self._retries.get(id)) and retry.due <= trio.current_time():
+            await self._retry_postponed_merge(id, retry)
+        if (retry := self._retries.get(id)) is None:
+            return None
+        # One that is due already waits for a task, an export or a pool.
+        left = retry.due - trio.current_time()
+        return left if left > 0 else FIRST_RETRY_SECONDS
 
     async def _retry_postponed_merge(self, id: str, retry: _Retry) -> None:
         vm = self._inventory.vms.get(id)
@@ -257,6 +271,7 @@ class Overlays:
                 self._retries.pop(id, None)
         except (VmError, OSError) as exc:
             log.warning("cannot check for unmerged overlays: %s", exc, extra={"vm": vm.name})
+            report_error(exc, f"check {vm.name} for unmerged overlays")
 
     async def _has_unmerged_overlays(self, vm: Vm) -> bool:
         volumes = volumes_of(vm)

@@ -120,9 +120,9 @@ class VmServices(FeatureServices):
     def background_work(self) -> Sequence[BackgroundWork]:
         return (
             Loop("monitor the storage pools", self._monitor_pools),
-            Loop("resume VMs that ran out of space", self.agent.resume_out_of_space_vms),
-            Loop("trim the logs of VMs", self.agent.trim_logs),
-            Loop("retry postponed merges", self.overlays.retry_merges),
+            self.agent.space_controller,
+            self.agent.log_controller,
+            self.overlays.controller,
             Loop("probe QEMU", self._probe_qemu),
         )
 
