@@ -22,6 +22,7 @@ from novacron.component import (
     Health,
     HealthDepth,
     HealthState,
+    JsonObject,
     NodeState,
     ObservableComponent,
     Phase,
@@ -256,5 +257,8 @@ class Feature(ObservableComponent, Generic[Services]):
 
     def statistics(self) -> Mapping[str, Any]:
         """Return whether the feature is loaded, and the state of its background work."""
-        loops = [status for work in self._work for status in work.statuses()]
-        return {"loaded": self.loaded is not None, "loops": loops}
+        return {"loaded": self.loaded is not None, "loops": self.loops()}
+
+    def loops(self) -> list[JsonObject]:
+        """Return the status of each loop and controller; there are none until the feature loads."""
+        return [status for work in self._work for status in work.statuses()]

@@ -102,7 +102,7 @@ class Host:
                 self._work = [
                     SimpleNamespace(
                         run=partial(run_in_scope, _after_checkpoint(one.run), scopes[one.name]),
-                        status=one.status,
+                        statuses=one.statuses,
                     )
                     for one in self._work
                 ]

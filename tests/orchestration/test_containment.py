@@ -9,22 +9,9 @@ import pytest
 import trio
 
 from novacron.database.host_records import Put
-from novacron.orchestration.containment import keep_running
 from novacron.orchestration.migration.receipts import MigrationReceipts
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from tests.orchestration.qemu_host import create, state, until
-
-
-async def test_a_loop_that_raises_is_run_again(autojump_clock, caplog):
-    faults = [KeyError("web"), ExceptionGroup("nursery", [OSError()])]
-
-    async def loop():
-        if faults:
-            raise faults.pop()
-
-    await keep_running("count", loop)
-    assert not faults
-    assert [record.levelname for record in caplog.records] == ["ERROR", "ERROR"]
 
 
 async def test_a_restart_survives_faults_in_every_step(host, monkeypatch):
@@ -53,14 +40,13 @@ async def test_usage_is_sampled_although_one_qemu_answers_nonsense(host):
         asked.append(command)
         return [7]
 
-    async with host.running() as parts, trio.open_nursery() as nursery:
+    async with host.running() as parts:
         vm = await create(parts, "web")
         parts.power.guests[vm.id].execute = nonsense
-        nursery.start_soon(parts.usage.run)
+        parts.usage.controller.enqueue_all()
         await until(lambda: asked)
         await trio.sleep(0.05)
         del parts.power.guests[vm.id].execute
-        nursery.cancel_scope.cancel()
     assert asked == ["query-blockstats"]
 
 
@@ -105,5 +91,5 @@ async def test_no_kind_of_unreadable_record_ends_the_node_or_lifts_a_restriction
         await receipts.delete_oldest()
         assert await receipts.has_receipt(vm.id)
         assert len(await parts.predictor.lifetimes()) == 2
-        with trio.move_on_after(0.1):
-            await parts.trash.run()
+        await until(lambda: parts.trash.controller.status()["runs"])
+        assert parts.trash.controller.status()["error"] is None

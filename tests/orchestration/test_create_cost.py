@@ -32,7 +32,13 @@ def state_of(node):
     async def store():
         return node.service.store
 
-    return SimpleNamespace(service=started, wait_started=started, store=store, is_standalone=False)
+    return SimpleNamespace(
+        service=started,
+        wait_started=started,
+        started_service=node.service,
+        store=store,
+        is_standalone=False,
+    )
 
 
 async def lines_of_a_create(here, other, name):

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.boot.report_store import ReportStore
     from novacron.network import Network
+    from novacron.orchestration.feature import Feature
 
 
 class Status(Group):
@@ -88,9 +89,10 @@ class Status(Group):
         gathered=True,
     )
     async def list_components(self, caller: Caller, request: requests.Nothing) -> JsonObject:
-        """List all components with their state, health, dependencies, attempts and last failure."""
+        """List all components with their state, health, dependencies, attempts, last failure,
+        and the last run and error of each background loop."""
         return {
-            "components": [component_view(status) for status in self._services.node.components()]
+            "components": [self._view_with_loops(one) for one in self._services.node.components()]
         }
 
     @operation(
@@ -99,7 +101,7 @@ class Status(Group):
     async def component(self, caller: Caller, request: requests.OfComponent) -> JsonObject:
         """Get one component, with its statistics if it has any."""
         status = self._services.node.component(request.name)
-        return component_view(status, self._find_component_by_name(request.name))
+        return self._view_with_loops(status, self._find_component_by_name(request.name))
 
     @operation("boot.read", "GET /boot", answer="BootReport", gathered=True)
     async def boot(self, caller: Caller, request: requests.Nothing) -> JsonObject:
@@ -189,6 +191,16 @@ class Status(Group):
             raise NotHereError(f"cannot list {what}", why="the network component is disabled")
         return network
 
+    def _features(self) -> dict[str, Feature[Any]]:
+        orchestration = self._services.orchestration
+        return {one.name: one for one in orchestration.features.values()} if orchestration else {}
+
+    def _view_with_loops(
+        self, status: ComponentStatus, component: Component | None = None
+    ) -> JsonObject:
+        feature = self._features().get(status.name)
+        return component_view(status, component) | {"loops": feature.loops() if feature else []}
+
     def _find_component_by_name(self, name: str) -> Component | None:
         services = self._services
         known: tuple[Component | None, ...] = (
@@ -200,6 +212,8 @@ class Status(Group):
             services.dwcp,
             services.environment,
             services.api,
+            services.orchestration,
+            self._features().get(name),
         )
         return next((c for c in known if c is not None and c.name == name), None)
 

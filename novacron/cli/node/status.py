@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import argparse
 import platform
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from novacron import __version__
-from novacron.cli.actions import add_client_options, add_node_action
+from novacron.cli.actions import add_client_options, add_node_action, quote_segment
 from novacron.cli.client import NodeNotRunningError, client_for
 from novacron.cli.output.progress import format_seconds
 from novacron.cli.output.tables import as_json, cell, pairs, table
@@ -30,13 +30,19 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
             ("novacron status --json | jq .state", "for scripts"),
         ],
     )
-    _add_node_query_command(
+    components_parser = _add_node_query_command(
         subparsers,
         "components",
         list_node_components,
         "List the node's components",
-        "Show each component's phase, class, state, health, start-up time and restorations (automatic restarts).",
-        [("novacron components", "")],
+        "Show each component's phase, class, state, health, start-up time and restorations (automatic restarts), and the last run and last error of each of its background loops.",
+        [
+            ("novacron components", ""),
+            ("novacron components backups", "one component, with its statistics"),
+        ],
+    )
+    components_parser.add_argument(
+        "name", nargs="?", metavar="NAME", help="show only this component"
     )
     health_parser = _add_node_query_command(
         subparsers,
@@ -114,11 +120,24 @@ _COMPONENT_COLUMNS = ("name", "phase", "criticality", "state", "health", "start_
 
 
 def list_node_components(args: argparse.Namespace) -> int:
-    response = client_for(args).get("components")
+    """Print the node's components and their loops, or one component with its statistics."""
+    if args.name:
+        response = client_for(args).get(f"components/{quote_segment(args.name)}")
+        rows = [response]
+    else:
+        response = client_for(args).get("components")
+        rows = items_of(response, "components")
+    # A node of an older release reports no loops.
+    loops = [
+        {**loop, "component": row.get("name")} for row in rows for loop in row.get("loops", ())
+    ]
+    args.essence = [
+        [{**row, "loops": None, "figures": None} for row in rows],
+        [(loop["name"], loop["state"] == "failing", loop["error"]) for loop in loops],
+    ]
     if args.json:
         print(as_json(response))
         return 0
-    rows = items_of(response, "components")
     print(
         table(
             _COMPONENT_COLUMNS,
@@ -126,7 +145,11 @@ def list_node_components(args: argparse.Namespace) -> int:
             optional=("restorations", "attempts", "start_seconds", "phase"),
         )
     )
+    if loops:
+        print(f"\n{_format_loops(loops)}")
     for row in rows:
+        if figures := {k: v for k, v in (row.get("figures") or {}).items() if k != "loops"}:
+            print(f"\n{pairs(figures)}")
         failure = row.get("failure")
         if isinstance(failure, Mapping):
             print(
@@ -136,6 +159,20 @@ def list_node_components(args: argparse.Namespace) -> int:
                 if failure.get(label):
                     print(f"  {label + ':':<8}{cell(failure[label])}")
     return 0
+
+
+def _format_loops(loops: Sequence[Mapping[str, Any]]) -> str:
+    rows = [
+        [
+            loop["component"],
+            loop["name"],
+            loop["state"],
+            loop["last_run"] and format_relative(loop["last_run"]),
+            loop["error"] and f"{format_relative(loop['last_error_at'])}: {loop['error']}",
+        ]
+        for loop in loops
+    ]
+    return table(("component", "loop", "state", "last_run", "last_error"), rows, wrap_last=True)
 
 
 def show_component_health(args: argparse.Namespace) -> int:

@@ -12,7 +12,7 @@ import trio
 from novacron.database.store import DatabaseFullError
 from novacron.errors import NovaCronError
 from novacron.orchestration.containment import contained
-from novacron.orchestration.controller import BackgroundWork, Loop
+from novacron.orchestration.controller import BackgroundWork, Loop, loop_pass, report_error
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
@@ -28,6 +28,7 @@ from novacron.orchestration.vms.replica_index import ReplicaIndex
 from novacron.orchestration.vms.replica_status import ReplicationStatus
 from novacron.orchestration.vms.service import VmService
 from novacron.orchestration.vms.trash.store import TrashStore
+from novacron.vm.errors import VmError
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import pools_of
 
@@ -128,7 +129,7 @@ class VmServices(FeatureServices):
 
     async def _monitor_pools(self) -> None:
         await self._pools_prepared.wait()
-        await self._host.pools.monitor(self._notify_vms_of_pool_change)
+        await self._host.pools.monitor(self._notify_vms_of_pool_change, _report_poll)
 
     def _notify_vms_of_pool_change(self, pool: Pool) -> None:
         inventory = self._host.inventory
@@ -140,3 +141,9 @@ class VmServices(FeatureServices):
         # A node without QEMU is healthy; VM requests report the error.
         with contained("probe QEMU"), contextlib.suppress(NovaCronError):
             await self._host.hypervisor.probe_host()
+
+
+def _report_poll(absence: VmError | None) -> None:
+    with loop_pass():
+        if absence is not None:
+            report_error(absence)

@@ -223,8 +223,15 @@ class Pools:
         """Wait until the state or identity of any pool changes."""
         await self._status_changed.wait()
 
-    async def monitor(self, on_change: Callable[[Pool], None]) -> None:
-        """Poll every pool, and report each that became absent or returned."""
+    async def monitor(
+        self,
+        on_change: Callable[[Pool], None],
+        on_poll: Callable[[VmError | None], None] = lambda error: None,
+    ) -> None:
+        """Poll every pool, and report each that became absent or returned.
+
+        *on_poll* is called after each poll, with the reason if the pool is absent.
+        """
 
         async def poll_pool_availability(pool: Pool) -> None:
             was_absent = self.status(pool).state == "absent"
@@ -245,6 +252,7 @@ class Pools:
                     if pool.server is None
                     else self._probe_server(pool, pool.server)
                 )
+                on_poll(status.error if status.state == "absent" else None)
                 if was_absent != (status.state == "absent"):
                     was_absent = not was_absent
                     if was_absent:

@@ -8,6 +8,7 @@ import os
 import socket
 import subprocess
 import sys
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -117,6 +118,32 @@ def test_components_are_a_table_with_failures_below(
     ]
     assert "cache failed: cannot reserve" in lines
     assert "  remedy: add some" in lines
+
+
+def test_components_show_the_last_run_and_error_of_each_loop(
+    run: Run, node: DataDirectory, rest: Answers
+) -> None:
+    def hours_ago(hours: float) -> float:
+        return time.time() - hours * 3600
+
+    never = {"last_run": None, "last_error_at": None, "error": None}
+    failed = {"last_run": hours_ago(3.2), "last_error_at": hours_ago(5.2), "error": "no quorum"}
+    loops = [
+        {"name": "publish", "state": "failing", **failed},
+        {"name": "index", "state": "waiting", **never},
+    ]
+    images = COMPONENTS["components"][1] | {"name": "images", "loops": loops}
+    rest.by_path["/api/v1/components"] = (200, {"components": [images]})
+    figures = {"loaded": True, "loops": loops}
+    rest.by_path["/api/v1/components/images"] = (200, images | {"figures": figures})
+    expected = [
+        "COMPONENT LOOP STATE LAST RUN LAST ERROR",
+        "images publish failing 3 hours ago 5 hours ago: no quorum",
+        "images index waiting - -",
+    ]
+    for name, more in (((), []), (("images",), ["", "loaded: yes"])):
+        lines = run("components", *name, *at(node))[1].splitlines()
+        assert [" ".join(line.split()) for line in lines[3:]] == expected + more
 
 
 @pytest.mark.parametrize(("state", "code"), [("healthy", 0), ("degraded", 0), ("unhealthy", 1)])

@@ -43,7 +43,7 @@ def count(parts, kind, state="done"):
 async def run_once(parts):
     before = count(parts, "backup.expire")
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(parts.backups.runner.run)
+        nursery.start_soon(parts.backups.runner.controller.run)
         await until(lambda: count(parts, "backup.expire") > before, "a scheduled run")
         await trio.sleep(0.2)
         nursery.cancel_scope.cancel()
@@ -94,7 +94,7 @@ async def test_a_failed_backup_is_shown_and_retried(a, calendar, tmp_path, nurse
     await set_schedule(a, all=True)
     (tmp_path / "vault").rename(tmp_path / "unmounted")
     calendar.days = 2
-    nursery.start_soon(a.backups.runner.run)
+    nursery.start_soon(a.backups.runner.controller.run)
     await until(lambda: runner._failed.values == {("db", "vault"): 1})
     assert runner._overdue.values["db", "nightly"] < 3600
     calendar.days = 3
@@ -125,7 +125,7 @@ async def test_a_slow_vm_holds_up_no_other_and_a_drain_cancels_its_backup(
     for name in ("db", "web"):
         await create(a, name, start=False)
     await set_schedule(a, all=True)
-    nursery.start_soon(a.backups.runner.run)
+    nursery.start_soon(a.backups.runner.controller.run)
     for calendar.days in (1, 2):
         await until(lambda: count(a, "backup.create") == calendar.days)
     await until(lambda: a.inventory.find_vm("db").snapshots)

@@ -25,7 +25,11 @@ from novacron.vm.spec import Vm
 from tests.cluster.collections.test_service import state_in
 from tests.orchestration.qemu_host import MIB, Host, create, ended, failure, until
 from tests.orchestration.scheduler.test_scheduler import ANN
+from tests.orchestration.sharing import NEEDS_WHOLE_STATE, state_of
 from tests.orchestration.twins import Switchboard
+
+OTHER_RECORDS = {"publish VM records", "renew the lease", "recover VMs of removed nodes"}
+"""The tests write the VM catalog by hand, and the state has no members."""
 
 
 class Cluster:
@@ -46,16 +50,18 @@ class Cluster:
         host = self.hosts[name]
         store = StateClient(name, lambda: [] if self.mode.gossip_reason else [self.state])
         collections = Collections(store, host.root / "collections.db", lambda: True)
-        service = SimpleNamespace(collections=collections, mode=self.mode, in_cluster=trio.Event())
+        service = SimpleNamespace(
+            node_id=name, collections=collections, mode=self.mode, in_cluster=trio.Event()
+        )
         service.in_cluster.set()
         await collections.open()
         host.peers.round_trips = lambda: dict.fromkeys(self._up - {name})
         self._up.add(name)
+        host.state = state_of(service) if shares else None
+        host.without_work |= NEEDS_WHOLE_STATE | OTHER_RECORDS
         async with host.running() as parts, trio.open_nursery() as nursery:
             parts.collections = collections
             nursery.start_soon(collections.run)
-            if shares:
-                nursery.start_soon(parts.names.run, service)
             await collections.synchronized.wait()
             yield parts
             nursery.cancel_scope.cancel()

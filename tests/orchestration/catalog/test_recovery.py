@@ -146,7 +146,7 @@ async def test_a_restored_data_directory_neither_loses_nor_starts_nor_rewinds_a_
         assert (await a.parts.pool_service.check("team", repair=True))["findings"] == []
         moved = a.parts.inventory.find_vm("moved")
         a.parts.fence.marked.add(moved.id)
-        await until(a.catalog.is_synchronized)
+        await until(lambda: a.catalog.cluster.is_synchronized)
         assert await a.parts.ownership.has_left(moved.id)
         assert not await a.parts.ownership.has_left(db.id)
         a.parts.fence.marked.clear()

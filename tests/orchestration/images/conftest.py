@@ -48,7 +48,7 @@ class Site:
         self.engines[name] = [self._state] if quorum else []
         parts = await self._nursery.start(self._run, name, older)
         if quorum and not older:
-            await until(lambda: name in parts.image_catalog.view(POOLS))
+            await until(lambda: name in parts.image_catalog.cluster.view(POOLS))
         return parts
 
     async def stop(self, name):
@@ -71,8 +71,6 @@ class Site:
                 ForwardedCalls(operations, Streams(services), AsyncMock(), host.peers)
                 if older:
                     del host.peers.methods["image.hold"], host.peers.methods["image.release"]
-                else:
-                    await until(lambda: parts.image_catalog.collections)
                 task_status.started(parts)
                 await stop.wait()
         stopped.set()

@@ -9,6 +9,7 @@ import trio
 from novacron.api.operations.responses import ClusterImage
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.orchestration.catalog.records import VMS, VmRecord
+from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.images.records import IMAGE_NAMES, IMAGE_USES, IMAGES
 from novacron.orchestration.requests import DeleteVm
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
@@ -230,13 +231,13 @@ async def test_a_recoverable_vm_of_a_removed_node_keeps_its_image(open_site):
         await imported(b, "setup", kind="iso", pool="team")
         box = await created(b, "box", iso="setup", pool="team")
         record = VmRecord(name="box", node="b", node_name="b", spec=box.model_dump(mode="json"))
-        await a.image_catalog.collections.update(VMS, box.id, lambda old: record)
+        await a.context.cluster.started.update(VMS, box.id, lambda old: record)
         await until(lambda: a.inventory.images)
         await site.stop("b")
         del site.board.nodes["b"]
         with pytest.raises(VmConflictError, match=r"in use .*box \(recoverable from b\)"):
             await deleted(a, "setup")
-        await a.image_catalog.collections.update(VMS, box.id, lambda old: None)
+        await a.context.cluster.started.update(VMS, box.id, lambda old: None)
         await deleted(a, "setup")
         assert files(a, "team") == []
 
@@ -246,7 +247,7 @@ async def test_a_vm_of_a_dead_node_keeps_its_image_also_without_a_published_use(
         a, b = await site.start("a"), await site.start("b")
         await imported(b, "setup", kind="iso", pool="team")
         box = await created(b, "box", iso="setup", pool="team")
-        collections = a.image_catalog.collections
+        collections = a.context.cluster.started
         await until(lambda: a.inventory.images and collections.view(IMAGE_USES))
         await site.stop("b")
         # As the destination of an interrupted migration leaves it.
@@ -265,7 +266,7 @@ async def test_a_vm_of_a_dead_node_keeps_its_image_also_without_a_published_use(
         await deleted(a, "setup")
         await collections.update(VMS, box.id, lambda old: record)
         del site.board.nodes["b"]
-        a.image_catalog.mark_all_outdated()
+        a.cluster_images.controller.enqueue_all()
         await until(lambda: states(a) != ["deleting"])
         assert (states(a), len(files(a, "team"))) == (["ready"], 1)
 
@@ -287,9 +288,10 @@ async def test_a_shared_image_is_not_deleted_before_the_state_runs(open_site, mo
     async with open_site() as site:
         a, _ = await site.start("a", older=True), await site.start("b")
         await imported(a, "setup", kind="iso", pool="team")
-        state = SimpleNamespace(wait_started=trio.sleep_forever, is_standalone=False)
-        with trio.move_on_after(0):
-            await a.image_catalog.connect(state)
+        state = SimpleNamespace(
+            service=trio.sleep_forever, started_service=None, is_standalone=False
+        )
+        a.image_catalog.cluster = ClusterRecords(state)
         with pytest.raises(StateUnavailableError, match="needs a quorum"):
             await a.cluster_images.deletion.delete_local("setup", ANN)
         assert len(files(a, "team")) == 1

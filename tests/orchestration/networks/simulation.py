@@ -14,6 +14,7 @@ from novacron.cluster.collections.service import Collections
 from novacron.cluster.state.errors import StateUnavailableError, StateUnknownError
 from novacron.cluster.state.store import Change, Listing, Put, StateStore
 from novacron.errors import NetworkError
+from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.gateways import GatewayOwnership
 from novacron.orchestration.networks.host import HostNetworks
@@ -260,7 +261,7 @@ class SimulatedNode:
             wait_started=lambda: given(state),
             collections=lambda: given(self.records),
         )
-        self.catalog, self.events = NetworkCatalog(component), Events()
+        self.catalog, self.events = NetworkCatalog(ClusterRecords(component)), Events()
         self.inventory = SimpleNamespace(vms=self.vms, observers=[])
         hypervisor = SimpleNamespace(hardware=lambda vm: given(self.running_hardware[vm.id]))
         nics = LocalNics(self.inventory, hypervisor, SimpleNamespace(guests=self.guests))

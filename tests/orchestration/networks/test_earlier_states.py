@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.networks import availability, published_ports
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.host import HostNetworks
@@ -129,7 +130,7 @@ async def test_a_network_is_called_missing_only_if_that_is_known():
     vm = Vm(name="web", memory_bytes=2**26, nics=(nic,))
     # It cannot be started, as a refusal on a standalone node must not do.
     state = SimpleNamespace(is_standalone=True, started_service=None)
-    networks = availability.NetworkAvailability(NetworkCatalog(state))
+    networks = availability.NetworkAvailability(NetworkCatalog(ClusterRecords(state)))
     with pytest.raises(VmNotFoundError):
         await networks.check(vm, "cannot import web", arriving=True)
     state.is_standalone = False

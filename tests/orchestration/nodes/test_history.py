@@ -50,7 +50,7 @@ async def test_graphs_begin_anew_after_damage_and_outlive_the_node(
         monkeypatch.setattr(usage, "SAMPLE_INTERVAL_SECONDS", interval)
         run = usage.UsageSampler(SimpleNamespace(guests={}), file)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(run.run)
+            nursery.start_soon(run.controller.run)
             while all(one["cpu_percent"] is None for one in run.view("day")["samples"]):
                 await trio.sleep(0.01)
             nursery.cancel_scope.cancel()

@@ -15,6 +15,7 @@ from novacron.api.websocket.streams import Streams
 from novacron.data_directory import DataDirectory
 from novacron.errors import RemoteProtocolError
 from novacron.ml.component import Ml
+from novacron.orchestration.controller import Controller
 from novacron.orchestration.nodes.forwarder import PeerUnansweredError
 from novacron.orchestration.nodes.status import HostStatus, PoolSpace
 from novacron.orchestration.requests import (
@@ -243,8 +244,10 @@ async def test_a_host_that_stays_too_full_parts_with_a_machine(pair, monkeypatch
     await create(a, "one")
     await create(a, "two")
     monkeypatch.setattr(a.rebalancer, "_fill_to", 0.0)
+    monkeypatch.setattr(a.rebalancer, "_after_seconds", 0.4)
+    monkeypatch.setattr(a.rebalancer, "_interval", 0.1)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(a.rebalancer.run, 0.4)
+        nursery.start_soon(Controller("rebalance VMs", a.rebalancer._check_load).run)
         await until(lambda: len(names(b)) == 1 == len(names(a)), "a move")
         await trio.sleep(0.8)
         nursery.cancel_scope.cancel()

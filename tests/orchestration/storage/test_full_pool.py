@@ -40,6 +40,7 @@ async def test_a_merge_needs_only_what_differs_and_is_retried(
     host, small_pool, monkeypatch, running
 ):
     monkeypatch.setattr(overlays, "FIRST_RETRY_SECONDS", 0.1)
+    host.without_work.add("retry postponed merges")  # Until the pool has room.
     async with host.running(pools={"small": str(small_pool)}) as parts:
 
         def disk():
@@ -66,7 +67,7 @@ async def test_a_merge_needs_only_what_differs_and_is_retried(
         assert not parts.inventory.find_vm("web").snapshots
         (small_pool / "filler").unlink()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(parts.overlays.retry_merges)
+            nursery.start_soon(parts.overlays.controller.run)
             await until(lambda: len(list(disk().parent.iterdir())) == 1, "the merge")
             await until(lambda: not parts.tasks.list("active"), "the end of all tasks")
             nursery.cancel_scope.cancel()

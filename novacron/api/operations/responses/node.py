@@ -64,6 +64,20 @@ class NodeHealth(Response):
     components: dict[str, HealthView]
 
 
+class LoopView(Response):
+    """A component's background loop or controller. Times are seconds since the epoch."""
+
+    name: str
+    state: Literal["waiting", "idle", "running", "failing", "finished", "stopped"]
+    last_run: float | None
+    last_error_at: float | None
+    error: str | None = Field(description="The last error, which stays after a recovery.")
+    runs: int
+    errors: int
+    queued: int | None = Field(None, description="A controller's keys that wait for their turn.")
+    retrying: int | None = Field(None, description="A controller's keys whose last run failed.")
+
+
 class ComponentView(Response):
     """The status of a component."""
 
@@ -81,6 +95,7 @@ class ComponentView(Response):
     figures: Object | None = Field(
         None, description="The component's statistics; only when it is requested by name."
     )
+    loops: list[LoopView] = Field([], description="The component's background work.")
 
 
 class ComponentList(Response):
