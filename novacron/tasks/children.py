@@ -8,8 +8,8 @@ from collections.abc import Callable
 
 import trio
 
+from novacron.errors import VmConflictError
 from novacron.tasks.queue import ENDED, Task, TaskContext, Tasks
-from novacron.vm.errors import VmConflictError
 
 
 async def run_child(

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -37,6 +38,9 @@ from novacron.vm.networks.bridges import Bridges
 from novacron.vm.networks.client import NetworkServiceClient
 from novacron.vm.qemu.launcher import Launcher
 from novacron.vm.storage.pools import Pools
+
+if TYPE_CHECKING:
+    pass
 
 log = logging.getLogger("novacron.orchestration")
 

@@ -152,7 +152,7 @@ class Replication:
             if id in self._status.by_vm:
                 return BACKOFF_SECONDS + POLL_INTERVAL_SECONDS
         elif trio.current_time() >= rounds.not_before and self._vm_if_round_due(id, rounds):
-            async with self._slots if self.holder(id) else self._first_slots, rounds.lock:
+            async with self._slots if self._status.holder(id) else self._first_slots, rounds.lock:
                 await self._try_replication_round(id, rounds)
             if id not in self._status.errors:
                 with contextlib.suppress(*ROUND_ERRORS):
