@@ -24,6 +24,7 @@ from novacron.component import (
     NodeView,
     ObservableComponent,
 )
+from novacron.orchestration.feature import Feature
 from novacron.orchestration.fence.component import Fencing
 from novacron.orchestration.vms.component import Vms
 
@@ -32,7 +33,6 @@ if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.boot.report_store import ReportStore
     from novacron.network import Network
-    from novacron.orchestration.feature import Feature
 
 
 class Status(Group):
@@ -193,7 +193,8 @@ class Status(Group):
 
     def _features(self) -> dict[str, Feature[Any]]:
         orchestration = self._services.orchestration
-        return {one.name: one for one in orchestration.features.values()} if orchestration else {}
+        features = orchestration.features.values() if orchestration else ()
+        return {one.name: one for one in features if isinstance(one, Feature)}
 
     def _view_with_loops(
         self, status: ComponentStatus, component: Component | None = None
