@@ -126,8 +126,8 @@ class BackgroundWork(ABC):
 class Loop(BackgroundWork):
     """Runs *function* until it returns, and restarts it with back-off after an exception.
 
-    The function marks each of its passes with :func:`loop_pass`. Without that, as for a server,
-    the last run is its start, or its end once it has returned.
+    The function marks each of its passes with :func:`loop_pass`; its return counts as one too.
+    A server, or a loop that has had nothing to do, has no last run.
     """
 
     def __init__(self, name: str, function: Callable[[], Awaitable[object]]) -> None:
@@ -141,7 +141,7 @@ class Loop(BackgroundWork):
         self._state = "finished"
 
     async def _start(self) -> None:
-        self._last_run, self._last_pass_failed = time.time(), False
+        self._last_pass_failed = False
         await self._function()
 
 
