@@ -158,7 +158,7 @@ async def test_a_restored_data_directory_neither_loses_nor_starts_nor_rewinds_a_
         await b.boot()
         await b.is_indexed(later, lambda record: record.missing)
         assert (await b.recover("later"))["node"] == "b"
-        a.parts.ownership._wakeup.set()
+        a.parts.ownership.controller.enqueue(moved.id)
         await until(lambda: not a.parts.vms.has("moved"), "giving it up")
         assert disk_path(b.parts, b.parts.inventory.find_vm("moved").disks[0]).exists()
 

@@ -62,7 +62,9 @@ class Site:
         stop, stopped = self._running[name] = trio.Event(), trio.Event()
         async with node(self.root, name, self.engines[name]) as collections:
             collections.read = partial(self._read, name, collections.read)
-            service = SimpleNamespace(node_id=name, collections=collections)
+            service = SimpleNamespace(
+                node_id=name, collections=collections, in_cluster=trio.Event()
+            )
             host.state = None if older else state_of(service)
             host.without_work |= NEEDS_WHOLE_STATE | NEEDS_MEMBERS
             async with host.running() as parts:

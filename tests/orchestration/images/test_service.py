@@ -30,13 +30,13 @@ async def delete_vm(parts, name):
 
 
 def states(parts):
-    contents = parts.image_catalog.view(IMAGES).values()
+    contents = parts.image_catalog.cluster.view(IMAGES).values()
     return [file.state for content in contents for file in content.files.values()]
 
 
 def holders(parts):
     """A node publishes an image only after it has adopted it."""
-    contents = parts.image_catalog.view(IMAGES).values()
+    contents = parts.image_catalog.cluster.view(IMAGES).values()
     return {node for content in contents for file in content.files.values() for node in file.nodes}
 
 
@@ -62,7 +62,7 @@ async def test_a_shared_image_is_used_in_place_and_outlives_its_importer(open_si
         await delete_vm(c, "box-2")
         await deleted(b, "setup")
         assert (files(b, "team"), b.inventory.images, c.inventory.images) == ([], {}, {})
-        views = [b.image_catalog.view(one) for one in (IMAGES, IMAGE_NAMES, IMAGE_USES)]
+        views = [b.image_catalog.cluster.view(one) for one in (IMAGES, IMAGE_NAMES, IMAGE_USES)]
         await until(lambda: not any(views))
 
 
@@ -74,7 +74,7 @@ async def test_a_node_that_is_down_keeps_its_uses_and_deletes_its_copy_later(ope
             await imported(a, name, name.encode())
             await created(b, name, image=name)
         await delete_vm(b, "unused")
-        uses = a.image_catalog.view(IMAGE_USES)
+        uses = a.image_catalog.cluster.view(IMAGE_USES)
         await until(lambda: len(uses) == 1 and states(a) == ["ready"] * 4)
         await site.stop("b")
         assert (await listed(a))["used"]["nodes"] == ["a", "b"]
