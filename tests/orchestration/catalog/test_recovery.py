@@ -219,7 +219,7 @@ async def test_a_stopped_vm_waits_for_its_node_and_is_recovered_from_its_replica
         await a.boot()
         a.parts.ownership._state_deadline = 0.0
         with pytest.raises(VmConflictError, match=r"on b .*replica"):
-            await a.parts.fence.confirm_owner(db.id, starting=True)
+            await a.parts.ownership.confirm(db.id, starting=True)
         a.has_quorum = True
         await until(lambda: not a.parts.inventory.vms, "giving it up")
         assert a.parts.trash_store.entries()
