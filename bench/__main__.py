@@ -12,7 +12,7 @@ from types import ModuleType
 from typing import Any
 
 SUBJECTS = {
-    "boot": "node boot time from process start to READY, compared with import time alone",
+    "boot": "node boot time to READY and to the first list of VMs, compared with import time alone",
     "parallel": "speed-up of each boot schedule, compared with the dependency graph's limit",
     "stress": "boot engine overhead with many components",
     "cluster": "three nodes sharing PostgreSQL and Redis, while each of these is killed",

@@ -1,4 +1,4 @@
-"""Benchmark node boot time from process start to READY, and the share spent on imports."""
+"""Benchmark node boot time to READY and to the first list of VMs, and the share of imports."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ import time
 from pathlib import Path
 from typing import Any
 
-from bench.boot import datacenter, etcd
+from bench.boot import datacenter, etcd, member
 from bench.boot.floor import filter_third_party
 from bench.boot.processes import time_python, time_vm_list
+from bench.boot.serving import VmLister, store_vm
 from bench.harness import (
     ROOT,
     BenchError,
@@ -23,7 +24,7 @@ from bench.harness import (
     python_command,
     run_interleaved,
 )
-from bench.nodes.node import BootedNode
+from bench.nodes.node import BootedNode, cpu_seconds
 
 _WARM_UP_RUNS = 2
 _MIN_SAMPLES = 3
@@ -33,13 +34,15 @@ _IDLE_SECONDS = 2.0
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--runs", type=int, default=100, help="boots measured (default: 100)")
+    parser.add_argument(
+        "--runs", type=int, help="boots measured (default: 100, or 20 with --profile member)"
+    )
     parser.add_argument(
         "--profile",
-        choices=("embedded", "datacenter"),
+        choices=("embedded", "datacenter", "member"),
         default="embedded",
         help="embedded: the defaults (default); datacenter: PostgreSQL, Redis and two peers, each "
-        "behind a delay proxy, under each schedule",
+        "behind a delay proxy, under each schedule; member: one of three voters, with many VMs",
     )
     parser.add_argument(
         "--rtt-ms",
@@ -48,6 +51,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="MS",
         help="with --profile datacenter: round-trip time to each service (default: 25)",
     )
+    for state, default in (("running", 20), ("stopped", 1000)):
+        parser.add_argument(
+            f"--{state}",
+            type=int,
+            default=default,
+            metavar="N",
+            help=f"with --profile member: the member's {state} VMs (default: {default})",
+        )
     parser.add_argument(
         "--peers", action="store_true", help="also time etcd from start to healthy in each run"
     )
@@ -59,6 +70,8 @@ class Series:
     def __init__(self) -> None:
         self.boot: list[float] = []
         self.boot_cpu: list[float] = []
+        self.serving: list[float] = []
+        self.serving_cpu: list[float] = []
         self.outside: list[float] = []
         self.floor: list[float] = []
         self.floor_cpu: list[float] = []
@@ -69,8 +82,16 @@ class Series:
 
 
 def measure(args: argparse.Namespace) -> dict[str, Any]:
+    if args.runs is None:
+        args.runs = 20 if args.profile == "member" else 100
     if args.runs < 1:
         raise BenchError("--runs must be at least 1")
+    if args.profile == "member":
+        if args.peers or min(args.running, args.stopped) < 1:
+            raise BenchError(
+                "--profile member requires a running and a stopped VM and does not support --peers"
+            )
+        return member.measure(args.runs, args.running, args.stopped)
     if args.profile == "datacenter":
         if args.peers or not 0 <= args.rtt_ms <= 10_000:
             raise BenchError(
@@ -89,6 +110,7 @@ class _Measurement:
         self.data_dir = directory / "data"
         self.modules_file = directory / "modules.json"
         self.series = Series()
+        self.lister: VmLister
         self.floor_modules: dict[str, Any] = {}
 
     def run(self) -> dict[str, Any]:
@@ -97,6 +119,7 @@ class _Measurement:
             self._time_first_boot(number)
             for number in range(max(_MIN_SAMPLES, min(10, self.runs // 10)))
         ]
+        self.lister = store_vm(self.data_dir)
         modules = self._list_boot_imports()
         print_progress("\nboots and import floors, interleaved ")
         subjects = [self._time_boot, self._time_imports, self._time_reference]
@@ -112,6 +135,7 @@ class _Measurement:
         series = self.series
         reference = series.reference[_WARM_UP_RUNS:]
         boot, floor = series.boot[_WARM_UP_RUNS:], series.floor[_WARM_UP_RUNS:]
+        serving = percentiles(series.serving[_WARM_UP_RUNS:])
         result: dict[str, Any] = {
             "runs": self.runs,
             "import_floor": percentiles(floor),
@@ -120,9 +144,13 @@ class _Measurement:
             "ratio_p99": round(percentile(boot, 0.99) / percentile(floor, 0.50), 4),
             "trio_pydantic": percentiles(reference),
             "ratio_to_trio_pydantic": round(percentile(boot, 0.5) / percentile(reference, 0.5), 4),
+            "serving": serving,
+            "serving_to_trio_pydantic": round(serving["p50"] / percentile(reference, 0.5), 4),
+            "serving_to_ready": round(serving["p50"] / percentile(boot, 0.5), 4),
             "boot_seen_from_outside": percentiles(series.outside[_WARM_UP_RUNS:]),
             "cpu_ms": {
                 "boot": _percentiles_ms(series.boot_cpu[_WARM_UP_RUNS:]),
+                "serving": _percentiles_ms(series.serving_cpu[_WARM_UP_RUNS:]),
                 "import_floor": _percentiles_ms(series.floor_cpu[_WARM_UP_RUNS:]),
                 "trio_pydantic": _percentiles_ms(series.reference_cpu[_WARM_UP_RUNS:]),
                 "vm_list": _percentiles_ms(commands[_WARM_UP_RUNS:]),
@@ -156,17 +184,18 @@ class _Measurement:
             return node.seconds
 
     def _list_boot_imports(self) -> list[str]:
-        # Boot twice: the first boot also imports modules that create the database and certificates,
+        # Not in a first boot: that also imports modules that create the database and certificates,
         # which must not count towards the import floor.
-        for arguments in ((), ("--modules", str(self.modules_file))):
-            with BootedNode(self.data_dir, *arguments) as node:
-                node.stop()
+        with BootedNode(self.data_dir, "--modules", str(self.modules_file)) as node:
+            node.stop()
         modules = filter_third_party(json.loads(self.modules_file.read_bytes()))
         self.modules_file.write_text(json.dumps(modules))
         return modules
 
     def _time_boot(self) -> None:
         with BootedNode(self.data_dir) as node:
+            self.series.serving.append(self.lister.time_first_list(node))
+            self.series.serving_cpu.append(cpu_seconds(node.process.pid))
             report = node.report()
             node.stop()
         self.series.boot.append(node.seconds)
@@ -199,9 +228,9 @@ class _Measurement:
         self.floor_modules = {name: found[name] for name in ("failed", "missing", "extra")}
 
     def _time_reference(self) -> None:
-        seconds, cpu_seconds = time_python("-c", "import trio, pydantic")
+        seconds, cpu = time_python("-c", "import trio, pydantic")
         self.series.reference.append(seconds)
-        self.series.reference_cpu.append(cpu_seconds)
+        self.series.reference_cpu.append(cpu)
 
     def _time_commands(self) -> list[float]:
         with BootedNode(self.data_dir) as node:
@@ -227,6 +256,8 @@ def _percentiles_ms(seconds: list[float]) -> dict[str, float]:
 def as_text(result: dict[str, Any]) -> str:
     if "rtt_ms" in result:
         return datacenter.as_text(result)
+    if "member" in result:
+        return member.as_text(result)
 
     def format_row(name: str, figures: dict[str, float], factor: float = 1000.0) -> str:
         values = "  ".join(f"{key} {figures[key] * factor:8.1f}" for key in ("p50", "p95", "p99"))
@@ -236,11 +267,13 @@ def as_text(result: dict[str, Any]) -> str:
         f"{result['runs']} runs, boot and import floor interleaved, each in a new process",
         "",
         format_row("boot to READY", result["boot"]),
+        format_row("boot to the first VM list", result["serving"]),
         format_row("import floor", result["import_floor"]),
         format_row("import trio, pydantic", result["trio_pydantic"]),
         format_row("first boot", result["first_boot"]),
         format_row("boot seen from outside", result["boot_seen_from_outside"]),
         format_row("CPU time, boot", result["cpu_ms"]["boot"], 1.0),
+        format_row("CPU time, first VM list", result["cpu_ms"]["serving"], 1.0),
         format_row("CPU time, floor", result["cpu_ms"]["import_floor"], 1.0),
         format_row("CPU time, trio and pydantic", result["cpu_ms"]["trio_pydantic"], 1.0),
         format_row("CPU time, vm list", result["cpu_ms"]["vm_list"], 1.0),
@@ -250,6 +283,8 @@ def as_text(result: dict[str, Any]) -> str:
         f"boot p50 / floor p50: {result['ratio_p50']:.3f}   "
         f"boot p99 / floor p50: {result['ratio_p99']:.3f}   idle: {result['rss_mib']:.1f} MiB",
         f"boot p50 / import trio, pydantic p50: {result['ratio_to_trio_pydantic']:.3f}",
+        f"first VM list p50 / import trio, pydantic p50: {result['serving_to_trio_pydantic']:.3f}   "
+        f"first VM list p50 / boot p50: {result['serving_to_ready']:.3f}",
     ]
     for name, peer in result["peers"].items():
         lines += [
@@ -264,9 +299,13 @@ def plot(result: dict[str, Any], path: Path) -> None:
     if "rtt_ms" in result:
         datacenter.plot(result, path)
         return
+    if "member" in result:
+        member.plot(result, path)
+        return
     from bench.plotting import save, subplots
 
     bars = [("import floor", result["import_floor"]), ("boot to READY", result["boot"])]
+    bars.append(("first VM list", result["serving"]))
     bars.append(("first boot", result["first_boot"]))
     for name, peer in result["peers"].items():
         bars.append((f"{name} to healthy", peer))
@@ -275,7 +314,7 @@ def plot(result: dict[str, Any], path: Path) -> None:
     positions = range(len(bars))
     middle = [figures["p50"] * 1000 for _, figures in bars]
     worst = [max(0.0, figures["p99"] - figures["p50"]) * 1000 for _, figures in bars]
-    colours = ["#7c8796", "#2f6fab", "#8fb4d8", "#d9822b", "#eebd8a"][: len(bars)]
+    colours = ["#7c8796", "#2f6fab", "#1d4670", "#8fb4d8", "#d9822b", "#eebd8a"][: len(bars)]
     left.barh(positions, middle, xerr=[[0] * len(bars), worst], color=colours, capsize=4)
     left.set_yticks(positions, [name for name, _ in bars])
     left.invert_yaxis()

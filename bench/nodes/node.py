@@ -52,8 +52,10 @@ class BootedNode:
         )
         command = python_command("-m", *module, "--data-dir", str(data_dir))
         command += ["--ready-file", str(ready_file), *arguments]
-        self.wall_before = time.time()
         self.log = (data_dir.parent / "node.log").open("wb")
+        self.wall_before = time.time()
+        self.began = time.monotonic()
+        """The monotonic time just before the fork."""
         self.process = subprocess.Popen(
             command,
             cwd=checkout,

@@ -1,0 +1,196 @@
+"""A cluster of three voters on loopback, which can be filled with many stopped VMs at once."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import shutil
+import sqlite3
+import subprocess
+import time
+import uuid
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any, Self
+
+from bench.backends.rest_load import Client, admin_token
+from bench.harness import ROOT, BenchError, child_environment, python_command
+from bench.nodes.node import BootedNode, cpu_seconds
+from bench.processes import free_port
+
+NODE_COUNT = 3
+STOPPED_VM = {"image": "base", "memory_bytes": 64 * 2**20, "start": False}
+_DEADLINE_SECONDS = 300.0
+_TEMPLATE = "template"
+
+
+class LoopbackCluster:
+    """A cluster of three voters on loopback; leaving the context kills them."""
+
+    def __init__(self, root: Path, vm_settings: Mapping[str, object] | None = None) -> None:
+        """Keep the nodes' files under *root*; *vm_settings* are added to their section ``vm``."""
+        self._vm_settings = {"accelerator": "tcg", "reserved_disk_bytes": 0, **(vm_settings or {})}
+        self._root = root
+        self.homes = [root / f"node-{number}" for number in range(NODE_COUNT)]
+        self.nodes: dict[int, BootedNode] = {}
+        self._running = contextlib.ExitStack()
+        self._ports = [free_port() for _ in self.homes]
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exc_info: object) -> None:
+        self._running.close()
+
+    def form(self) -> None:
+        """Join the nodes, and create a VM on each for :meth:`seed` to copy."""
+        for number, home in enumerate(self.homes):
+            home.mkdir(parents=True)
+            configuration = {
+                "system": {"name": home.name, "data_dir": str(home / "data")},
+                "api": {"tls": "on", "rate_limit": 1_000_000, "rate_burst": 1_000_000},
+                "resources": {"enforce": "warn"},
+                "network": {
+                    "listen_address": "127.0.0.1",
+                    "seeds": [f"127.0.0.1:{port}" for port in self._ports[:number]],
+                },
+                "dwcp": {"ass": {"port": free_port()}},
+                "vm": self._vm_settings,
+            }
+            (home / "node.json").write_text(json.dumps(configuration))
+            if number == 0:
+                self.run_cli(0, "pki", "init")
+            else:
+                token = self.run_cli(0, "token", "create", "--role", "node", "--ttl", "10m")
+                self.run_cli(number, "join", self.nodes[0].address("rest"), "--token", token)
+            self.start_node(number)
+        wait_until(self.has_all_voters, "three voters")
+        image = self._root / "base.raw"
+        image.write_bytes(bytes(2**20))
+        self.run_cli(0, "image", "import", str(image), "--kind", "disk", "--name", "base")
+        for number, home in enumerate(self.homes):
+            body = {"name": f"{_TEMPLATE}-{number}", **STOPPED_VM}
+            self.run_task(number, "POST", f"nodes/{home.name}/vms", body)
+
+    def seed(self, counts: Sequence[int]) -> None:
+        """Restart the nodes, each with its count of stopped VMs, published as after an upgrade."""
+        for node in self.nodes.values():
+            node.stop()
+        self._running.close()
+        for number, home in enumerate(self.homes):
+            _copy_template(home / "data", range(number, counts[number] * NODE_COUNT, NODE_COUNT))
+            self.start_node(number)
+
+    def wait_settled(self, count: int) -> None:
+        """Delete the templates, then wait until the nodes are idle and all list every VM."""
+        wait_until(self.has_all_voters, "three voters")
+        for number in range(NODE_COUNT):
+            self.run_task(number, "DELETE", f"vms/{_TEMPLATE}-{number}")
+
+        def is_known(number: int) -> bool:
+            listed = self.call(number, "GET", "cluster/vms?fresh=false")
+            return len(listed["vms"]) + len(listed["elsewhere"]) == count
+
+        self.wait_idle()
+        for number in range(NODE_COUNT):
+            wait_until(partial(is_known, number), f"a list of {count} VMs")
+
+    def wait_idle(self) -> None:
+        """Wait until the nodes and their children use less than a quarter of a core."""
+
+        def is_idle() -> bool:
+            before = self.total_cpu_seconds()
+            time.sleep(2)
+            return self.total_cpu_seconds() - before < 0.5
+
+        wait_until(is_idle, "the nodes to become idle")
+
+    def run_task(self, number: int, method: str, path: str, body: object = None) -> None:
+        task = self.call(number, method, path, body)["task"]
+        while task["state"] not in ("done", "failed", "cancelled"):
+            # The version is never reached, so the long poll returns when the task ends.
+            task = self.call(number, "GET", f"tasks/{task['id']}?wait=20&version=1000000")
+        if task["state"] != "done":
+            raise BenchError(f"{method} {path}: {task['error']}")
+
+    def total_cpu_seconds(self) -> float:
+        """Return the CPU time of the nodes and their children, including etcd and qemu-img."""
+        return sum(_tree_cpu_seconds(node.process.pid) for node in self.nodes.values())
+
+    def has_all_voters(self) -> bool:
+        voters = self.call(0, "GET", "cluster")["voters"]
+        return (
+            sum((one["role"], one["state"]) == ("voter", "serves") for one in voters) == NODE_COUNT
+        )
+
+    def start_node(self, number: int) -> BootedNode:
+        """Start a node, or start it again, and wait for READY."""
+        data, port = self.homes[number] / "data", f"network.port={self._ports[number]}"
+        node = BootedNode(data, "--config", str(data.with_name("node.json")), "--set", port)
+        self.nodes[number] = self._running.enter_context(node)
+        return node
+
+    def call(self, number: int, method: str, path: str, body: object = None) -> Any:
+        node = self.nodes[number]
+        authority = node.data_dir / "pki" / "ca.pem"
+        client = Client(node.address("rest"), admin_token(node.data_dir), authority=authority)
+        outcome = client.call(method, f"/api/v1/{path}", body)
+        if not 200 <= outcome.status < 300:
+            raise BenchError(f"{method} {path}: {outcome.status} {outcome.document}")
+        return outcome.document
+
+    def run_cli(self, number: int, *arguments: str) -> str:
+        config = str(self.homes[number] / "node.json")
+        done = subprocess.run(
+            python_command("-m", "novacron", *arguments, "--config", config),
+            cwd=ROOT,
+            env=child_environment(),
+            capture_output=True,
+            text=True,
+            timeout=_DEADLINE_SECONDS,
+            check=False,
+        )
+        if done.returncode != 0:
+            raise BenchError(f"novacron {' '.join(arguments[:2])} failed:\n{done.stderr}")
+        return done.stdout.strip()
+
+
+def _copy_template(data: Path, numbers: range) -> None:
+    """Clone a stopped node's only VM: its record, its create task and its files."""
+    with contextlib.closing(sqlite3.connect(data / "vm" / "state.db")) as file, file:
+        query = "SELECT id, name, body FROM record WHERE kind = ? AND body LIKE ?"
+        [(vm_id, vm_name, vm)] = file.execute(query, ("machine", "%"))
+        [(task_id, _, task)] = file.execute(query, ("task", '%"kind":"vm.create"%'))
+        [directory] = data.glob(f"**/machines/{vm_id}")
+        for number in numbers:
+            id, name, new_task_id = str(uuid.uuid4()), f"vm-{number}", str(uuid.uuid4())
+            for row, body in ((("machine", id, name), vm), (("task", new_task_id, None), task)):
+                text = body.replace(vm_id, id).replace(vm_name, name).replace(task_id, new_task_id)
+                file.execute("INSERT INTO record VALUES (?, ?, ?, ?)", (*row, text))
+            shutil.copytree(directory, directory.with_name(id), copy_function=os.link)
+
+
+def _tree_cpu_seconds(pid: int) -> float:
+    """Return the CPU time of *pid* and its descendants; exited ones have clock tick resolution."""
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+        ended = (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
+        return cpu_seconds(pid) + ended + sum(map(_tree_cpu_seconds, _children(pid)))
+    except OSError:
+        return 0.0
+
+
+def _children(pid: int) -> Iterator[int]:
+    for listed in Path(f"/proc/{pid}/task").glob("*/children"):
+        with contextlib.suppress(OSError):
+            yield from map(int, listed.read_text().split())
+
+
+def wait_until(condition: Callable[[], bool], what: str) -> None:
+    deadline = time.monotonic() + _DEADLINE_SECONDS
+    while not condition():
+        if time.monotonic() > deadline:
+            raise BenchError(f"timed out after {_DEADLINE_SECONDS:g} s waiting for {what}")
+        time.sleep(0.5)
