@@ -15,6 +15,11 @@ import os  # noqa: E402
 import signal  # noqa: E402
 import sys  # noqa: E402
 
+from novacron.boot.module_finder import BOOT_FINDER  # noqa: E402
+
+if __name__ == "__main__":
+    BOOT_FINDER.install()
+
 from novacron.standard_streams import (  # noqa: E402
     discard_stdout,
     ignore_stderr_failures,

@@ -19,6 +19,7 @@ from novacron.boot import events
 from novacron.boot.checkpoint import BootState
 from novacron.boot.engine import BootEngine
 from novacron.boot.events import Event
+from novacron.boot.module_finder import BOOT_FINDER
 from novacron.boot.notify import SystemdNotifier
 from novacron.boot.process_start import ProcessStart, span
 from novacron.boot.undo import JournalledUndoLog
@@ -196,6 +197,7 @@ class NodeProcess:
         if self._args.modules:
             names = json.dumps(sorted(sys.modules)).encode()
             write_atomically(Path(self._args.modules), names, mode=0o644)
+        BOOT_FINDER.uninstall()
         # Objects from the boot are permanent: exclude them from garbage collection.
         gc.freeze()
         gc.enable()
