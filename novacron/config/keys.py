@@ -9,7 +9,7 @@ import contextlib
 import json
 import types
 from collections.abc import Iterator
-from functools import cache
+from functools import cache, cached_property
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 from pydantic import BaseModel
@@ -51,16 +51,25 @@ class ValueType(Record):
 class ConfigKey:
     def __init__(self, path: Path, field: FieldInfo) -> None:
         extra = field.json_schema_extra if isinstance(field.json_schema_extra, dict) else {}
-        shape = shape_of(field.annotation, tuple(field.metadata))
         self.path = path
         self.field = field
         self.name = ".".join(path)
         self.variable = PREFIX + "__".join(path).upper()
         self.meaning = field.description or ""
-        self.accepted = str(extra.get("accepted") or shape.words)
+        self._accepted = extra.get("accepted")
         self.reloadable = bool(extra.get("reloadable"))
         self.reference = bool(extra.get("reference"))
-        self.shape = shape._replace(kind="reference") if self.reference else shape
+
+    @cached_property
+    def shape(self) -> ValueType:
+        """The key's type. Described on first use: a boot sets few of the keys."""
+        shape = shape_of(self.field.annotation, tuple(self.field.metadata))
+        return shape._replace(kind="reference") if self.reference else shape
+
+    @property
+    def accepted(self) -> str:
+        """The values that the key accepts, in words."""
+        return str(self._accepted or self.shape.words)
 
     @property
     def default(self) -> Any:
