@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from pydantic import BaseModel, ValidationError
 
 from novacron.api.errors import InvalidRequestError
-from novacron.api.rest.validation_messages import format_error
 
 if TYPE_CHECKING:
     from novacron.api.operations.operation import Operation
@@ -78,6 +77,8 @@ def _validate(
     try:
         found = validate(record)
     except ValidationError as exc:
+        from novacron.api.rest.validation_messages import format_error  # Only errors need it.
+
         for error in exc.errors(include_url=False):
             first = str(error["loc"][0]) if error["loc"] else ""
             where = ".".join(["path" if first in path else place, *map(str, error["loc"])])

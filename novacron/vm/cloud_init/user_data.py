@@ -8,8 +8,6 @@ import io
 import re
 import zlib
 
-import yaml
-
 from novacron.units import MIB
 from novacron.vm.cloud_init.text_files import read_text
 from novacron.vm.errors import VmInvalidError
@@ -72,6 +70,8 @@ def content_type_of(text: str) -> str:
 
 def load_yaml(text: str) -> object:
     """Parse the YAML of user data. Raises VmInvalidError."""
+    import yaml  # Here, because a boot would spend 10 ms on it.
+
     loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
     try:
         depth = 0

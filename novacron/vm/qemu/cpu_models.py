@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Collection
 
@@ -22,6 +21,8 @@ def normalize_model(text: str, known: Collection[str]) -> str:
     name, *options = text.split(",")
     spellings = {one.lower(): one for one in known}
     if name.lower() not in spellings:
+        import difflib  # Imported only on errors.
+
         close = [spellings[one] for one in difflib.get_close_matches(name.lower(), spellings)]
         raise invalid_cpu_model_error(
             text,

@@ -48,7 +48,7 @@ _Number = Annotated[int, Field(ge=-(2**32), le=2**32)]
 
 
 class _Response(BaseModel):
-    model_config = ConfigDict(strict=True)
+    model_config = ConfigDict(strict=True, defer_build=True)
 
 
 class _Address(_Response):
@@ -81,7 +81,7 @@ class _ExecStatus(_Response):
     stderr_truncated: bool = Field(default=False, alias="err-truncated")
 
 
-_NICS = TypeAdapter(list[_Nic])
+_NICS = TypeAdapter(list[_Nic], config=ConfigDict(defer_build=True))
 
 
 class Interface(Record):

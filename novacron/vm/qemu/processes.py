@@ -81,7 +81,8 @@ def _scan_proc() -> list[Process]:
         if not entry.isdecimal():
             continue
         try:
-            arguments = Path(f"/proc/{entry}/cmdline").read_bytes().split(b"\0")
+            with open(f"/proc/{entry}/cmdline", "rb", buffering=0) as file:
+                arguments = file.readall().split(b"\0")
         except (FileNotFoundError, ProcessLookupError, PermissionError):
             continue
         program = os.path.basename(arguments[0])

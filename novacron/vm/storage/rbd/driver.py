@@ -34,6 +34,7 @@ from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.qemu_img import Progress
 from novacron.vm.storage.rbd import snapshots
 from novacron.vm.storage.rbd.index import Entry
+from novacron.vm.storage.rbd.names import vm_config_name
 from novacron.vm.storage.rbd.server import base_of, server_of
 from novacron.vm.storage.rbd.streams import RbdFile, RbdReader
 from novacron.vm.storage.volumes import (
@@ -47,11 +48,6 @@ from novacron.vm.storage.volumes import (
 
 DIRECTORY_MARKER: Final = ".directory"
 USAGE_TIMEOUT_SECONDS: Final = 5.0
-
-
-def vm_config_name(pool: str) -> str:
-    """Return the client's configuration file in a VM's run directory, which its sandbox allows."""
-    return f"ceph-{pool}.conf"
 
 
 def _is_seed(name: str) -> bool:
