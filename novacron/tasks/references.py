@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import difflib
 from collections.abc import Callable, Collection, Mapping
 from typing import TypeVar
 
@@ -42,6 +41,8 @@ def find(
             why=f"{len(matching)} ids start with that prefix",
             remedy="give more characters of the id, or the name",
         )
+    import difflib  # Imported only on errors.
+
     names = {name.lower(): name for name in map(name_of, known.values())}
     near = difflib.get_close_matches(lowered, names, 1)
     raise VmNotFoundError(

@@ -36,6 +36,7 @@ Handler = Callable[["Caller", Any], Awaitable[JsonObject]]
 already authorised, validated and, if it is a change, audited."""
 
 REQUEST_MODULES = (
+    "novacron.api.operations.base_requests",
     "novacron.api.operations.requests",
     "novacron.orchestration.requests",
     "novacron.orchestration.scheduler.requests",

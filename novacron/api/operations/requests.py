@@ -5,21 +5,12 @@ Path parameters are named like their fields. Annotations are objects: Pydantic m
 
 from typing import Annotated, Literal
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import ConfigDict, Field
 
+from novacron.api.operations.base_requests import Nothing as Nothing
+from novacron.api.operations.base_requests import Request
 from novacron.dwcp.amst.transfers import options
 from novacron.security.access.token_policy import MAX_TTL_SECONDS, NAME_PATTERN
-
-
-class Request(BaseModel):
-    """Base class of requests. Unknown fields are errors, so misspelt options are not ignored."""
-
-    # defer_build: most nodes never receive most of these requests.
-    model_config = ConfigDict(extra="forbid", frozen=True, defer_build=True)
-
-
-class Nothing(Request):
-    """A request without parameters."""
 
 
 class Health(Request):

@@ -26,7 +26,7 @@ from novacron.orchestration.peers import Node, Peers
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.transfer import owned_pools
+from novacron.vm.storage.volumes import owned_pools
 from novacron.vm.versions import SPEC_VERSION
 
 if TYPE_CHECKING:

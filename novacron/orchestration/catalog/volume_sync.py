@@ -14,8 +14,7 @@ from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
-from novacron.vm.storage.transfer import owned_pools
-from novacron.vm.storage.volumes import Volume, volumes_of
+from novacron.vm.storage.volumes import Volume, owned_pools, volumes_of
 
 Tree = dict[str, str]
 """Each volume of a VM in one pool, with its backing volume."""

@@ -7,8 +7,7 @@ from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
-from novacron.vm.storage.transfer import owned_pools
-from novacron.vm.storage.volumes import Volume
+from novacron.vm.storage.volumes import Volume, owned_pools
 
 
 async def locked_volume(pools: Pools, vm: Vm) -> Volume | None:

@@ -40,8 +40,7 @@ from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Disk, Hardware, Vm
 from novacron.vm.storage import block_nodes
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.transfer import owned_pools
-from novacron.vm.storage.volumes import Volume, new_name, volumes_of
+from novacron.vm.storage.volumes import Volume, new_name, owned_pools, volumes_of
 
 AnyHardware = TypeVar("AnyHardware", bound=Hardware)
 

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from novacron.orchestration.host.inventory import Inventory
-from novacron.orchestration.requests import CreateVm, EditVm
 from novacron.orchestration.vms.device_models import (
     check_boot_disk,
     with_checked_boot_order,
@@ -27,6 +26,9 @@ from novacron.vm.qemu.machine_types import for_chipset
 from novacron.vm.settings import SETTINGS
 from novacron.vm.spec import Disk, Image, Nic, Publish, Vm
 from novacron.vm.storage.volumes import new_name
+
+if TYPE_CHECKING:
+    from novacron.orchestration.requests import CreateVm, EditVm
 
 
 def build_vm(request: CreateVm, inventory: Inventory, machine_type: str) -> Vm:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
+from typing import TYPE_CHECKING
 
 import trio
 
 from novacron.component import JsonObject
 from novacron.orchestration.host import Host
-from novacron.orchestration.requests import Execute, ReadLog
 from novacron.units import MIB
 from novacron.unix_sockets import connect
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
@@ -17,6 +17,9 @@ from novacron.vm.qemu.command_line import CONSOLE, SCREEN
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.guest_agent import MAX_INPUT_BYTES
 from novacron.vm.spec import Vm
+
+if TYPE_CHECKING:
+    from novacron.orchestration.requests import Execute, ReadLog
 
 
 class GuestAccess:

@@ -24,8 +24,7 @@ from novacron.vm.spec import Disk, Hardware, Vm
 from novacron.vm.storage.driver import OverlaySwitch
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import PoolUnavailableError
-from novacron.vm.storage.transfer import owned_pools
-from novacron.vm.storage.volumes import Volume, new_name, volumes_of
+from novacron.vm.storage.volumes import Volume, new_name, owned_pools, volumes_of
 
 log = logging.getLogger("novacron.vms")
 

@@ -6,13 +6,13 @@ import contextlib
 from collections.abc import AsyncIterator, Sequence
 from functools import partial
 from itertools import takewhile
+from typing import TYPE_CHECKING
 
 import trio
 
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.power import check_not_handed_over
-from novacron.orchestration.requests import OfVm, RestartVm, StopVm
 from novacron.stored import Stored
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
@@ -20,6 +20,9 @@ from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.guest import MAX_START_SECONDS
 from novacron.vm.spec import Vm
+
+if TYPE_CHECKING:
+    from novacron.orchestration.requests import OfVm, RestartVm, StopVm
 
 START_DEADLINE_SECONDS = MAX_START_SECONDS + 120.0
 """For a start task, including its time in the queue; scaled up for a large guest."""

@@ -7,6 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 from novacron.component import JsonObject
 from novacron.orchestration.host import Host
@@ -14,7 +15,6 @@ from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.guest_networks import Reservations
-from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, OfVm
 from novacron.orchestration.vms.blueprint import apply_edit, build_vm, needs_restart
 from novacron.orchestration.vms.cpu_model import checked_cpu_model
 from novacron.orchestration.vms.device_models import (
@@ -33,6 +33,9 @@ from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import hot_plug
 from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for
+
+if TYPE_CHECKING:
+    from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, OfVm
 
 
 class _ConcurrentEditError(Exception):

@@ -23,7 +23,7 @@ from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.store import image_file, index_file
 from novacron.vm.storage.pool import DIRECTORY_MODE, Pool, sync
 from novacron.vm.storage.pools import Pools
-from novacron.vm.storage.volumes import Volume, volumes_of
+from novacron.vm.storage.volumes import Volume, owned_pools, volumes_of
 
 
 class SnapshotFile(Stored):
@@ -37,11 +37,6 @@ class SnapshotFile(Stored):
     """Its backing file, relative to the same pool."""
     image: str = ""
     """Id of the image that is its backing file instead."""
-
-
-def owned_pools(vm: Vm) -> set[str]:
-    """Return the pools in which *vm* has its own files, as opposed to images."""
-    return {volume.pool for volume in volumes_of(vm)} | {vm.pool}
 
 
 async def snapshot_files(

@@ -88,3 +88,8 @@ def clone_size(image: Image, size_bytes: int | None) -> int:
             remedy=f"request at least {format_size(image.size_bytes)}",
         )
     return size
+
+
+def owned_pools(vm: Vm) -> set[str]:
+    """Return the pools in which *vm* has its own files, as opposed to images."""
+    return {volume.pool for volume in volumes_of(vm)} | {vm.pool}

@@ -1,4 +1,7 @@
-"""The node's copy of the cluster's Ceph pools, with which its VMs start without a quorum."""
+"""The node's copy of the cluster's Ceph pools, with which its VMs start without a quorum.
+
+The Ceph client is imported with the first pool, to keep the boot of other nodes fast.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,7 @@ import logging
 import secrets
 import tempfile
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -17,9 +20,11 @@ from novacron.stored import Stored
 from novacron.vm.storage.directory.files import remove_directory_tree
 from novacron.vm.storage.pool import DIRECTORY_MODE
 from novacron.vm.storage.pools import Pools
-from novacron.vm.storage.rbd.client import unreachable_error
-from novacron.vm.storage.rbd.server import CONFIG_FILE, RbdServer
+from novacron.vm.storage.rbd.names import CONFIG_FILE
 from novacron.vm.storage.rbd.settings import CephSettings
+
+if TYPE_CHECKING:
+    from novacron.vm.storage.rbd.server import RbdServer
 
 log = logging.getLogger("novacron.vm")
 
@@ -34,6 +39,9 @@ class _Saved(Stored):
 
 async def initialize_pool(name: str, settings: CephSettings) -> CephSettings:
     """Try *settings*, and return them with the pool's identity. Raises VmError."""
+    from novacron.vm.storage.rbd.client import unreachable_error
+    from novacron.vm.storage.rbd.server import RbdServer
+
     register_secret(settings.key)
     with tempfile.TemporaryDirectory(prefix="novacron-") as directory:
         server = RbdServer(name, Path(directory), settings, "new")
@@ -66,6 +74,8 @@ class SavedRbdPools:
                 self._add(path.parent.name, saved)
 
     def _add(self, name: str, saved: _Saved) -> None:
+        from novacron.vm.storage.rbd.server import RbdServer
+
         register_secret(saved.settings.key)
         if self.is_directory_pool(name):
             log.error("ignoring the Ceph pool %s: vm.pools has a directory of that name", name)

@@ -29,10 +29,10 @@ from novacron.vm.storage.pools import PoolUnavailableError
 from novacron.vm.storage.qemu_img import Progress
 from novacron.vm.storage.rbd.client import INSTALL_HINT, CephClient, full_error, unreachable_error
 from novacron.vm.storage.rbd.index import Entry, Index, new_image_name
+from novacron.vm.storage.rbd.names import CONFIG_FILE
 from novacron.vm.storage.rbd.settings import CephSettings
 from novacron.vm.storage.rbd.streams import CHUNK_BYTES
 
-CONFIG_FILE: Final = "ceph.conf"
 PROBE_TIMEOUT_SECONDS = 10.0
 MAX_OUTAGE_SECONDS = 30.0
 """After the first failed probe; then running operations fail. Ceph takes about 25 seconds to replace a dead OSD."""
