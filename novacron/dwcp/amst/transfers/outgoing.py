@@ -9,7 +9,6 @@ from typing import ClassVar
 
 import trio
 
-from novacron.dwcp.amst.transfers.attempt import SendAttempt, open_source_files
 from novacron.dwcp.amst.transfers.client import (
     END_TIMEOUT_SECONDS,
     SYNC_TIMEOUT_SECONDS,
@@ -121,6 +120,9 @@ class OutgoingTransfer(Transfer):
                 await trio.sleep(backoff.next_delay(now))
 
     async def _run_attempt(self) -> None:
+        # Here, to keep boot fast.
+        from novacron.dwcp.amst.transfers.attempt import SendAttempt, open_source_files
+
         self.set_state("connecting")
         try:
             async with open_source_files(self) as sources:
