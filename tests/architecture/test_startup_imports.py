@@ -11,6 +11,8 @@ from pathlib import Path
 import pytest
 
 from bench.boot.floor import filter_third_party
+from bench.boot.serving import store_vm
+from novacron.data_directory import DataDirectory
 from tests.integration.node_process import NodeProcess, boot_once
 from tests.waiting import wait_until
 
@@ -22,12 +24,21 @@ BOOT_LIBRARIES = {
     *("h11", "msgpack", "cachetools", "_cffi_backend", "psutil"),
 }
 NOT_AT_BOOT = (
-    *("asyncio", "http.client", "multiprocessing", "tarfile"),
-    *("novacron.cli", "novacron.vm", "novacron.tasks", "novacron.placement"),
+    *("asyncio", "difflib", "http.client", "multiprocessing", "tarfile", "xml", "novacron.cli"),
+    *("novacron.api.operations.requests", "novacron.orchestration.requests"),
+    *("novacron.vm.backups", "novacron.vm.foreign", "novacron.vm.storage.rbd.client"),
+    *("novacron.vm.storage.directory.driver", "novacron.vm.storage.transfer"),
+    *("novacron.dwcp.amst.transfers.attempt", "novacron.dwcp.amst.transfers.reception"),
     *("novacron.api.grpc", "novacron.api.websocket", "novacron.cluster.state.etcd"),
     *("novacron._native.pages", "novacron.dwcp.guest_memory", "novacron.dwcp.amst.links.v1"),
 )
-ORCHESTRATION_AT_BOOT = {"component", "containment"}
+FEATURES_AT_BOOT = {"host", "metrics", "vms"}
+"""Of all other packages of orchestration, a node without their records imports only the component."""
+NOT_AT_A_MEMBERS_BOOT = (
+    *("novacron.orchestration.migration.source", "novacron.orchestration.scheduler.service"),
+    *("novacron.orchestration.doctor.service", "novacron.vm.foreign"),
+    *("novacron.vm.storage.rbd.client", "numpy", "yaml"),
+)
 NOT_IN_A_COMMAND = (
     *("asyncio", "dataclasses", "importlib.metadata", "inspect", "logging", "sqlite3"),
     *("novacron.config.schema", "novacron._native", "novacron.api", "novacron.boot"),
@@ -56,10 +67,10 @@ def libraries(modules: list[str]) -> set[str]:
 
 @pytest.fixture(scope="module")
 def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """The directory of a node that runs for the second time, with its data and its file."""
+    """The directory of a node that runs again and has a stopped VM, with its data and its file."""
     root = tmp_path_factory.mktemp("imports")
     (root / "node.json").write_text(json.dumps({"system": {"data_dir": str(root / "data")}}))
-    boot_once(root / "data")
+    store_vm(root / "data")
     options = ("--config", str(root / "node.json"), "--modules", str(root / "modules.json"))
     with NodeProcess(root / "data", *options) as node:
         node.wait_ready()
@@ -67,14 +78,23 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         yield root
 
 
-def test_a_boot_leaves_vms_and_heavy_libraries_for_later(place: Path) -> None:
+def test_a_boot_leaves_unused_features_and_heavy_libraries_for_later(place: Path) -> None:
     modules = json.loads((place / "modules.json").read_bytes())
     assert {"trio", "pydantic"} <= libraries(modules) <= BOOT_LIBRARIES
     assert below(modules, NOT_AT_BOOT) == []
-    prefix = "novacron.orchestration."
-    assert {
-        m.removeprefix(prefix) for m in modules if m.startswith(prefix)
-    } <= ORCHESTRATION_AT_BOOT
+    names = [name.split(".")[2:] for name in below(modules, ["novacron.orchestration"])]
+    assert {name[0] for name in names if name[1:] not in ([], ["component"])} == FEATURES_AT_BOOT
+
+
+def test_a_node_with_a_cluster_state_leaves_migration_and_the_scheduler_for_later(
+    tmp_path: Path,
+) -> None:
+    boot_once(tmp_path / "data")
+    DataDirectory(tmp_path / "data").state.mkdir()
+    boot_once(tmp_path / "data", "--modules", str(tmp_path / "modules.json"))
+    modules = json.loads((tmp_path / "modules.json").read_bytes())
+    assert "novacron.orchestration.fence.wiring" in modules
+    assert below(modules, NOT_AT_A_MEMBERS_BOOT) == []
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ from novacron.orchestration.backups import core
 from novacron.orchestration.backups.catalog import BackupCatalog
 from novacron.orchestration.backups.creation import MAX_PARALLEL_BACKUPS, BackupTask
 from novacron.orchestration.backups.records import Schedule
-from novacron.orchestration.drains.drainer import Drain
+from novacron.orchestration.drains.records import Drain
 from novacron.orchestration.host.inventory import Inventory
 from novacron.tasks.queue import TaskContext, Tasks
 from novacron.tasks.record import TaskArguments

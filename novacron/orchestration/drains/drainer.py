@@ -12,6 +12,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.errors import NetworkError, NovaCronError
+from novacron.orchestration.drains.records import Drain, Undrain
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.migration.source import MigrationSource
@@ -29,7 +30,6 @@ from novacron.orchestration.storage.temporary_snapshots import cancel_backups
 from novacron.orchestration.vms.lifetimes import LifetimePredictor
 from novacron.record import Record
 from novacron.tasks.queue import Task, TaskContext
-from novacron.tasks.record import TaskArguments
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Vm
 
@@ -43,17 +43,6 @@ SHUTDOWN_REASON: Final = "its host shuts down; this ends when the node starts ag
 PEER_WAIT_SECONDS: Final = 60.0
 FIRST_RETRY_SECONDS: Final = 1.0
 MAX_RETRY_SECONDS: Final = 15.0
-
-
-class Drain(TaskArguments):
-    KIND = "node.drain"
-    to: str | None = None
-    reason: str = ""
-    for_shutdown: bool = False
-
-
-class Undrain(TaskArguments):
-    KIND = "node.undrain"
 
 
 class ReturnRequest(PeerMessage):

@@ -21,7 +21,6 @@ from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pool_check import Finding, compare
 from novacron.vm.storage.pools import LOCAL, PoolUnavailableError
-from novacron.vm.storage.rbd.check import compare_rbd
 
 MERGE_WAIT_SECONDS = 20.0
 """How long a repair waits for its merges; a longer one continues as a task."""
@@ -112,6 +111,8 @@ class PoolService:
         return [finding for finding in found if finding in second]
 
     async def _compare_files_with_records(self, pool: Pool) -> list[Finding]:
+        from novacron.vm.storage.rbd.check import compare_rbd  # Here, to keep boot fast.
+
         inventory = self._inventory
         vms, images, claimed = dict(inventory.vms), dict(inventory.images), self._busy_ids_text()
         findings = await (

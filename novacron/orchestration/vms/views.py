@@ -24,6 +24,10 @@ _STATE_BY_TASK = {
     "vm.stop": "stopping",
 }
 """The state shown for a stopped VM while a task works on it."""
+_SETTING_NAMES = {
+    listed: [name for name, one in SETTINGS.items() if one.setting.listed == listed]
+    for listed in (True, False)
+}
 
 
 def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> JsonObject:
@@ -131,7 +135,5 @@ def _addresses(vm: Vm, guest: Guest | None) -> list[str]:
 
 
 def _vm_settings_as_json(vm: Vm, *, listed: bool) -> JsonObject:
-    values = {
-        name: getattr(vm, name) for name in SETTINGS if SETTINGS[name].setting.listed == listed
-    }
+    values = {name: getattr(vm, name) for name in _SETTING_NAMES[listed]}
     return {name: list(one) if isinstance(one, tuple) else one for name, one in values.items()}
