@@ -62,7 +62,8 @@ class _Loader(SourceFileLoader):
         if not data.startswith(_TIMESTAMP_HEADER + stamp.to_bytes(8, "little")):
             return super().get_code(fullname)
         code: CodeType = marshal.loads(memoryview(data)[16:])
-        _imp._fix_co_filename(code, self.path)  # The installation may have been moved.
+        # As Python does: the installation may have been moved.
+        _imp._fix_co_filename(code, self.path)  # type: ignore[attr-defined]
         return code
 
 

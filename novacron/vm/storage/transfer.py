@@ -23,7 +23,8 @@ from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.store import image_file, index_file
 from novacron.vm.storage.pool import DIRECTORY_MODE, Pool, sync
 from novacron.vm.storage.pools import Pools
-from novacron.vm.storage.volumes import Volume, owned_pools, volumes_of
+from novacron.vm.storage.volumes import Volume, volumes_of
+from novacron.vm.storage.volumes import owned_pools as owned_pools
 
 
 class SnapshotFile(Stored):
