@@ -1,4 +1,4 @@
-"""Request models for VMs, images and tasks, shared by the API and the code that serves it.
+"""The base of the VM layer's request models, and those for VMs, tasks and events.
 
 A path parameter's field has the same name. Annotations are objects: pydantic would compile strings.
 """
@@ -13,7 +13,6 @@ from novacron.vm.settings import (
     REFERENCE_LIMITS,
     SETTINGS,
     Declaration,
-    DiskBus,
     HardwareSettings,
     NicModel,
     PolicySettings,
@@ -36,14 +35,6 @@ DiskImageReference = Annotated[
         min_length=1,
         max_length=400,
         pattern=rf"^[A-Za-z0-9._-]+(@[A-Za-z0-9._-]+)?$|^{CATALOG_NAME}$",
-    ),
-]
-Checksum = Annotated[
-    str | None,
-    Field(
-        min_length=1,
-        max_length=65536,
-        description="SHA-256 or SHA-512 of the file before unpacking, or a list that has it. Overrides `sha256`.",
     ),
 ]
 
@@ -235,129 +226,6 @@ class StopVm(OfVm):
     timeout: float = Field(60.0, gt=0, le=3600, description="Seconds the guest has to shut down.")
 
 
-class TakeSnapshot(OfVm):
-    name: Name = Field(description="The snapshot's name.")
-    memory: bool = Field(True, description="Also save the memory of a running VM.")
-
-
-class RestoreSnapshot(OfVm):
-    snapshot: Reference = Field(description="The snapshot's name.")
-
-
-class DeleteSnapshot(OfVm):
-    snapshot: Reference = Field(description="The snapshot's name.")
-
-
-class CloneVm(OfVm):
-    name: Name = Field(description="The clone's name.")
-    snapshot: Reference | None = Field(None, description="Snapshot to clone. Null: current disks.")
-    start: bool = Field(False, description="Start the clone.")
-
-
-class OfReplica(Request):
-    replica: Reference = Field(description="Name or id of the replicated VM.")
-
-
-class CloneReplica(OfReplica):
-    name: Name = Field(description="The new VM's name.")
-
-
-class RecoverVm(Request):
-    """Recover a VM whose node is down, on the node that receives this request."""
-
-    name: str = Field(
-        min_length=1, max_length=320, description="The VM's name or id, or NAME@NODE."
-    )
-    node_is_off: bool = Field(
-        False,
-        description="Confirms that the VM's host is powered off. Not needed after its node was removed.",
-    )
-    start: bool = Field(True, description="Start the recovered VM if it was running.")
-    forget: bool = Field(
-        False, description="Only delete the cluster's record of the VM, and leave its files."
-    )
-
-
-class OfTrashEntry(Request):
-    entry: Reference = Field(description="The trash entry's id or id prefix (4+ characters).")
-
-
-class RestoreTrashEntry(OfTrashEntry):
-    name: Name | None = Field(
-        None,
-        description="The name for a restored VM that had been deleted, or for a restored disk.",
-    )
-
-
-class AddDisk(OfVm):
-    name: Name = Field(description="The disk's name, which the guest sees as its serial number.")
-    size_bytes: Bytes = Field(description="The disk's size, in bytes.")
-    pool: Reference | None = Field(None, description="Storage pool. Null: the VM's pool.")
-    bus: DiskBus | None = Field(None, description="The disk's bus. Null: that of the first disk.")
-
-
-class ResizeDisk(OfVm):
-    disk: Reference = Field(description="The disk's name.")
-    size_bytes: Bytes | None = Field(None, description="The disk's new, larger size, in bytes.")
-    grow_bytes: Bytes | None = Field(
-        None,
-        description="Bytes to add to the disk's size when the task runs, instead of size_bytes.",
-    )
-
-
-class RemoveDisk(OfVm):
-    disk: Reference = Field(description="The disk's name.")
-
-
-class MigrateVm(OfVm):
-    """Migrate a running or stopped VM to another node of the cluster."""
-
-    to: str = Field(
-        min_length=1, max_length=255, description="The destination node's name, id or address."
-    )
-    max_downtime: float = Field(
-        0.3, gt=0, le=60, description="Maximum downtime at switch-over, in seconds."
-    )
-    limit_bps: int = Field(
-        0,
-        ge=0,
-        lt=2**53,
-        description="Rate limit for copying RAM, in bytes per second; 0: no limit.",
-    )
-    offline: bool = Field(False, description="Shut a running VM down for the migration.")
-    deadline_seconds: float | None = Field(
-        None,
-        gt=0,
-        le=366 * 86400,
-        description="Seconds within which the migration should finish; other transfers on the link yield bandwidth. An infeasible deadline is refused; a late migration continues.",
-    )
-    floor_bps: int = Field(
-        0, ge=0, lt=2**53, description="Bandwidth guaranteed to the migration, in bytes/s."
-    )
-
-
-class Rebalance(Request):
-    """Migrate running VMs one at a time so that no node is overloaded."""
-
-    even: bool = Field(
-        False, description="Spread VMs evenly, even if no node is over its fill limit."
-    )
-
-
-class DrainNode(Request):
-    to: str | None = Field(
-        None,
-        min_length=1,
-        max_length=255,
-        description="Destination node for the VMs. Null: the best node for each VM.",
-    )
-    reason: str = Field("", max_length=200, description="Reason for the drain, for operators.")
-    for_shutdown: bool = Field(
-        False,
-        description="The host is about to shut down: migrate only running VMs with on_host_shutdown migrate, and bring them back when the node starts again.",
-    )
-
-
 class Execute(OfVm):
     """A command to run in the guest through its guest agent."""
 
@@ -383,14 +251,6 @@ class ReadLog(OfVm):
     )
 
 
-class ReadUsage(Request):
-    span: Literal["hour", "day"] = Field("day", description="Period of resource usage to report.")
-
-
-class ReadVmUsage(ReadUsage, OfVm):
-    """Read a VM's resource usage."""
-
-
 class OpenConsole(OfVm):
     """Open the serial console of a VM."""
 
@@ -413,70 +273,6 @@ DataBytes = Annotated[
         description="Upload a sparse file without its holes: the total length of its extents. Each is sent as its offset and length (big-endian, 8 bytes each), then its data. Extents ascend, and start and end at multiples of 4096 or at `size`, which is required. Null: the file is sent whole.",
     ),
 ]
-
-
-class SendImage(Request):
-    """Upload an image."""
-
-    name: Name | None = Field(None, description="The image's name. Null: derived from the file.")
-    kind: Literal["disk", "iso", "boot"] | None = Field(
-        None, description="Image kind. Null: detected from the content."
-    )
-    file: str = Field("", max_length=255, description="Name of the uploaded file, for display.")
-    sha256: str | None = Field(
-        None, pattern="^[0-9a-fA-F]{64}$", description="SHA-256 that the image must have."
-    )
-    size: int = Field(0, ge=0, lt=2**63, description="Size of the file, in bytes; 0: unknown.")
-    pool: Reference = Field("local", description="Storage pool for the image.")
-    data_bytes: DataBytes = None
-    checksum: Checksum = None
-
-
-class ListImages(Request):
-    kind: Literal["disk", "iso", "boot"] | None = Field(None, description="Filter by image kind.")
-    sha256: str | None = Field(
-        None, pattern="^[0-9a-f]{64}$", description="Filter by image SHA-256."
-    )
-
-
-class OfImage(Request):
-    image: Reference = Field(description="The image's name, id or id prefix.")
-
-
-class OfClusterImage(Request):
-    image: ImageReference = Field(
-        description="The image's name, id or SHA-256; NAME@NODE if the name is ambiguous."
-    )
-
-
-class OfPool(Request):
-    pool: Reference = Field(description="The storage pool's name.")
-
-
-class CheckPools(Request):
-    pool: Reference | None = Field(None, description="Check only this storage pool. Null: all.")
-    repair: bool = Field(
-        False, description="Move orphaned files to the trash, and finish pending overlay merges."
-    )
-
-
-class ImportImage(Request):
-    """An image to download from a web server."""
-
-    url: str = Field(
-        pattern=rf"^https?://.+|^{CATALOG_NAME}$",
-        max_length=4096,
-        description="The image's http:// or https:// URL, or its name in the catalog.",
-    )
-    name: Name | None = Field(None, description="The image's name. Null: the file's name.")
-    kind: Literal["disk", "iso", "boot"] | None = Field(
-        None, description="Image kind. Null: detected from the content."
-    )
-    sha256: str | None = Field(
-        None, pattern="^[0-9a-fA-F]{64}$", description="SHA-256 that the image must have."
-    )
-    pool: Reference = Field("local", description="Storage pool for the image.")
-    checksum: Checksum = None
 
 
 class ListTasks(Request):
@@ -546,37 +342,4 @@ class Cordon(Request):
         gt=0,
         le=2**40,
         description="When the cordon expires, in seconds since the epoch. Null: never.",
-    )
-
-
-class RunDoctor(Request):
-    """Run the diagnostic checks of a host."""
-
-    timeout_seconds: float = Field(
-        30.0, ge=1, le=600, description="A diagnostic check that takes longer fails."
-    )
-
-
-class ListAll(Request):
-    """List the VMs of all nodes."""
-
-    fresh: bool = Field(
-        True,
-        description="Query the other nodes now for this list. false: return their cached state immediately.",
-    )
-
-
-class OfVmName(Request):
-    """The name of a VM on any node."""
-
-    name: Name = Field(description="The VM's name; case-insensitive.")
-
-
-class OfHost(Request):
-    """A node of the cluster."""
-
-    node: str = Field(
-        min_length=1,
-        max_length=255,
-        description="The node's name, id or id prefix (4+ characters).",
     )

@@ -8,9 +8,15 @@ import pytest
 from guest import build
 from guest.archive import Archive
 from guest.isolation import isolate_network
-from novacron.orchestration import requests
 from novacron.orchestration.networks.requests import AddNic, OfNic
-from novacron.orchestration.storage.requests import LimitDisk, MoveDisk
+from novacron.orchestration.requests import EditVm, OfVm, StopVm
+from novacron.orchestration.storage.requests import (
+    AddDisk,
+    CloneVm,
+    LimitDisk,
+    MoveDisk,
+    RemoveDisk,
+)
 from tests.orchestration.backups.nodes import do
 from tests.orchestration.conftest import hosts as hosts
 from tests.orchestration.disk_contents import assert_clean, limits
@@ -103,9 +109,7 @@ async def test_a_guest_keeps_its_devices_through_every_operation(
         await do(a, a.nics.add, AddNic(vm="web", network="user"))
         await prints(a, PING, "yes")
         for name, device in (("virtio", "vdb"), ("scsi", "sdb")):
-            await do(
-                a, a.disks.add, requests.AddDisk(vm="web", name=name, bus=name, size_bytes=MIB)
-            )
+            await do(a, a.disks.add, AddDisk(vm="web", name=name, bus=name, size_bytes=MIB))
             await prints(a, f"cat /sys/block/{device}/size", "2048")
 
         await shell(a, f"printf first >/dev/sda; sync; ({WRITER}) >/dev/null 2>&1 &")
@@ -120,25 +124,25 @@ async def test_a_guest_keeps_its_devices_through_every_operation(
         await prints(b, LABELS, "ade")
         await prints(b, PING, "yes")
         for name in ("virtio", "scsi"):
-            await do(b, b.disks.remove, requests.RemoveDisk(vm="web", disk=name))
+            await do(b, b.disks.remove, RemoveDisk(vm="web", disk=name))
         await prints(b, "ls /sys/block | grep -v sr | xargs", "sda vda")
 
-        await do(b, b.clones.clone, requests.CloneVm(vm="web", name="copy"))
-        await do(b, b.commands.stop, requests.StopVm(vm="web"))
+        await do(b, b.clones.clone, CloneVm(vm="web", name="copy"))
+        await do(b, b.commands.stop, StopVm(vm="web"))
         await ended(
             a,
             await take_in(
                 a, b"".join([one async for one in b.exports.send("copy", "test")]), "new"
             ),
         )
-        await do(a, a.commands.start, requests.OfVm(vm="new"))
+        await do(a, a.commands.start, OfVm(vm="new"))
         await answering(a, "new")
         await prints(a, "head -c 5 /dev/sda", "first", "new")
         await prints(a, LABELS, "ade", "new")
 
         virtio = {"*": "virtio"}
-        await b.vms.edit(requests.EditVm(vm="web", disk_buses=virtio, nic_models=virtio))
-        await do(b, b.commands.start, requests.OfVm(vm="web"))
+        await b.vms.edit(EditVm(vm="web", disk_buses=virtio, nic_models=virtio))
+        await do(b, b.commands.start, OfVm(vm="web"))
         await answering(b)
         await prints(b, "head -c 5 /dev/vda", "first")
         await prints(b, DRIVER, "virtio_net")

@@ -3,7 +3,8 @@
 # ruff: noqa: F401, F811 - fixtures
 
 from guest.build import build
-from novacron.orchestration import requests
+from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.storage.requests import RestoreSnapshot
 from tests.orchestration.backups.nodes import do, migrate
 from tests.orchestration.ceph.test_pools import delete_all, pair, snapshot
 from tests.orchestration.disk_contents import move
@@ -29,9 +30,9 @@ async def test_a_tpm_moves_to_ceph_migrates_and_is_restored_there(pair, ceph):
     assert await stored(b) == "2nd!"
     await store_and_wait(b, "3rd!")
     await shell(b, store("4th!"), "db")
-    await do(b, b.migration.migrate, requests.MigrateVm(vm="db", to="a", offline=True))
+    await do(b, b.migration.migrate, MigrateVm(vm="db", to="a", offline=True))
     assert await stored(a) == "4th!"
-    await do(a, a.snapshots.restore, requests.RestoreSnapshot(vm="db", snapshot="first"))
+    await do(a, a.snapshots.restore, RestoreSnapshot(vm="db", snapshot="first"))
     assert await stored(a) == "1st!"
     await delete_all(a)
     assert ceph.images() == set()

@@ -23,13 +23,8 @@ from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature
 from novacron.orchestration.peer_access import PeerAccess
 from novacron.orchestration.peers import Node
-from novacron.orchestration.requests import (
-    CreateVm,
-    Execute,
-    OfTrashEntry,
-    RestoreSnapshot,
-    TakeSnapshot,
-)
+from novacron.orchestration.requests import CreateVm, Execute
+from novacron.orchestration.storage.requests import OfTrashEntry, RestoreSnapshot, TakeSnapshot
 from novacron.vm.errors import VmUnavailableError
 from tests.orchestration.twins import Switchboard
 from tests.real_node import running_node

@@ -11,7 +11,7 @@ from novacron.cluster.collections.service import Collections
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.data_directory import DataDirectory
-from novacron.orchestration.requests import RecoverVm
+from novacron.orchestration.failover.requests import RecoverVm
 from tests.orchestration.qemu_host import Host, ended, until
 from tests.orchestration.twins import Switchboard
 

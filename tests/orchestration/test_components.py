@@ -13,7 +13,8 @@ from novacron.node.composition import component_classes
 from novacron.orchestration import component, feature
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.peers import NodePeers, PeerStartingError
-from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, OfVm, StopVm, TakeSnapshot
+from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, OfVm, StopVm
+from novacron.orchestration.storage.requests import TakeSnapshot
 from novacron.orchestration.storage.snapshots import RemoveFile
 from novacron.security.access.policy import RULES
 from novacron.tasks.queue import TaskContext

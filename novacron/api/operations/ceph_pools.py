@@ -11,7 +11,7 @@ from novacron.orchestration.ceph.component import Ceph
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.orchestration.ceph.pools import CephPools
-    from novacron.orchestration.storage import requests
+    from novacron.orchestration.ceph.requests import AddPool, RemovePool
 
 
 class CephPoolAdministration(Group):
@@ -21,12 +21,12 @@ class CephPoolAdministration(Group):
         return (await self._use(Ceph)).pools
 
     @operation("pool.add", "POST /pools", answer="Pool", creates=True)
-    async def add_pool(self, caller: Caller, request: requests.AddPool) -> JsonObject:
+    async def add_pool(self, caller: Caller, request: AddPool) -> JsonObject:
         """Add a pool of an existing Ceph cluster as a storage pool of all nodes.
         Adding it again updates its monitors and key."""
         return await (await self._pools()).add(request)
 
     @operation("pool.remove", "DELETE /pools/{pool}", answer="Deleted")
-    async def remove_pool(self, caller: Caller, request: requests.RemovePool) -> JsonObject:
+    async def remove_pool(self, caller: Caller, request: RemovePool) -> JsonObject:
         """Remove an empty Ceph pool from all nodes. Nothing is deleted in Ceph."""
         return await (await self._pools()).remove(request)

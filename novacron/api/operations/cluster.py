@@ -16,8 +16,10 @@ from novacron.orchestration.vms.component import Vms
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
+    from novacron.orchestration.failover.requests import RecoverVm
     from novacron.orchestration.nodes.neighbours import Neighbour
-    from novacron.orchestration.requests import ListAll, ListTasks, OfHost, OfVmName, RecoverVm
+    from novacron.orchestration.nodes.requests import ListAll, OfHost, OfVmName
+    from novacron.orchestration.requests import ListTasks
 
 
 class Cluster(Group):

@@ -12,14 +12,20 @@ from novacron.orchestration.storage.component import Storage
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
-    from novacron.orchestration import requests
+    from novacron.orchestration.images.requests import (
+        ImportImage,
+        ListImages,
+        OfClusterImage,
+        OfImage,
+    )
+    from novacron.orchestration.storage.requests import CheckPools, OfPool
 
 
 class Images(Group):
     orchestrated = True
 
     @operation("image.list", "GET /images", action="image.read", answer="ImageList")
-    async def list_images(self, caller: Caller, request: requests.ListImages) -> JsonObject:
+    async def list_images(self, caller: Caller, request: ListImages) -> JsonObject:
         """List this node's images: disks, ISOs and kernels."""
         return {"images": list((await self._use(VmImages)).images.list(request))}
 
@@ -31,12 +37,12 @@ class Images(Group):
         return {"catalog": list(await (await self._use(VmImages)).images.list_published())}
 
     @operation("image.read", "GET /images/{image}", answer="Image")
-    async def view(self, caller: Caller, request: requests.OfImage) -> JsonObject:
+    async def view(self, caller: Caller, request: OfImage) -> JsonObject:
         """Get one image."""
         return (await self._use(VmImages)).images.view(request.image)
 
     @operation("image.import", "POST /images")
-    async def fetch(self, caller: Caller, request: requests.ImportImage) -> JsonObject:
+    async def fetch(self, caller: Caller, request: ImportImage) -> JsonObject:
         """Download an image from a URL or the catalog.
 
         The image becomes visible once it is verified. The task's result has its `id` and `name`.
@@ -46,7 +52,7 @@ class Images(Group):
         )
 
     @operation("image.delete", "DELETE /images/{image}", answer="Deleted")
-    async def delete(self, caller: Caller, request: requests.OfImage) -> JsonObject:
+    async def delete(self, caller: Caller, request: OfImage) -> JsonObject:
         """Delete this node's copy of an image, unless it is in use.
 
         A copy in a shared pool is deleted for the other nodes too.
@@ -57,7 +63,7 @@ class Images(Group):
     @operation(
         "cluster.image.list", "GET /cluster/images", action="image.read", answer="ClusterImageList"
     )
-    async def list_in_cluster(self, caller: Caller, request: requests.ListImages) -> JsonObject:
+    async def list_in_cluster(self, caller: Caller, request: ListImages) -> JsonObject:
         """List the images of all nodes, including nodes that are down, with their copies and uses."""
         return await (await self._use(VmImages)).cluster.survey.list_cluster_images(
             request, caller.principal
@@ -69,7 +75,7 @@ class Images(Group):
         action="image.read",
         answer="ClusterImage",
     )
-    async def view_in_cluster(self, caller: Caller, request: requests.OfClusterImage) -> JsonObject:
+    async def view_in_cluster(self, caller: Caller, request: OfClusterImage) -> JsonObject:
         """Get one image with its copies on all nodes."""
         return await (await self._use(VmImages)).cluster.survey.describe_image(
             request.image, caller.principal
@@ -81,9 +87,7 @@ class Images(Group):
         action="image.delete",
         answer="Deleted",
     )
-    async def delete_in_cluster(
-        self, caller: Caller, request: requests.OfClusterImage
-    ) -> JsonObject:
+    async def delete_in_cluster(self, caller: Caller, request: OfClusterImage) -> JsonObject:
         """Delete all copies of an image, unless it is in use on any node.
 
         A node that is down deletes its copy when it returns.
@@ -99,7 +103,7 @@ class Images(Group):
         return {"pools": [view | {"nodes": nodes_of(view["id"])} for view in views]}
 
     @operation("pool.check", "POST /pools/check", answer="PoolReport")
-    async def check_pools(self, caller: Caller, request: requests.CheckPools) -> JsonObject:
+    async def check_pools(self, caller: Caller, request: CheckPools) -> JsonObject:
         """Check storage pools for orphaned, missing or corrupt files.
 
         Compares records, backing chains and files. Differences are reported as findings, not
@@ -108,6 +112,6 @@ class Images(Group):
         return await (await self._use(Storage)).pools.check(request.pool, repair=request.repair)
 
     @operation("pool.accept", "POST /pools/{pool}/accept", answer="Pool")
-    async def accept_pool(self, caller: Caller, request: requests.OfPool) -> JsonObject:
+    async def accept_pool(self, caller: Caller, request: OfPool) -> JsonObject:
         """Accept a new or replaced directory as the pool. VMs whose files are missing cannot start."""
         return await (await self._use(Storage)).pools.accept(request.pool)

@@ -14,7 +14,10 @@ from novacron.orchestration.vms.component import Vms
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
-    from novacron.orchestration import requests
+    from novacron.orchestration.doctor.requests import RunDoctor
+    from novacron.orchestration.drains.requests import DrainNode
+    from novacron.orchestration.metrics.requests import ReadUsage
+    from novacron.orchestration.requests import Cordon
 
 
 class Node(Group):
@@ -26,7 +29,7 @@ class Node(Group):
         return await (await self._use(Vms)).capacity.view()
 
     @operation("node.cordon", "POST /node/cordon", answer="Capacity")
-    async def cordon(self, caller: Caller, request: requests.Cordon) -> JsonObject:
+    async def cordon(self, caller: Caller, request: Cordon) -> JsonObject:
         """Stop placing new VMs on this node. Existing VMs keep running and can be started."""
         return await (await self._use(Vms)).capacity.cordon(request.reason, request.until)
 
@@ -36,7 +39,7 @@ class Node(Group):
         return await (await self._use(Vms)).capacity.uncordon()
 
     @operation("node.drain", "POST /node/drain")
-    async def drain(self, caller: Caller, request: requests.DrainNode) -> JsonObject:
+    async def drain(self, caller: Caller, request: DrainNode) -> JsonObject:
         """Cordon this node and migrate its VMs to other nodes. Running VMs migrate live."""
         return self._task_response(
             await (await self._use(Drains)).drainer.drain(request, str(caller))
@@ -49,7 +52,7 @@ class Node(Group):
         answer="DrainPlan",
         dry_run="always",
     )
-    async def plan_drain(self, caller: Caller, request: requests.DrainNode) -> JsonObject:
+    async def plan_drain(self, caller: Caller, request: DrainNode) -> JsonObject:
         """Show where each VM would migrate if this node were drained. Migrates nothing."""
         return await (await self._use(Drains)).drainer.plan(request)
 
@@ -59,12 +62,12 @@ class Node(Group):
         return self._task_response(await (await self._use(Drains)).drainer.undrain(str(caller)))
 
     @operation("node.usage", "GET /node/usage", action="vm.read", answer="UsageHistory")
-    async def usage(self, caller: Caller, request: requests.ReadUsage) -> JsonObject:
+    async def usage(self, caller: Caller, request: ReadUsage) -> JsonObject:
         """Get this host's CPU, memory, disk and network usage history."""
         return (await self._use(VmMetrics)).usage.view(request.span)
 
     @operation("node.doctor", "POST /node/doctor", answer="DoctorReport", lasts="timeout_seconds")
-    async def doctor(self, caller: Caller, request: requests.RunDoctor) -> JsonObject:
+    async def doctor(self, caller: Caller, request: RunDoctor) -> JsonObject:
         """Check this host from within the running services, with a remedy for each finding.
 
         Starts and removes a small test VM. Failed checks are reported as findings, not errors.

@@ -39,10 +39,19 @@ REQUEST_MODULES = (
     "novacron.api.operations.base_requests",
     "novacron.api.operations.requests",
     "novacron.orchestration.requests",
-    "novacron.orchestration.scheduler.requests",
-    "novacron.orchestration.networks.requests",
-    "novacron.orchestration.backups.requests",
+    "novacron.orchestration.nodes.requests",
     "novacron.orchestration.storage.requests",
+    "novacron.orchestration.images.requests",
+    "novacron.orchestration.networks.requests",
+    "novacron.orchestration.migration.requests",
+    "novacron.orchestration.drains.requests",
+    "novacron.orchestration.metrics.requests",
+    "novacron.orchestration.scheduler.requests",
+    "novacron.orchestration.replication.requests",
+    "novacron.orchestration.failover.requests",
+    "novacron.orchestration.backups.requests",
+    "novacron.orchestration.ceph.requests",
+    "novacron.orchestration.doctor.requests",
 )
 RESPONSE_MODULE = "novacron.api.operations.responses"
 

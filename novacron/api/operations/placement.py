@@ -11,7 +11,8 @@ from novacron.orchestration.scheduler.component import Scheduling
 
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
-    from novacron.orchestration import requests
+    from novacron.orchestration.drains.requests import Rebalance
+    from novacron.orchestration.requests import CreateVm, OfVm
 
 
 class Placement(Group):
@@ -20,17 +21,17 @@ class Placement(Group):
     @operation(
         "vm.create.plan", "POST /vms/plan", action="vm.create", answer="Placement", dry_run="always"
     )
-    async def plan_creation(self, caller: Caller, request: requests.CreateVm) -> JsonObject:
+    async def plan_creation(self, caller: Caller, request: CreateVm) -> JsonObject:
         """Show on which node a new VM would be created, and why. Creates nothing."""
         return await (await self._use(Scheduling)).scheduler.plan_new(request, here=caller.here)
 
     @operation("vm.place", "GET /vms/{vm}/place", action="vm.read", answer="Placement")
-    async def plan(self, caller: Caller, request: requests.OfVm) -> JsonObject:
+    async def plan(self, caller: Caller, request: OfVm) -> JsonObject:
         """Show the best node for an existing VM, and why. Migrates nothing."""
         return await (await self._use(Scheduling)).scheduler.plan(request)
 
     @operation("cluster.rebalance", "POST /cluster/rebalance")
-    async def rebalance(self, caller: Caller, request: requests.Rebalance) -> JsonObject:
+    async def rebalance(self, caller: Caller, request: Rebalance) -> JsonObject:
         """Migrate running VMs, one at a time, until no node exceeds its utilisation limit."""
         rebalancer = (await self._use(Drains)).rebalancer
         return self._task_response(
@@ -44,6 +45,6 @@ class Placement(Group):
         answer="RebalancePlan",
         dry_run="always",
     )
-    async def plan_rebalance(self, caller: Caller, request: requests.Rebalance) -> JsonObject:
+    async def plan_rebalance(self, caller: Caller, request: Rebalance) -> JsonObject:
         """Show the migrations that a rebalance would perform, with their costs and gains."""
         return await (await self._use(Drains)).rebalancer.plan(request, caller.principal)

@@ -11,7 +11,7 @@ from novacron.orchestration.replication.component import VmReplication
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
-    from novacron.orchestration import requests
+    from novacron.orchestration.replication.requests import CloneReplica, OfReplica
 
 
 class Replicas(Group):
@@ -23,13 +23,13 @@ class Replicas(Group):
         return await (await self._use(VmReplication)).replicas.list()
 
     @operation("replica.clone", "POST /replicas/{replica}/clone")
-    async def clone(self, caller: Caller, request: requests.CloneReplica) -> JsonObject:
+    async def clone(self, caller: Caller, request: CloneReplica) -> JsonObject:
         """Create a new, stopped VM from a replica. The replica is unchanged."""
         return self._task_response(
             await (await self._use(VmReplication)).replicas.clone(request, str(caller))
         )
 
     @operation("replica.delete", "DELETE /replicas/{replica}", answer="Deleted")
-    async def delete(self, caller: Caller, request: requests.OfReplica) -> JsonObject:
+    async def delete(self, caller: Caller, request: OfReplica) -> JsonObject:
         """Delete a replica. If its VM is still replicated, the next round recreates it."""
         return await (await self._use(VmReplication)).replicas.delete(request.replica)

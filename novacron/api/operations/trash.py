@@ -12,7 +12,7 @@ from novacron.orchestration.storage.component import Storage
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
-    from novacron.orchestration import requests
+    from novacron.orchestration.storage.requests import OfTrashEntry, RestoreTrashEntry
 
 
 class Trash(Group):
@@ -37,7 +37,7 @@ class Trash(Group):
         }
 
     @operation("trash.restore", "POST /trash/{entry}/restore")
-    async def restore(self, caller: Caller, request: requests.RestoreTrashEntry) -> JsonObject:
+    async def restore(self, caller: Caller, request: RestoreTrashEntry) -> JsonObject:
         """Restore a trash entry. The replaced state goes to the trash; see the result's `trash`. An
         entry whose VM no longer exists becomes a new, stopped VM."""
         return self._task_response(
@@ -45,7 +45,7 @@ class Trash(Group):
         )
 
     @operation("trash.purge", "DELETE /trash/{entry}")
-    async def purge(self, caller: Caller, request: requests.OfTrashEntry) -> JsonObject:
+    async def purge(self, caller: Caller, request: OfTrashEntry) -> JsonObject:
         """Permanently delete a trash entry and free its space."""
         return self._task_response(
             await (await self._use(Storage)).trash.purge(request, str(caller))

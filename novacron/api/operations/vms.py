@@ -17,9 +17,31 @@ from novacron.orchestration.vms.component import Vms
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.api.operations.requests import Nothing
-    from novacron.orchestration import requests
+    from novacron.orchestration.images.requests import ChangeCdrom
+    from novacron.orchestration.metrics.requests import ReadVmUsage
+    from novacron.orchestration.migration.requests import MigrateVm
+    from novacron.orchestration.requests import (
+        CreateVm,
+        DeleteVm,
+        EditVm,
+        Execute,
+        OfVm,
+        ReadLog,
+        RestartVm,
+        StopVm,
+    )
     from novacron.orchestration.scheduler import requests as import_requests
-    from novacron.orchestration.storage import requests as storage_requests
+    from novacron.orchestration.storage.requests import (
+        AddDisk,
+        CloneVm,
+        DeleteSnapshot,
+        LimitDisk,
+        MoveDisk,
+        RemoveDisk,
+        ResizeDisk,
+        RestoreSnapshot,
+        TakeSnapshot,
+    )
 
 
 class VmOperations(Group):
@@ -31,7 +53,7 @@ class VmOperations(Group):
         return {"vms": list((await self._use(Vms)).vms.list())}
 
     @operation("vm.read", "GET /vms/{vm}", answer="Vm")
-    async def view(self, caller: Caller, request: requests.OfVm) -> JsonObject:
+    async def view(self, caller: Caller, request: OfVm) -> JsonObject:
         """Get one VM with its state, disks, NICs and snapshots."""
         vms = (await self._use(Vms)).vms
         failover = self._orchestration.feature(VmFailover).loaded
@@ -39,7 +61,7 @@ class VmOperations(Group):
         return stranded or await vms.view(request.vm)
 
     @operation("vm.create", "POST /vms")
-    async def create(self, caller: Caller, request: requests.CreateVm) -> JsonObject:
+    async def create(self, caller: Caller, request: CreateVm) -> JsonObject:
         """Create and start a VM, on the best node unless one is given; the task's result is the VM.
         Refused at once if a name, image, port or size is unusable, or the host lacks memory."""
         scheduler = (await self._use(Scheduling)).scheduler
@@ -57,74 +79,74 @@ class VmOperations(Group):
         return await (await self._use(Scheduling)).foreign_imports.plan(request)
 
     @operation("vm.edit", "PATCH /vms/{vm}", answer="Vm")
-    async def edit(self, caller: Caller, request: requests.EditVm) -> JsonObject:
+    async def edit(self, caller: Caller, request: EditVm) -> JsonObject:
         """Update the given settings of a VM. `restart_needed` shows whether a restart is required."""
         return await (await self._use(Scheduling)).scheduler.edit(request)
 
     @operation("vm.delete", "DELETE /vms/{vm}")
-    async def delete(self, caller: Caller, request: requests.DeleteVm) -> JsonObject:
+    async def delete(self, caller: Caller, request: DeleteVm) -> JsonObject:
         """Delete a VM with its disks and snapshots. A running VM requires `force`."""
         return self._task_response(await (await self._use(Vms)).vms.delete(request, str(caller)))
 
     @operation("vm.start", "POST /vms/{vm}/start")
-    async def start(self, caller: Caller, request: requests.OfVm) -> JsonObject:
+    async def start(self, caller: Caller, request: OfVm) -> JsonObject:
         """Start a VM."""
         return self._task_response(
             await (await self._use(Vms)).commands.start(request, str(caller))
         )
 
     @operation("vm.stop", "POST /vms/{vm}/stop")
-    async def stop(self, caller: Caller, request: requests.StopVm) -> JsonObject:
+    async def stop(self, caller: Caller, request: StopVm) -> JsonObject:
         """Shut down the guest gracefully; with `force`, power off the VM immediately."""
         return self._task_response(await (await self._use(Vms)).commands.stop(request, str(caller)))
 
     @operation("vm.restart", "POST /vms/{vm}/restart")
-    async def restart(self, caller: Caller, request: requests.RestartVm) -> JsonObject:
+    async def restart(self, caller: Caller, request: RestartVm) -> JsonObject:
         """Shut down a VM and start it again; with `force`, skip the graceful shutdown."""
         return self._task_response(
             await (await self._use(Vms)).commands.restart(request, str(caller))
         )
 
     @operation("vm.pause", "POST /vms/{vm}/pause", answer="Vm")
-    async def pause(self, caller: Caller, request: requests.OfVm) -> JsonObject:
+    async def pause(self, caller: Caller, request: OfVm) -> JsonObject:
         """Pause a VM's vCPUs. Its memory is preserved."""
         return await (await self._use(Vms)).vms.pause(request)
 
     @operation("vm.resume", "POST /vms/{vm}/resume", answer="Vm")
-    async def resume(self, caller: Caller, request: requests.OfVm) -> JsonObject:
+    async def resume(self, caller: Caller, request: OfVm) -> JsonObject:
         """Resume a paused VM."""
         return await (await self._use(Vms)).vms.resume(request)
 
     @operation("vm.snapshot", "POST /vms/{vm}/snapshots")
-    async def snapshot(self, caller: Caller, request: requests.TakeSnapshot) -> JsonObject:
+    async def snapshot(self, caller: Caller, request: TakeSnapshot) -> JsonObject:
         """Create a snapshot of a VM."""
         return self._task_response(
             await (await self._use(Storage)).snapshots.create(request, str(caller))
         )
 
     @operation("vm.restore", "POST /vms/{vm}/restore")
-    async def restore(self, caller: Caller, request: requests.RestoreSnapshot) -> JsonObject:
+    async def restore(self, caller: Caller, request: RestoreSnapshot) -> JsonObject:
         """Restore a VM from a snapshot. Later writes go to the trash; see the result's `trash`."""
         return self._task_response(
             await (await self._use(Storage)).snapshots.restore(request, str(caller))
         )
 
     @operation("vm.snapshot.delete", "DELETE /vms/{vm}/snapshots/{snapshot}")
-    async def delete_snapshot(self, caller: Caller, request: requests.DeleteSnapshot) -> JsonObject:
+    async def delete_snapshot(self, caller: Caller, request: DeleteSnapshot) -> JsonObject:
         """Delete a snapshot. The VM's current state is unchanged."""
         return self._task_response(
             await (await self._use(Storage)).snapshots.delete(request, str(caller))
         )
 
     @operation("vm.clone", "POST /vms/{vm}/clone")
-    async def clone(self, caller: Caller, request: requests.CloneVm) -> JsonObject:
+    async def clone(self, caller: Caller, request: CloneVm) -> JsonObject:
         """Clone a VM or one of its snapshots. The task's result has the clone's `id` and `name`."""
         return self._task_response(
             await (await self._use(Storage)).clones.clone(request, str(caller))
         )
 
     @operation("vm.migrate", "POST /vms/{vm}/migrate")
-    async def migrate(self, caller: Caller, request: requests.MigrateVm) -> JsonObject:
+    async def migrate(self, caller: Caller, request: MigrateVm) -> JsonObject:
         """Migrate a VM to another node of the cluster, live if it is running. The task's result has
         `seconds` and `downtime_seconds`."""
         return self._task_response(
@@ -138,69 +160,67 @@ class VmOperations(Group):
         answer="MovePlan",
         dry_run="always",
     )
-    async def plan_migration(self, caller: Caller, request: requests.MigrateVm) -> JsonObject:
+    async def plan_migration(self, caller: Caller, request: MigrateVm) -> JsonObject:
         """Check whether a VM can migrate to a node, and estimate size and duration (dry run)."""
         return await (await self._use(Migration)).source.dry_run(request)
 
     @operation("vm.disk.add", "POST /vms/{vm}/disks")
-    async def add_disk(self, caller: Caller, request: requests.AddDisk) -> JsonObject:
+    async def add_disk(self, caller: Caller, request: AddDisk) -> JsonObject:
         """Add an empty disk to a VM."""
         return self._task_response(await (await self._use(Storage)).disks.add(request, str(caller)))
 
     @operation("vm.disk.resize", "PATCH /vms/{vm}/disks/{disk}")
-    async def resize_disk(self, caller: Caller, request: requests.ResizeDisk) -> JsonObject:
+    async def resize_disk(self, caller: Caller, request: ResizeDisk) -> JsonObject:
         """Grow a VM's disk."""
         return self._task_response(
             await (await self._use(Storage)).disks.resize(request, str(caller))
         )
 
     @operation("vm.disk.move", "POST /vms/{vm}/disks/{disk}/move")
-    async def move_disk(self, caller: Caller, request: storage_requests.MoveDisk) -> JsonObject:
+    async def move_disk(self, caller: Caller, request: MoveDisk) -> JsonObject:
         """Move a VM's disk to another storage pool, also while the VM runs."""
         return self._task_response(
             await (await self._use(Storage)).disk_moves.move(request, str(caller))
         )
 
     @operation("vm.disk.limit", "PATCH /vms/{vm}/disks/{disk}/limits")
-    async def limit_disk(self, caller: Caller, request: storage_requests.LimitDisk) -> JsonObject:
+    async def limit_disk(self, caller: Caller, request: LimitDisk) -> JsonObject:
         """Limit the IOPS and bandwidth of a VM's disk, at once if the VM runs."""
         return self._task_response(
             await (await self._use(Storage)).disks.limit(request, str(caller))
         )
 
     @operation("vm.disk.remove", "DELETE /vms/{vm}/disks/{disk}")
-    async def remove_disk(self, caller: Caller, request: requests.RemoveDisk) -> JsonObject:
+    async def remove_disk(self, caller: Caller, request: RemoveDisk) -> JsonObject:
         """Remove a disk from a VM. Its content goes to the trash; see the result's `trash`."""
         return self._task_response(
             await (await self._use(Storage)).disks.remove(request, str(caller))
         )
 
     @operation("vm.cdrom.change", "POST /vms/{vm}/cdroms/{drive}")
-    async def change_cdrom(
-        self, caller: Caller, request: storage_requests.ChangeCdrom
-    ) -> JsonObject:
+    async def change_cdrom(self, caller: Caller, request: ChangeCdrom) -> JsonObject:
         """Insert or eject an ISO, also while the VM runs. A stopped VM gets a drive that it lacks."""
         return self._task_response(
             await (await self._use(VmImages)).cdroms.change(request, str(caller))
         )
 
     @operation("vm.exec", "POST /vms/{vm}/exec", answer="Executed", lasts="timeout")
-    async def execute(self, caller: Caller, request: requests.Execute) -> JsonObject:
+    async def execute(self, caller: Caller, request: Execute) -> JsonObject:
         """Run a command in the guest through the guest agent and return its output."""
         return await (await self._use(Vms)).access.execute(request)
 
     @operation("vm.log", "GET /vms/{vm}/log", answer="ConsoleLog")
-    async def log(self, caller: Caller, request: requests.ReadLog) -> JsonObject:
+    async def log(self, caller: Caller, request: ReadLog) -> JsonObject:
         """Get the tail of a VM's serial console log."""
         return await (await self._use(Vms)).access.log(request)
 
     @operation("vm.cloud_init", "GET /vms/{vm}/cloud-init", answer="CloudInit")
-    async def cloud_init(self, caller: Caller, request: requests.OfVm) -> JsonObject:
+    async def cloud_init(self, caller: Caller, request: OfVm) -> JsonObject:
         """Get a VM's SSH keys and user data, which may hold secrets."""
         return (await self._use(Vms)).vms.cloud_init(request)
 
     @operation("vm.usage", "GET /vms/{vm}/usage", action="vm.read", answer="UsageHistory")
-    async def usage(self, caller: Caller, request: requests.ReadVmUsage) -> JsonObject:
+    async def usage(self, caller: Caller, request: ReadVmUsage) -> JsonObject:
         """Get a VM's CPU, memory, disk and network usage history on this node."""
         vm = await (await self._use(Vms)).vms.view(request.vm)
         return (await self._use(VmMetrics)).usage.view(request.span, vm["id"])

@@ -52,7 +52,8 @@ if TYPE_CHECKING:
     from pydantic import BaseModel
 
     from novacron.api.operations.caller import Caller
-    from novacron.orchestration import requests
+    from novacron.orchestration.images.requests import SendImage
+    from novacron.orchestration.requests import FollowEvents, OfVm, OpenConsole, OpenPort, ReadLog
     from novacron.orchestration.scheduler import requests as import_requests
     from novacron.vm.storage.images.file_streams import Upload
 
@@ -92,9 +93,7 @@ class Streams(Group):
         """The broadcaster of this node's events to WebSocket clients."""
         return EventFeed(self._services.configuration.loaded.settings.api.max_connections)
 
-    async def events(
-        self, caller: Caller, request: requests.FollowEvents, stream: WebSocket
-    ) -> None:
+    async def events(self, caller: Caller, request: FollowEvents, stream: WebSocket) -> None:
         """Stream events, one text message each; `{"lost": true}` means that some were discarded.
         With `kind=task` and a task id as `name`, follow that task on whichever node it runs."""
         if task := await TaskEvents.find(self._orchestration, caller, request):
@@ -102,9 +101,7 @@ class Streams(Group):
         else:
             await self._event_feed.serve(self._host.events, request, stream)
 
-    async def console(
-        self, caller: Caller, request: requests.OpenConsole, stream: WebSocket
-    ) -> None:
+    async def console(self, caller: Caller, request: OpenConsole, stream: WebSocket) -> None:
         """Attach to the serial console, shared by all clients. Recent output is replayed first."""
         vms = await self._use(Vms)
         vm = (await vms.vms.view(request.vm))["id"]
@@ -120,14 +117,14 @@ class Streams(Group):
                 await stream.send(shown["text"].encode())
             await _relay(stream, guest)
 
-    async def screen(self, caller: Caller, request: requests.OfVm, stream: WebSocket) -> None:
+    async def screen(self, caller: Caller, request: OfVm, stream: WebSocket) -> None:
         """Connect to the VM's display using the VNC protocol."""
         guest = await (await self._use(Vms)).access.screen(request.vm)
         async with guest:
             await stream.accept()
             await _relay(stream, guest)
 
-    async def port(self, caller: Caller, request: requests.OpenPort, stream: WebSocket) -> None:
+    async def port(self, caller: Caller, request: OpenPort, stream: WebSocket) -> None:
         """Open a TCP connection to a port of the guest."""
         guest = await (await self._use(Vms)).access.port(request.vm, request.port)
         async with guest:
@@ -140,7 +137,7 @@ class Streams(Group):
                 )
 
     async def upload_image(
-        self, caller: Caller, request: requests.SendImage, stream: WebSocket | HttpUpload
+        self, caller: Caller, request: SendImage, stream: WebSocket | HttpUpload
     ) -> None:
         """Upload an image file in messages of up to 1 MiB, followed by `{"end": true}`. The
         response is the task that imports it."""
@@ -175,7 +172,7 @@ class Streams(Group):
             )
         await stream.send_json(self._task_response(task))
 
-    async def export_vm(self, caller: Caller, request: requests.OfVm, stream: WebSocket) -> None:
+    async def export_vm(self, caller: Caller, request: OfVm, stream: WebSocket) -> None:
         """Export a VM as an archive, followed by `{"end": true, "sha256": …}`. A plain GET returns
         the archive as its body."""
         import hashlib
@@ -394,7 +391,7 @@ async def _relay(stream: WebSocket, guest: trio.abc.Stream) -> bool:
     return not (undelivered or reset)
 
 
-def _console_log_replay_request(request: requests.OpenConsole) -> requests.ReadLog:
+def _console_log_replay_request(request: OpenConsole) -> ReadLog:
     """Return the request for the recent console output that a newly attached client is shown."""
     from novacron.orchestration.requests import ReadLog
 

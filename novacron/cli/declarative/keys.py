@@ -18,8 +18,8 @@ from novacron.cli.vm.disks import parse_bandwidth
 from novacron.cli.vm.setting_options import PARSERS
 from novacron.orchestration.backups.requests import SetBackupSchedule
 from novacron.orchestration.networks.requests import CreateNetwork, EditFirewall
-from novacron.orchestration.requests import AddDisk, CreateVm, NewNic
-from novacron.orchestration.storage.requests import LimitDisk
+from novacron.orchestration.requests import CreateVm, NewNic
+from novacron.orchestration.storage.requests import AddDisk, LimitDisk
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.cloud_init.seed import check_user_data

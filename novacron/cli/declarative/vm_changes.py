@@ -12,7 +12,8 @@ from novacron.cli.declarative.cluster import Cluster, View
 from novacron.cli.declarative.values import write_rule
 from novacron.cli.declarative.vm_state import ROOT_DISK, read_state
 from novacron.orchestration.networks.requests import EditNic
-from novacron.orchestration.requests import AddDisk, EditVm
+from novacron.orchestration.requests import EditVm
+from novacron.orchestration.storage.requests import AddDisk
 from novacron.vm.devices.cdrom import DRIVE_SLOTS
 from novacron.vm.settings import SETTINGS
 

@@ -6,10 +6,10 @@ from collections.abc import Callable, Container
 
 from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection, SharedRecord
 from novacron.component import JsonObject
+from novacron.orchestration.ceph.requests import AddPool, RemovePool
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.controller import Controller
 from novacron.orchestration.storage.pools import PoolService
-from novacron.orchestration.storage.requests import AddPool, RemovePool
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.storage.rbd.saved_pools import SavedRbdPools, initialize_pool
 from novacron.vm.storage.rbd.settings import CephSettings, parse_settings

@@ -13,8 +13,10 @@ import trio
 from novacron.component import JsonObject
 from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.drains.records import Drain, Undrain
+from novacron.orchestration.drains.requests import DrainNode
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.migration.timetable import DrainTimeEstimator, slow_link_nodes
 from novacron.orchestration.networks.handover import GatewayHandover
@@ -23,7 +25,6 @@ from novacron.orchestration.nodes.restarts import read_with_retry
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Node
-from novacron.orchestration.requests import DrainNode, MigrateVm
 from novacron.orchestration.scheduler.candidates import build_fleet as fleet_of
 from novacron.orchestration.scheduler.candidates import host_of_neighbour, need_of
 from novacron.orchestration.storage.temporary_snapshots import cancel_backups

@@ -13,14 +13,16 @@ import trio
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError, UnansweredError
 from novacron.orchestration.controller import Controller, report_error
+from novacron.orchestration.drains.requests import Rebalance
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.nodes.restarts import read_with_retry
 from novacron.orchestration.nodes.vm_list import RUNNING_STATES
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.peers import Node
-from novacron.orchestration.requests import MigrateVm, OfTask, Rebalance, WatchTask
+from novacron.orchestration.requests import OfTask, WatchTask
 from novacron.orchestration.scheduler.candidates import (
     build_fleet,
     host_of,

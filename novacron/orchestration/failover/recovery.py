@@ -22,6 +22,7 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import TAKEOVERS, VMS, Takeover, VmRecord, takeover_key
 from novacron.orchestration.catalog.volume_sync import sync_with_volumes
 from novacron.orchestration.controller import WHOLE, Controller
+from novacron.orchestration.failover.requests import RecoverVm
 from novacron.orchestration.failover.takeovers import Takeovers
 from novacron.orchestration.fence.core import RANK_DELAY_SECONDS, backoff_seconds
 from novacron.orchestration.fence.engine import OWNER_PREFIX, SPEC_PREFIX, TAKEN_PREFIX
@@ -31,7 +32,6 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.locks import locked_volume
 from novacron.orchestration.nodes.neighbours import Neighbour, Neighbours
-from novacron.orchestration.requests import RecoverVm
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.record import Record
 from novacron.tasks.queue import Task, TaskContext

@@ -9,7 +9,7 @@ import trio
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.images.fetcher import ImageFetcher
-from novacron.orchestration.storage.requests import ChangeCdrom
+from novacron.orchestration.images.requests import ChangeCdrom
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments

@@ -21,10 +21,11 @@ from novacron.orchestration.images.catalog import Copy, ImageCatalog
 from novacron.orchestration.images.local import ImageInUseError, Images
 from novacron.orchestration.images.reconciler import ImageReconciler
 from novacron.orchestration.images.records import ImageFile
+from novacron.orchestration.images.requests import OfImage
 from novacron.orchestration.images.survey import ImageSurvey, ImageSurveyResult, ImageUser
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.requests import OfImage, OfVm
+from novacron.orchestration.requests import OfVm
 from novacron.security import Principal
 from novacron.vm.errors import VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Image

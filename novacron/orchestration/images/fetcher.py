@@ -14,11 +14,12 @@ from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.orchestration.host import Host
 from novacron.orchestration.images.catalog import Copy, Listed, resolve
 from novacron.orchestration.images.local import Images
+from novacron.orchestration.images.requests import ImportImage
 from novacron.orchestration.images.service import ClusterImages
 from novacron.orchestration.nodes.status import HeldImage
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.requests import CreateVm, ImportImage
+from novacron.orchestration.requests import CreateVm
 from novacron.record import Record
 from novacron.tasks.children import run_child
 from novacron.tasks.record import check_done

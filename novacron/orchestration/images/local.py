@@ -13,7 +13,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.orchestration.host import Host
-from novacron.orchestration.requests import ImportImage, ListImages
+from novacron.orchestration.images.requests import ImportImage, ListImages
 from novacron.stored import Stored, new_id
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep

@@ -15,10 +15,10 @@ from novacron.orchestration.images.catalog import (
     resolve,
     unique_reference,
 )
+from novacron.orchestration.images.requests import ListImages
 from novacron.orchestration.images.uses import VM, ImageUses
 from novacron.orchestration.nodes.forwarder import Forwarder
 from novacron.orchestration.peers import Node
-from novacron.orchestration.requests import ListImages
 from novacron.record import Record
 from novacron.security import Principal
 from novacron.vm.errors import VmNotFoundError

@@ -19,8 +19,8 @@ from novacron.orchestration.migration.forecast import (
 )
 from novacron.orchestration.migration.messages import OFFER, CheckResult, OfferResponse, Refusal
 from novacron.orchestration.migration.offer import Offer
+from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.requests import MigrateVm
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.guest import Guest
 

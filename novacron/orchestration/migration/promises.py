@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from novacron.component import JsonObject
 from novacron.dwcp.pba.flows import MigrationFlow
 from novacron.orchestration.migration.records import Migrate, Promise
+from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.peers import Peers
-from novacron.orchestration.requests import MigrateVm
 from novacron.vm.errors import VmConflictError
 
 

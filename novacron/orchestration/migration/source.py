@@ -47,9 +47,9 @@ from novacron.orchestration.migration.messages import (
 from novacron.orchestration.migration.mirrors import carry_disk, mirrors_of
 from novacron.orchestration.migration.offer import Offer, OfferedCpu
 from novacron.orchestration.migration.records import Migrate, Settle, Stay
+from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.shared_storage import SharedStorage
 from novacron.orchestration.peers import Node
-from novacron.orchestration.requests import MigrateVm
 from novacron.orchestration.spec_versions import check_spec_supported
 from novacron.orchestration.storage.restores import VmRestores
 from novacron.orchestration.storage.temporary_snapshots import check_not_being_read

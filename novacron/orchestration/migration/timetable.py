@@ -8,9 +8,9 @@ from novacron.component import JsonObject
 from novacron.dwcp.pba.forecasts import Band
 from novacron.errors import NovaCronError
 from novacron.orchestration.migration.forecast import estimate_duration, link_band
+from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.requests import MigrateVm
 
 SLOW_LINK_FACTOR = 4
 """How many times slower a link must be to override the placement ranking."""

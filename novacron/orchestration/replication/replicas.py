@@ -9,7 +9,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.replication.replica_store import ReplicaStore
-from novacron.orchestration.requests import CloneReplica
+from novacron.orchestration.replication.requests import CloneReplica
 from novacron.orchestration.storage.clones import clone_record, notes_on_tpm
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_clone
 from novacron.orchestration.vms.provisioner import VmProvisioner

@@ -12,8 +12,8 @@ from pydantic import Field
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.guest_networks import Reservations
-from novacron.orchestration.requests import CloneVm
 from novacron.orchestration.storage.capture import Capture, capture
+from novacron.orchestration.storage.requests import CloneVm
 from novacron.orchestration.storage.snapshots import Snapshots, vm_at_snapshot
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_clone

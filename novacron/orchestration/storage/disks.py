@@ -10,8 +10,7 @@ import trio
 
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
-from novacron.orchestration.requests import AddDisk, RemoveDisk, ResizeDisk
-from novacron.orchestration.storage.requests import LimitDisk
+from novacron.orchestration.storage.requests import AddDisk, LimitDisk, RemoveDisk, ResizeDisk
 from novacron.orchestration.storage.restores import VmRestores
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.protection import check_unprotected

@@ -1,29 +1,74 @@
-"""Request models for Ceph pools, disk moves, disk limits and CD-ROM drives."""
+"""Request models for disks, snapshots, clones, the trash and pools."""
 
 from typing import Annotated
 
 from pydantic import Field
 
-from novacron.orchestration.requests import ImageReference, Name, OfPool, OfVm, Reference, Request
+from novacron.orchestration.requests import Bytes, Name, OfVm, Reference, Request
+from novacron.vm.settings import DiskBus
 
-FileText = Annotated[str, Field(max_length=65_536)]
 Limit = Annotated[int, Field(ge=0, le=10**12)]
 
 
-class AddPool(Request):
-    name: Name = Field(description="The storage pool's name.")
-    rbd_pool: str = Field(
-        pattern=r"^[A-Za-z0-9_.-]{1,128}$", description="The pool's name in Ceph."
-    )
-    ceph_config: FileText = Field(description="The text of a `ceph.conf` with `mon_host`.")
-    keyring: FileText = Field(description="The text of the Ceph client's keyring.")
-    ceph_user: str = Field(
-        "", max_length=128, description="The client's name. Empty: the keyring's only one."
+class TakeSnapshot(OfVm):
+    name: Name = Field(description="The snapshot's name.")
+    memory: bool = Field(True, description="Also save the memory of a running VM.")
+
+
+class RestoreSnapshot(OfVm):
+    snapshot: Reference = Field(description="The snapshot's name.")
+
+
+class DeleteSnapshot(OfVm):
+    snapshot: Reference = Field(description="The snapshot's name.")
+
+
+class CloneVm(OfVm):
+    name: Name = Field(description="The clone's name.")
+    snapshot: Reference | None = Field(None, description="Snapshot to clone. Null: current disks.")
+    start: bool = Field(False, description="Start the clone.")
+
+
+class OfTrashEntry(Request):
+    entry: Reference = Field(description="The trash entry's id or id prefix (4+ characters).")
+
+
+class RestoreTrashEntry(OfTrashEntry):
+    name: Name | None = Field(
+        None,
+        description="The name for a restored VM that had been deleted, or for a restored disk.",
     )
 
 
-class RemovePool(OfPool):
-    force: bool = Field(False, description="Remove the pool even if it is unreachable or in use.")
+class AddDisk(OfVm):
+    name: Name = Field(description="The disk's name, which the guest sees as its serial number.")
+    size_bytes: Bytes = Field(description="The disk's size, in bytes.")
+    pool: Reference | None = Field(None, description="Storage pool. Null: the VM's pool.")
+    bus: DiskBus | None = Field(None, description="The disk's bus. Null: that of the first disk.")
+
+
+class ResizeDisk(OfVm):
+    disk: Reference = Field(description="The disk's name.")
+    size_bytes: Bytes | None = Field(None, description="The disk's new, larger size, in bytes.")
+    grow_bytes: Bytes | None = Field(
+        None,
+        description="Bytes to add to the disk's size when the task runs, instead of size_bytes.",
+    )
+
+
+class RemoveDisk(OfVm):
+    disk: Reference = Field(description="The disk's name.")
+
+
+class OfPool(Request):
+    pool: Reference = Field(description="The storage pool's name.")
+
+
+class CheckPools(Request):
+    pool: Reference | None = Field(None, description="Check only this storage pool. Null: all.")
+    repair: bool = Field(
+        False, description="Move orphaned files to the trash, and finish pending overlay merges."
+    )
 
 
 class MoveDisk(OfVm):
@@ -39,8 +84,3 @@ class LimitDisk(OfVm):
     limit_bytes_per_second: Limit | None = Field(
         None, description="Bytes read and written per second. 0: no limit. Null: unchanged."
     )
-
-
-class ChangeCdrom(OfVm):
-    drive: Reference = Field(description="The drive's name: cdrom, or cdrom2 to cdrom4.")
-    iso: ImageReference | None = Field(None, description="An image of kind iso. Null: eject.")

@@ -10,7 +10,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.orchestration.host import Host
-from novacron.orchestration.requests import DeleteSnapshot, RestoreSnapshot, TakeSnapshot
+from novacron.orchestration.storage.requests import DeleteSnapshot, RestoreSnapshot, TakeSnapshot
 from novacron.orchestration.storage.restores import VmRestores, vm_at_snapshot
 from novacron.orchestration.storage.temporary_snapshots import reader_of
 from novacron.orchestration.vms.overlays import Overlays

@@ -14,9 +14,9 @@ from novacron.database.host_records import Put
 from novacron.orchestration.containment import contained
 from novacron.orchestration.controller import Controller
 from novacron.orchestration.host import Host
-from novacron.orchestration.requests import OfTrashEntry, RestoreTrashEntry
 from novacron.orchestration.storage.disks import Disks
 from novacron.orchestration.storage.pools import PoolService
+from novacron.orchestration.storage.requests import OfTrashEntry, RestoreTrashEntry
 from novacron.orchestration.storage.snapshots import Snapshots
 from novacron.orchestration.storage.trash_countdown import Countdown
 from novacron.orchestration.storage.trash_recovery import FolderRecovery

@@ -1,7 +1,8 @@
 """Backups of the VM db in the target vault."""
 
 from novacron.orchestration.backups.requests import CreateBackup, ListBackups, RestoreBackup
-from novacron.orchestration.requests import DeleteVm, MigrateVm
+from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.requests import DeleteVm
 from novacron.vm.devices.registry import writable_disks
 from tests.orchestration.qemu_host import disk_path, ended, until
 from tests.orchestration.replicas import content

@@ -9,13 +9,12 @@ import trio
 from bench.harness import ROOT
 from novacron.orchestration.backups.requests import CreateBackup, OfBackup
 from novacron.orchestration.replication import blocks
-from novacron.orchestration.requests import (
+from novacron.orchestration.requests import OfVm, StopVm
+from novacron.orchestration.storage.requests import (
     AddDisk,
     DeleteSnapshot,
-    OfVm,
     ResizeDisk,
     RestoreSnapshot,
-    StopVm,
     TakeSnapshot,
 )
 from novacron.vm.backups import writer

@@ -12,8 +12,12 @@ from novacron.orchestration.backups.requests import (
     RestoreBackup,
     VerifyBackup,
 )
-from novacron.orchestration.requests import AddDisk, RestoreTrashEntry, TakeSnapshot
-from novacron.orchestration.storage.requests import LimitDisk
+from novacron.orchestration.storage.requests import (
+    AddDisk,
+    LimitDisk,
+    RestoreTrashEntry,
+    TakeSnapshot,
+)
 from novacron.vm.devices import state_files
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Firewall, FirewallRule

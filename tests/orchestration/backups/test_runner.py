@@ -10,7 +10,7 @@ from novacron.api.operations import responses
 from novacron.orchestration.backups import creation, runner
 from novacron.orchestration.backups.records import SCHEDULES, STATUS
 from novacron.orchestration.backups.requests import SetBackupSchedule
-from novacron.orchestration.requests import DrainNode
+from novacron.orchestration.drains.requests import DrainNode
 from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from tests.orchestration.backups.nodes import back_up, disks, do, listed, migrate, restored

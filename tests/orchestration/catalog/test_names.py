@@ -10,16 +10,10 @@ from novacron.cluster.collections.service import Collections
 from novacron.cluster.state.client import StateClient
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.nodes.names import VM_NAMES
-from novacron.orchestration.requests import (
-    CloneVm,
-    CreateVm,
-    DeleteVm,
-    EditVm,
-    MigrateVm,
-    OfVm,
-    RestoreTrashEntry,
-)
+from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, OfVm
+from novacron.orchestration.storage.requests import CloneVm, RestoreTrashEntry
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Vm
 from tests.cluster.collections.test_service import state_in

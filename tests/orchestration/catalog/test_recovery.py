@@ -13,8 +13,10 @@ from novacron.orchestration.catalog.volume_sync import sync_with_volumes
 from novacron.orchestration.failover.takeovers import STOPPED_REPLICA
 from novacron.orchestration.fence.hosted import Description
 from novacron.orchestration.host.locks import locked_volume
+from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.migration.source import Settle
-from novacron.orchestration.requests import AddDisk, DeleteVm, MigrateVm, OfVm, TakeSnapshot
+from novacron.orchestration.requests import DeleteVm, OfVm
+from novacron.orchestration.storage.requests import AddDisk, TakeSnapshot
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import Move, Taken
 from novacron.vm.storage.drivers import driver_for

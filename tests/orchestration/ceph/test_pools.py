@@ -7,13 +7,25 @@ import pytest
 import trio
 import trio.testing
 
-from novacron.orchestration import requests
 from novacron.orchestration.backups.requests import (
     AddBackupTarget,
     ReplaceFromBackup,
     RestoreBackup,
 )
-from novacron.orchestration.storage.requests import AddPool, LimitDisk, MoveDisk, RemovePool
+from novacron.orchestration.ceph.requests import AddPool, RemovePool
+from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.requests import DeleteVm, OfVm, StopVm
+from novacron.orchestration.storage.requests import (
+    AddDisk,
+    CloneVm,
+    DeleteSnapshot,
+    LimitDisk,
+    MoveDisk,
+    ResizeDisk,
+    RestoreSnapshot,
+    RestoreTrashEntry,
+    TakeSnapshot,
+)
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.live import disk_move
 from novacron.vm.storage.directory import block_jobs
@@ -38,7 +50,7 @@ from tests.vm.backups.repositories import PASSWORD, isolate_restic, quick_reposi
 from tests.vm.disk_files import qemu_img
 
 pytestmark = pytest.mark.slow
-STOP = requests.StopVm(vm="db", force=True)
+STOP = StopVm(vm="db", force=True)
 
 
 @pytest.fixture
@@ -64,13 +76,13 @@ async def filled(parts, **more):
 
 
 async def snapshot(parts, name, **more):
-    await do(parts, parts.snapshots.create, requests.TakeSnapshot(vm="db", name=name, **more))
+    await do(parts, parts.snapshots.create, TakeSnapshot(vm="db", name=name, **more))
 
 
 async def delete_all(parts):
     await assert_clean(parts)
     for vm in list(parts.inventory.vms):
-        await do(parts, parts.vms.delete, requests.DeleteVm(vm=vm, force=True))
+        await do(parts, parts.vms.delete, DeleteVm(vm=vm, force=True))
     await empty_trash(parts)
 
 
@@ -82,23 +94,23 @@ async def test_snapshots_clones_and_the_trash_keep_their_content(pair, ceph, tmp
     await create(a, "outside", image="base", disk_bytes=2 * MIB, pool="local", start=False)
     assert await mebibytes(a, "outside") == [7, 7]
     await filled(a, image="base", firmware="uefi")
-    await do(a, a.disks.add, requests.AddDisk(vm="db", name="data", size_bytes=MIB))
+    await do(a, a.disks.add, AddDisk(vm="db", name="data", size_bytes=MIB))
     await snapshot(a, "first")
     await write(a, "write -P 2 2M 1M")
-    await do(a, a.disks.resize, requests.ResizeDisk(vm="db", disk="root", size_bytes=4 * MIB))
-    await do(a, a.clones.clone, requests.CloneVm(vm="db", name="copy", start=False))
+    await do(a, a.disks.resize, ResizeDisk(vm="db", disk="root", size_bytes=4 * MIB))
+    await do(a, a.clones.clone, CloneVm(vm="db", name="copy", start=False))
     await migrate(a, "b")
-    await do(b, b.snapshots.restore, requests.RestoreSnapshot(vm="db", snapshot="first"))
+    await do(b, b.snapshots.restore, RestoreSnapshot(vm="db", snapshot="first"))
     assert (await mebibytes(b), state(b, "db")["state"]) == ([1, 7, 0], "running")
     await write(b, "write -P 3 0 1M")
     [entry] = b.trash_store.entries()
-    await do(b, b.trash.restore, requests.RestoreTrashEntry(entry=entry.id))
+    await do(b, b.trash.restore, RestoreTrashEntry(entry=entry.id))
     assert await mebibytes(b) == [1, 7, 2, 0]
-    await do(b, b.snapshots.delete, requests.DeleteSnapshot(vm="db", snapshot="first"))
-    await do(b, b.vms.delete, requests.DeleteVm(vm="db", force=True))
+    await do(b, b.snapshots.delete, DeleteSnapshot(vm="db", snapshot="first"))
+    await do(b, b.vms.delete, DeleteVm(vm="db", force=True))
     [entry] = b.trash_store.entries()
-    await do(b, b.trash.restore, requests.RestoreTrashEntry(entry=entry.id, name="db"))
-    await do(b, b.commands.start, requests.OfVm(vm="db"))
+    await do(b, b.trash.restore, RestoreTrashEntry(entry=entry.id, name="db"))
+    await do(b, b.commands.start, OfVm(vm="db"))
     assert await mebibytes(b) == [3, 7, 0]
     with pytest.raises(VmConflictError, match="in use by VMs"):
         await a.ceph.remove(RemovePool(pool="fast"))
@@ -175,14 +187,14 @@ async def test_an_unreachable_ceph_holds_up_only_its_own_vms(pair, ceph, monkeyp
             autostart.cancel_scope.cancel()
         await until(lambda: a.pools.absence_error(["fast"]), "the pool's absence")
         await create(a, "web")
-        await do(a, a.migration.migrate, requests.MigrateVm(vm="web", to="b"))
-        await do(b, b.vms.delete, requests.DeleteVm(vm="web", force=True))
+        await do(a, a.migration.migrate, MigrateVm(vm="web", to="b"))
+        await do(b, b.vms.delete, DeleteVm(vm="web", force=True))
         assert (await a.vms.view("db"))["disks"][0]["format"] == "raw"
         with pytest.raises(PoolUnavailableError, match="ceph status"):
             await snapshot(a, "refused")
     await a.pools.wait_available(["fast"])
     await write(a, "write -P 2 1M 1M")
-    await do(a, a.commands.start, requests.OfVm(vm="idle"))
+    await do(a, a.commands.start, OfVm(vm="idle"))
     assert await mebibytes(a) == [1, 2, 0]
 
 
@@ -205,7 +217,7 @@ async def test_a_full_pool_fails_what_would_wait_for_it(pair, ceph, monkeypatch)
         patch.setattr(disk_move, "CHECK_INTERVAL_SECONDS", 0.1)
         patch.setattr(disk_move, "CANCEL_TIMEOUT_SECONDS", 0.5)
         await assert_fails(a.disk_moves.move(MoveDisk(vm="db", disk="root", pool="fast"), "test"))
-    await assert_fails(a.commands.start(requests.OfVm(vm="idle"), "test"))
+    await assert_fails(a.commands.start(OfVm(vm="idle"), "test"))
     await assert_fails(a.disk_moves.move(MoveDisk(vm="idle", disk="root", pool="local"), "test"))
     with pytest.raises(VmError, match="Ceph pool is full"):
         async with driver_for(a.pools, "fast").as_qcow2(idle.disks[0].file):
@@ -221,7 +233,7 @@ async def test_a_stopped_vm_migrates_and_outlives_the_removal_of_its_pool(pair, 
     vm, blocklist = await filled(a), ceph.blocklist()
     await do(a, a.commands.stop, STOP)
     await migrate(a, "b")
-    await do(b, b.commands.start, requests.OfVm(vm="db"))
+    await do(b, b.commands.start, OfVm(vm="db"))
     assert ceph.blocklist() == blocklist
     await b.own_host.status()
     await b.ceph.remove(RemovePool(pool="fast", force=True))
@@ -250,7 +262,7 @@ async def test_mistakes_are_named(pair, ceph):
     ceph.rbd("rm", *ceph.images())
     [finding] = (await a.pool_service.check("fast"))["findings"]
     assert (finding["kind"], finding["vm"]) == ("missing", "db")
-    await do(a, a.vms.delete, requests.DeleteVm(vm="db"))
+    await do(a, a.vms.delete, DeleteVm(vm="db"))
 
 
 async def test_a_failed_copy_is_discarded_while_ceph_still_counts_its_client(pair, monkeypatch):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from novacron.orchestration.requests import DrainNode
+from novacron.orchestration.drains.requests import DrainNode
 from tests.orchestration.qemu_host import create, ended, failure, until
 
 

@@ -10,7 +10,8 @@ import trio
 
 from novacron.orchestration.host import power
 from novacron.orchestration.host.locks import acquire_locks
-from novacron.orchestration.requests import AddDisk, DeleteSnapshot, OfVm, TakeSnapshot
+from novacron.orchestration.requests import OfVm
+from novacron.orchestration.storage.requests import AddDisk, DeleteSnapshot, TakeSnapshot
 from novacron.vm.devices.registry import state_files, writable_disks
 from novacron.vm.spec import Taken
 from novacron.vm.storage.directory.qcow2 import is_in_use

@@ -13,7 +13,8 @@ from novacron.api.rest.router import Router
 from novacron.api.websocket.streams import Streams
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.orchestration.images.records import POOLS
-from novacron.orchestration.requests import CreateVm, ListImages
+from novacron.orchestration.images.requests import ListImages
+from novacron.orchestration.requests import CreateVm
 from novacron.security import Principal, Role
 from tests.cluster.collections.test_service import node, state_in
 from tests.orchestration.qemu_host import MIB, Host, ended, until

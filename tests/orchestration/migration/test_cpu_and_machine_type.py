@@ -2,7 +2,8 @@
 
 import pytest
 
-from novacron.orchestration.requests import CreateVm, MigrateVm, OfVm, StopVm
+from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.requests import CreateVm, OfVm, StopVm
 from novacron.vm.errors import VmUnavailableError
 from tests.orchestration.migration.test_migrations import move, runs
 from tests.orchestration.qemu_host import MIB, create, ended, failure, until

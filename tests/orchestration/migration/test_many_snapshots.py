@@ -3,14 +3,9 @@
 import pytest
 import trio
 
-from novacron.orchestration.requests import (
-    CloneVm,
-    DeleteSnapshot,
-    EditVm,
-    MigrateVm,
-    StopVm,
-    TakeSnapshot,
-)
+from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.requests import EditVm, StopVm
+from novacron.orchestration.storage.requests import CloneVm, DeleteSnapshot, TakeSnapshot
 from novacron.orchestration.vms import overlays
 from novacron.vm.errors import VmConflictError
 from tests.orchestration.qemu_host import (

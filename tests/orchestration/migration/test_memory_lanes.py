@@ -2,7 +2,7 @@
 
 import pytest
 
-from novacron.orchestration.requests import MigrateVm
+from novacron.orchestration.migration.requests import MigrateVm
 from tests.orchestration.qemu_host import MIB, boot, ended, shell
 
 pytestmark = pytest.mark.slow

@@ -9,16 +9,11 @@ import pytest
 import trio
 
 from novacron.errors import NetworkError
+from novacron.orchestration.drains.requests import DrainNode
 from novacron.orchestration.migration import destination, source
-from novacron.orchestration.requests import (
-    CreateVm,
-    DeleteSnapshot,
-    DrainNode,
-    EditVm,
-    MigrateVm,
-    OfVm,
-    TakeSnapshot,
-)
+from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.requests import CreateVm, EditVm, OfVm
+from novacron.orchestration.storage.requests import DeleteSnapshot, TakeSnapshot
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from tests.orchestration.qemu_host import (
     MIB,

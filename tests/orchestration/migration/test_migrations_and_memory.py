@@ -3,7 +3,7 @@
 import pytest
 
 from novacron.orchestration.migration import destination
-from novacron.orchestration.requests import MigrateVm
+from novacron.orchestration.migration.requests import MigrateVm
 from novacron.vm.errors import VmCapacityError
 from tests.orchestration.migration.test_migrations import move, nothing_is_left, runs
 from tests.orchestration.qemu_host import create, until

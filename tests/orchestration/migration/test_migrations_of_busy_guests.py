@@ -2,7 +2,7 @@
 
 import pytest
 
-from novacron.orchestration.requests import MigrateVm
+from novacron.orchestration.migration.requests import MigrateVm
 from novacron.tasks.queue import ENDED
 from novacron.vm.qemu import qmp
 from tests.orchestration.qemu_host import MIB, boot, ended, shell

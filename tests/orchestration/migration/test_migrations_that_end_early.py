@@ -6,9 +6,11 @@ import pytest
 import trio
 
 from novacron.errors import NetworkError
+from novacron.orchestration.drains.requests import DrainNode
 from novacron.orchestration.migration import source
 from novacron.orchestration.migration.memory_destination import IncomingMemory
-from novacron.orchestration.requests import DrainNode, MigrateVm, StopVm
+from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.requests import StopVm
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 from novacron.vm.live import migration, mirroring
 from tests.orchestration.migration.test_migrations import move, nothing_is_left, runs

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from guest.disk import build_disk
-from novacron.orchestration.requests import MigrateVm
+from novacron.orchestration.migration.requests import MigrateVm
 from tests.orchestration.qemu_host import MIB, boot, bring, ended, failure, shell
 
 pytestmark = pytest.mark.slow

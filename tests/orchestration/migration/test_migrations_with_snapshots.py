@@ -4,14 +4,9 @@ import json
 
 import pytest
 
-from novacron.orchestration.requests import (
-    DeleteSnapshot,
-    DeleteVm,
-    MigrateVm,
-    OfVm,
-    ResizeDisk,
-    RestoreSnapshot,
-)
+from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.requests import DeleteVm, OfVm
+from novacron.orchestration.storage.requests import DeleteSnapshot, ResizeDisk, RestoreSnapshot
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from tests.orchestration.qemu_host import (
     MIB,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from novacron.orchestration.requests import MigrateVm
+from novacron.orchestration.migration.requests import MigrateVm
 from novacron.vm.live import mirroring
 from novacron.vm.storage import block_nodes
 from tests.orchestration.qemu_host import boot_with_disk, ended, shell

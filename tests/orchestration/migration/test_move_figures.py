@@ -6,7 +6,7 @@ import pytest
 
 from novacron.orchestration.migration import metrics
 from novacron.orchestration.migration.messages import TakeResponse
-from novacron.orchestration.requests import MigrateVm
+from novacron.orchestration.migration.requests import MigrateVm
 from tests.orchestration.qemu_host import create, ended, failure, until
 
 

@@ -10,7 +10,7 @@ from novacron.orchestration.migration.forecast import (
     estimate_duration,
     forecast,
 )
-from novacron.orchestration.requests import MigrateVm
+from novacron.orchestration.migration.requests import MigrateVm
 from novacron.vm.errors import VmConflictError
 from tests.orchestration.qemu_host import MIB, boot_with_disk, create, ended, shell, state
 

@@ -9,7 +9,9 @@ from unittest.mock import AsyncMock
 import pytest
 
 from novacron import observe
-from novacron.orchestration.requests import MigrateVm, OfVm, ReadLog, StopVm, TakeSnapshot
+from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.requests import OfVm, ReadLog, StopVm
+from novacron.orchestration.storage.requests import TakeSnapshot
 from novacron.vm.qemu.guest_agent import GuestAgent
 from novacron.vm.spec import Taken
 from tests.orchestration.migration.test_migrations import move, nothing_is_left, runs

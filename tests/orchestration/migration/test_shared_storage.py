@@ -6,7 +6,9 @@ import pytest
 
 from novacron.orchestration.migration import destination, messages
 from novacron.orchestration.migration.offer import Offer
-from novacron.orchestration.requests import AddDisk, DeleteVm, MigrateVm, RemoveDisk, StopVm
+from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.requests import DeleteVm, StopVm
+from novacron.orchestration.storage.requests import AddDisk, RemoveDisk
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage import transfer

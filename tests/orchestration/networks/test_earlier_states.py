@@ -10,7 +10,8 @@ from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.records import NICS
 from novacron.orchestration.networks.requests import AddNic, EditFirewall
-from novacron.orchestration.requests import CloneVm, EditVm, OfVm
+from novacron.orchestration.requests import EditVm, OfVm
+from novacron.orchestration.storage.requests import CloneVm
 from novacron.vm.cloud_init.seed import instance_id
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Nic, Vm

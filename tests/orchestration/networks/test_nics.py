@@ -6,6 +6,7 @@ import pytest
 import trio
 
 from bench.lab.netns import Lab
+from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.requests import (
     AddFirewallRule,
@@ -15,7 +16,7 @@ from novacron.orchestration.networks.requests import (
     OfNic,
     RemoveFirewallRule,
 )
-from novacron.orchestration.requests import EditVm, MigrateVm, OfVm
+from novacron.orchestration.requests import EditVm, OfVm
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError, VmUnavailableError
 from novacron.vm.live import nic_hot_plug
 from tests.lab.privilege import needs_lab

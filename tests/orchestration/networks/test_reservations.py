@@ -10,16 +10,11 @@ from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.store import Delete
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.networks import nic_publisher, published_ports, reservations
 from novacron.orchestration.networks.records import NICS
-from novacron.orchestration.requests import (
-    CloneVm,
-    CreateVm,
-    EditVm,
-    MigrateVm,
-    NewNic,
-    RestoreTrashEntry,
-)
+from novacron.orchestration.requests import CreateVm, EditVm, NewNic
+from novacron.orchestration.storage.requests import CloneVm, RestoreTrashEntry
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError
 from novacron.vm.spec import Nic, Publish, Vm
 from tests.orchestration.networks.reserving import (

@@ -10,19 +10,17 @@ import pytest
 import trio
 
 from novacron.orchestration.fence.hosted import Description
+from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.peers import PeerStartingError
 from novacron.orchestration.replication import blocks, frames, service
-from novacron.orchestration.requests import (
+from novacron.orchestration.replication.requests import CloneReplica
+from novacron.orchestration.requests import DeleteVm, EditVm, StopVm
+from novacron.orchestration.storage.requests import (
     AddDisk,
-    CloneReplica,
     DeleteSnapshot,
-    DeleteVm,
-    EditVm,
-    MigrateVm,
     RemoveDisk,
     ResizeDisk,
     RestoreSnapshot,
-    StopVm,
     TakeSnapshot,
 )
 from novacron.vm.errors import VmConflictError

@@ -16,16 +16,10 @@ from novacron.data_directory import DataDirectory
 from novacron.errors import RemoteProtocolError
 from novacron.ml.component import Ml
 from novacron.orchestration.controller import Controller
+from novacron.orchestration.drains.requests import DrainNode, Rebalance
 from novacron.orchestration.nodes.forwarder import PeerUnansweredError
 from novacron.orchestration.nodes.status import HostStatus, PoolSpace
-from novacron.orchestration.requests import (
-    CreateVm,
-    DeleteVm,
-    DrainNode,
-    OfVm,
-    Rebalance,
-    WatchTask,
-)
+from novacron.orchestration.requests import CreateVm, DeleteVm, OfVm, WatchTask
 from novacron.orchestration.scheduler.baseline import common_model
 from novacron.orchestration.scheduler.candidates import build_fleet, host_of, need_of
 from novacron.placement.processors import BASE, LEVELS, highest_model

@@ -4,14 +4,8 @@ import contextlib
 
 import pytest
 
-from novacron.orchestration.requests import (
-    AddDisk,
-    CloneVm,
-    DeleteSnapshot,
-    DeleteVm,
-    EditVm,
-    RemoveDisk,
-)
+from novacron.orchestration.requests import DeleteVm, EditVm
+from novacron.orchestration.storage.requests import AddDisk, CloneVm, DeleteSnapshot, RemoveDisk
 from novacron.vm.cloud_init.seed import instance_id, seed_image
 from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import cdrom_drives, writable_disks

@@ -8,9 +8,17 @@ from pathlib import Path
 import pytest
 import trio
 
-from novacron.orchestration import requests
+from novacron.orchestration.requests import DeleteVm, OfVm, StopVm
 from novacron.orchestration.storage.disk_moves import SettleDisk
-from novacron.orchestration.storage.requests import LimitDisk, MoveDisk
+from novacron.orchestration.storage.requests import (
+    AddDisk,
+    CloneVm,
+    DeleteSnapshot,
+    LimitDisk,
+    MoveDisk,
+    RestoreSnapshot,
+    TakeSnapshot,
+)
 from novacron.vm.errors import VmError
 from novacron.vm.storage.directory import block_jobs
 from tests.orchestration.backups.nodes import do
@@ -48,19 +56,17 @@ async def test_a_moved_disk_takes_snapshots_and_moves_back(host, other, monkeypa
             await move(parts, "other")
         assert list(parts.pools.get("local").vms.iterdir()) == []
         for name in "ab":
-            await do(parts, parts.snapshots.create, requests.TakeSnapshot(vm="db", name=name))
+            await do(parts, parts.snapshots.create, TakeSnapshot(vm="db", name=name))
         await write(parts, "write -P 3 2M 1M")
-        await do(parts, parts.clones.clone, requests.CloneVm(vm="db", name="copy", start=False))
+        await do(parts, parts.clones.clone, CloneVm(vm="db", name="copy", start=False))
         assert await mebibytes(parts, "copy") == [1, 2, 3]
-        await do(parts, parts.vms.delete, requests.DeleteVm(vm="copy"))
+        await do(parts, parts.vms.delete, DeleteVm(vm="copy"))
     async with host.running() as parts:
         for name in "ab":
-            await do(parts, parts.snapshots.delete, requests.DeleteSnapshot(vm="db", snapshot=name))
+            await do(parts, parts.snapshots.delete, DeleteSnapshot(vm="db", snapshot=name))
         await assert_clean(parts)
         await move(parts, "local")
-        await do(
-            parts, parts.snapshots.create, requests.TakeSnapshot(vm="db", name="c", memory=False)
-        )
+        await do(parts, parts.snapshots.create, TakeSnapshot(vm="db", name="c", memory=False))
         assert (await mebibytes(parts), await limits(parts)) == ([1, 2, 3], (900, 0))
         assert (parts.power.guest_of(vm).process.pid, state(parts, "db")["state"]) == (
             pid,
@@ -74,16 +80,16 @@ async def test_a_moved_disk_takes_snapshots_and_moves_back(host, other, monkeypa
 async def test_a_snapshot_stays_and_takes_its_disk_back(host, other):
     async with host.running() as parts:
         await filled(parts, firmware="uefi")
-        await do(parts, parts.snapshots.create, requests.TakeSnapshot(vm="db", name="old"))
+        await do(parts, parts.snapshots.create, TakeSnapshot(vm="db", name="old"))
         await write(parts, "write -P 2 1M 1M")
-        await do(parts, parts.commands.stop, requests.StopVm(vm="db", force=True))
+        await do(parts, parts.commands.stop, StopVm(vm="db", force=True))
         limit = LimitDisk(vm="db", disk="root", limit_bytes_per_second=MIB)
         await do(parts, parts.disks.limit, limit)
         assert "snapshots" in (await move(parts, "other"))["warning"]
-        await do(parts, parts.commands.start, requests.OfVm(vm="db"))
+        await do(parts, parts.commands.start, OfVm(vm="db"))
         assert state(parts, "db")["state"] == "running"
         assert (await mebibytes(parts), await limits(parts)) == ([1, 2, 0], (0, MIB))
-        await do(parts, parts.snapshots.restore, requests.RestoreSnapshot(vm="db", snapshot="old"))
+        await do(parts, parts.snapshots.restore, RestoreSnapshot(vm="db", snapshot="old"))
         assert (await mebibytes(parts), await limits(parts)) == ([1, 0, 0], (0, MIB))
         await assert_clean(parts)
 
@@ -91,7 +97,7 @@ async def test_a_snapshot_stays_and_takes_its_disk_back(host, other):
 async def test_a_running_vm_takes_a_new_disk_in_any_pool(host, other):
     async with host.running() as parts:
         await filled(parts)
-        request = requests.AddDisk(vm="db", name="data", size_bytes=MIB, pool="other")
+        request = AddDisk(vm="db", name="data", size_bytes=MIB, pool="other")
         await do(parts, parts.disks.add, request)
         await write(parts, "write -P 5 0 1M", "data")
         assert await mebibytes(parts, disk="data") == [5]

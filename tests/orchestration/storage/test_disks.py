@@ -3,15 +3,13 @@
 import pytest
 import trio
 
-from novacron.orchestration.requests import (
+from novacron.orchestration.requests import DeleteVm, OfVm, StopVm
+from novacron.orchestration.storage.requests import (
     AddDisk,
     DeleteSnapshot,
-    DeleteVm,
-    OfVm,
     RemoveDisk,
     ResizeDisk,
     RestoreSnapshot,
-    StopVm,
     TakeSnapshot,
 )
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError

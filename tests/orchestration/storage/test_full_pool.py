@@ -5,7 +5,8 @@ import contextlib
 import pytest
 import trio
 
-from novacron.orchestration.requests import DeleteSnapshot, OfVm
+from novacron.orchestration.requests import OfVm
+from novacron.orchestration.storage.requests import DeleteSnapshot
 from novacron.orchestration.vms import overlays
 from tests.orchestration.qemu_host import (
     MIB,

@@ -6,7 +6,8 @@ import uuid
 import pytest
 
 from novacron.database.host_records import Put
-from novacron.orchestration.requests import ImportImage, OfVm
+from novacron.orchestration.images.requests import ImportImage
+from novacron.orchestration.requests import OfVm
 from novacron.tasks.record import Task
 from novacron.vm.errors import VmConflictError
 from novacron.vm.storage.drivers import driver_for

@@ -10,14 +10,8 @@ import sys
 
 import pytest
 
-from novacron.orchestration.requests import (
-    DeleteSnapshot,
-    EditVm,
-    OfVm,
-    RestoreSnapshot,
-    StopVm,
-    TakeSnapshot,
-)
+from novacron.orchestration.requests import EditVm, OfVm, StopVm
+from novacron.orchestration.storage.requests import DeleteSnapshot, RestoreSnapshot, TakeSnapshot
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.live import memory_file, saved_memory

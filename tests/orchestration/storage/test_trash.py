@@ -5,18 +5,16 @@ import subprocess
 import pytest
 import trio
 
-from novacron.orchestration.requests import (
+from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.requests import DeleteVm, OfVm, StopVm
+from novacron.orchestration.storage.requests import (
     AddDisk,
     DeleteSnapshot,
-    DeleteVm,
-    MigrateVm,
     OfTrashEntry,
-    OfVm,
     RemoveDisk,
     ResizeDisk,
     RestoreSnapshot,
     RestoreTrashEntry,
-    StopVm,
 )
 from novacron.stored import new_id
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmUnavailableError

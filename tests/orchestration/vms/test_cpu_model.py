@@ -3,12 +3,13 @@
 import pytest
 
 from novacron.orchestration.nodes.status import HostStatus, read_host
-from novacron.orchestration.requests import CloneVm, EditVm, OfVm, RestartVm, StopVm
+from novacron.orchestration.requests import EditVm, OfVm, RestartVm, StopVm
 from novacron.orchestration.scheduler.baseline import (
     common_model,
     common_type,
     possible_features,
 )
+from novacron.orchestration.storage.requests import CloneVm
 from novacron.placement.processors import BASE, LEVELS, features
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.qemu.features import query_guest_cpu

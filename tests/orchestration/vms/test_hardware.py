@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from novacron.orchestration import requests
-from novacron.orchestration.requests import CreateVm, EditVm
-from novacron.orchestration.storage.requests import ChangeCdrom
+from novacron.orchestration.images.requests import ChangeCdrom
+from novacron.orchestration.requests import CreateVm, EditVm, OfVm, StopVm
+from novacron.orchestration.storage.requests import AddDisk
 from novacron.units import GIB
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Vm
@@ -28,7 +28,7 @@ from tests.orchestration.qemu_host import (
 from tests.vm.devices.lines import line
 
 LABEL_OFFSET = 32808
-START, STOP = requests.OfVm(vm="web"), requests.StopVm(vm="web", force=True)
+START, STOP = OfVm(vm="web"), StopVm(vm="web", force=True)
 BOOT_SECTOR = bytes.fromhex("baf803 b021 ee f4 ebfd").ljust(510, b"\0") + b"\x55\xaa"
 """Prints ! on the serial console."""
 
@@ -118,7 +118,7 @@ async def test_the_bios_boots_from_each_bus_in_the_given_order(host, tmp_path, c
         await do(
             parts,
             parts.disks.add,
-            requests.AddDisk(vm="web", name="data", bus="sata", size_bytes=MIB),
+            AddDisk(vm="web", name="data", bus="sata", size_bytes=MIB),
         )
         (tmp_path / "disk").write_bytes(BOOT_SECTOR.replace(b"!", b"?"))
         data = disk_path(parts, parts.inventory.find_vm("web").disks[-1])
@@ -143,9 +143,7 @@ async def test_what_cannot_work_is_refused(host):
         ):
             with pytest.raises(error):
                 await parts.vms.edit(EditVm(vm="web", **edit))
-        task = await parts.disks.add(
-            requests.AddDisk(vm="web", name="data", size_bytes=MIB), "test"
-        )
+        task = await parts.disks.add(AddDisk(vm="web", name="data", size_bytes=MIB), "test")
         assert "SATA" in (await failure(parts, task))["why"]
         assert parts.inventory.find_vm("web") == vm
 

@@ -8,8 +8,9 @@ import trio
 
 from novacron.orchestration.doctor.pci import check_devices
 from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.nodes.status import read_host
-from novacron.orchestration.requests import EditVm, MigrateVm
+from novacron.orchestration.requests import EditVm
 from novacron.orchestration.scheduler.candidates import build_fleet, host_of, need_of
 from novacron.vm.devices.passthrough import PciPassthrough
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmUnavailableError

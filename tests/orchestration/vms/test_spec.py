@@ -9,15 +9,7 @@ from novacron.database.host_records import Put
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.nodes.status import HostStatus
 from novacron.orchestration.peers import Node
-from novacron.orchestration.requests import (
-    AddDisk,
-    CreateVm,
-    DeleteVm,
-    EditVm,
-    OfVm,
-    PublishedPort,
-    RemoveDisk,
-)
+from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, OfVm, PublishedPort
 from novacron.orchestration.scheduler.candidates import (
     build_fleet,
     host_of,
@@ -25,6 +17,7 @@ from novacron.orchestration.scheduler.candidates import (
     need_of_listed,
 )
 from novacron.orchestration.spec_versions import check_spec_supported, serve_spec_version
+from novacron.orchestration.storage.requests import AddDisk, RemoveDisk
 from novacron.vm.errors import (
     VmCapacityError,
     VmConflictError,

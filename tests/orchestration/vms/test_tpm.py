@@ -6,8 +6,15 @@ import signal
 import pytest
 import trio
 
-from novacron.orchestration import requests
 from novacron.orchestration.host.tpm_saver import TpmSaver
+from novacron.orchestration.replication.requests import CloneReplica
+from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm
+from novacron.orchestration.storage.requests import (
+    CloneVm,
+    RestoreSnapshot,
+    RestoreTrashEntry,
+    TakeSnapshot,
+)
 from novacron.vm.devices import state_files
 from novacron.vm.errors import VmError, VmUnavailableError
 from novacron.vm.qemu import installation
@@ -31,32 +38,30 @@ async def test_the_state_is_in_snapshots_copies_and_the_trash(hosts, tmp_path):
     async with hosts[0].running(pools=pools) as a:
         await boot(a, "db", tpm=True, replicate_seconds=3600)
         await shell(a, store("1st!"), "db")
-        await do(a, a.snapshots.create, requests.TakeSnapshot(vm="db", name="first"))
+        await do(a, a.snapshots.create, TakeSnapshot(vm="db", name="first"))
     async with hosts[0].running(pools=pools) as a, hosts[1].running() as b:
         await answering(a, "db")
         await shell(a, store("2nd!"), "db")
-        cloned = await do(a, a.clones.clone, requests.CloneVm(vm="db", name="clone", start=False))
+        cloned = await do(a, a.clones.clone, CloneVm(vm="db", name="clone", start=False))
         assert "same keys" in cloned["warning"]
         archive = b"".join([chunk async for chunk in a.exports.send("db", "test")])
         await ended(b, await b.imports.receive("import", 0, "test", parts_of(archive), "local"))
         await idle(a)
         await next_round(a)
-        await do(b, b.replicas.clone, requests.CloneReplica(replica="db", name="replica"))
+        await do(b, b.replicas.clone, CloneReplica(replica="db", name="replica"))
         for parts, name in (a, "clone"), (b, "import"), (b, "replica"):
             assert b"2nd!" in await in_pool(parts, name)
-        await a.vms.edit(requests.EditVm(vm="db", replicate_seconds=0))
+        await a.vms.edit(EditVm(vm="db", replicate_seconds=0))
 
         await move(a, "tank")
         assert a.inventory.find_vm("db").pool == "tank"
         await store_and_wait(a, "3rd!")
-        restored = await do(
-            a, a.snapshots.restore, requests.RestoreSnapshot(vm="db", snapshot="first")
-        )
+        restored = await do(a, a.snapshots.restore, RestoreSnapshot(vm="db", snapshot="first"))
         await answering(a, "db")
         assert await shell(a, READ, "db") == "1st!"
         await assert_clean(a)
-        await do(a, a.vms.delete, requests.DeleteVm(vm="db", force=True))
-        entry = requests.RestoreTrashEntry(entry=restored["trash"][0]["id"], name="db")
+        await do(a, a.vms.delete, DeleteVm(vm="db", force=True))
+        entry = RestoreTrashEntry(entry=restored["trash"][0]["id"], name="db")
         await do(a, a.trash.restore, entry)
         assert b"3rd!" in await in_pool(a)
 
@@ -112,7 +117,7 @@ async def test_a_failed_start_leaves_no_swtpm_and_damage_is_not_overwritten(host
 async def test_a_host_without_the_package_takes_no_such_vm(
     host, monkeypatch, missing, package, settings
 ):
-    request = requests.CreateVm(name="db", disk_bytes=2**20, **settings)
+    request = CreateVm(name="db", disk_bytes=2**20, **settings)
     async with host.running() as parts:
         assert "lacks" not in str(await parts.scheduler.plan_new(request))
         monkeypatch.setattr(installation, *missing)

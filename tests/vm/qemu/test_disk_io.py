@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from novacron.orchestration.requests import AddDisk
+from novacron.orchestration.storage.requests import AddDisk
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.live import point_in_time
 from novacron.vm.qemu import disk_io

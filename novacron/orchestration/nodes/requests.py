@@ -1,0 +1,30 @@
+"""Request models for the nodes of the cluster, and the VMs of all of them."""
+
+from pydantic import Field
+
+from novacron.orchestration.requests import Name, Request
+
+
+class ListAll(Request):
+    """List the VMs of all nodes."""
+
+    fresh: bool = Field(
+        True,
+        description="Query the other nodes now for this list. false: return their cached state immediately.",
+    )
+
+
+class OfVmName(Request):
+    """The name of a VM on any node."""
+
+    name: Name = Field(description="The VM's name; case-insensitive.")
+
+
+class OfHost(Request):
+    """A node of the cluster."""
+
+    node: str = Field(
+        min_length=1,
+        max_length=255,
+        description="The node's name, id or id prefix (4+ characters).",
+    )
