@@ -1,4 +1,4 @@
-"""Finds and loads modules with half the work of Python's own finder, for the length of a boot.
+"""Finds and loads modules with less work than Python's own finder, for the length of a boot.
 
 A boot imports some 800 modules. For each, Python checks again whether its directory has changed,
 and computes the same paths several times. This finder lists a directory once. It reads Python's own
