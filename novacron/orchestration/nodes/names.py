@@ -61,7 +61,7 @@ class _Claim(Record):
 
 
 class VmNameRegistry:
-    """Implements :class:`novacron.orchestration.host.names.ClusterVmNames`."""
+    """Implements :class:`novacron.orchestration.host.hooks.ClusterVmNames`."""
 
     def __init__(
         self,
