@@ -5,7 +5,7 @@ A standalone node starts it, and imports its code, only for a write.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import trio
@@ -112,6 +112,30 @@ class ClusterRecords:
             # The state may restart first, and then has other collections.
             with trio.move_on_after(RESTART_POLL_SECONDS):
                 await collections.synchronized.wait()
+
+    async def run_with_service(
+        self, work: Callable[[ClusterStateService], Awaitable[None]]
+    ) -> None:
+        """Run *work* once the state has started, and anew whenever its component has restarted.
+
+        For leases and gossip, which keep the service's store: that of a stopped one is closed.
+        """
+
+        async def cancel_once_replaced(
+            service: ClusterStateService, scope: trio.CancelScope
+        ) -> None:
+            await service.collections.stopped.wait()
+            while self.service is service:  # noqa: ASYNC110 - a successor raises no event
+                await trio.sleep(RESTART_POLL_SECONDS)
+            scope.cancel()
+
+        while True:
+            service = await self.wait_started()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(cancel_once_replaced, service, nursery.cancel_scope)
+                await work(service)
+                nursery.cancel_scope.cancel()
+                return
 
     def watch(
         self,

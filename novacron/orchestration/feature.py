@@ -248,10 +248,8 @@ class Feature(ObservableComponent, Generic[Services]):
         return "" if self.loaded is None else self.loaded.health_problem
 
     async def health_check(self, depth: HealthDepth) -> Health:
-        if self.loaded is None:
-            if self._has_work:
-                return Health(HealthState.UNKNOWN, "still loading its records")
-            return Health(HealthState.HEALTHY, "no records; loads on first use")
+        if self.loaded is None and self._has_work:
+            return Health(HealthState.UNKNOWN, "still loading its records")
         problem = self.health_problem
         return Health(HealthState.DEGRADED, problem) if problem else HEALTHY
 

@@ -121,3 +121,26 @@ async def test_a_watch_follows_a_restart_of_the_state(tmp_path, monkeypatch):
             await until(lambda: seen.get("meanwhile"))
             await peer.update(COUNTERS, "after", increment)
             await until(lambda: seen.get("after"))
+
+
+async def test_work_that_keeps_the_store_runs_anew_after_a_restart_of_the_state(tmp_path):
+    used, ended = [], []
+
+    async def work(service):
+        used.append(service.collections)
+        try:
+            await trio.sleep_forever()
+        finally:
+            ended.append(service.collections)
+
+    async with state_in(tmp_path / "state") as engine, trio.open_nursery() as nursery:
+        state = State(tmp_path, engine)
+        nursery.start_soon(ClusterRecords(state).run_with_service, work)
+        async with state.running() as first:
+            await until(lambda: used == [first])
+        await wait_all_tasks_blocked()
+        assert ended == []
+        async with state.running() as second:
+            await until(lambda: used == [first, second])
+            assert ended == [first]
+        nursery.cancel_scope.cancel()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -24,6 +25,9 @@ from novacron.orchestration.host.power import check_not_handed_over
 from novacron.orchestration.nodes.neighbours import Neighbour
 from novacron.orchestration.vms.wiring import VmServices
 from novacron.tasks.queue import Task
+
+if TYPE_CHECKING:
+    from novacron.cluster.state.service import ClusterStateService
 
 
 class FenceServices(FeatureServices):
@@ -65,19 +69,22 @@ class FenceServices(FeatureServices):
 
     def background_work(self) -> Sequence[BackgroundWork]:
         return (
-            Loop("renew the lease", self._run_engine),
+            Loop("renew the lease", self._hold_lease),
             self.catalog.controller,
             self.catalog.pool_controller,
             self.ownership.controller,
         )
 
-    async def _run_engine(self) -> None:
-        state, events = self._context.state, self._host.events
-        if state is None:
+    async def _hold_lease(self) -> None:
+        if self._context.state is None:
             return
         if not self.fence.marked:
             await self._wait_for_peer()
-        service = await state.service()
+        await self._context.cluster.start()
+        await self._context.cluster.run_with_service(self._run_engine)
+
+    async def _run_engine(self, service: ClusterStateService) -> None:
+        events = self._host.events
         if self.fence.marked:
             # An empty local state file would wrongly imply that no other node runs these VMs.
             await service.in_cluster.wait()

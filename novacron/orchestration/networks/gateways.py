@@ -110,7 +110,10 @@ class GatewayOwnership:
     async def run(self) -> None:
         """Hold this node's gateways and claim vacant ones, from the first guest network on."""
         self._is_stopping = self._has_left = False  # Its component may have been restarted.
-        state = await self._host.wait_in_use()
+        await self._host.wait_in_use()
+        await self._catalog.cluster.run_with_service(self._hold_gateways)
+
+    async def _hold_gateways(self, state: ClusterStateService) -> None:
         lease = GatewayLease(
             state, self._catalog, self._host, lambda: self._lease_seconds(state), self._now
         )

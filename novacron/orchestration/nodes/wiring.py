@@ -29,7 +29,7 @@ class NodeServices(FeatureServices):
         wait_for_peer: Callable[[], Awaitable[None]],
     ) -> None:
         self._host = host
-        self._state = context.state
+        self._state, self._cluster = context.state, context.cluster
         self._wait_for_peer = wait_for_peer
         peers = context.peers
         self.local_vms = vms.vms
@@ -55,8 +55,12 @@ class NodeServices(FeatureServices):
         if self._state is None:
             return
         await self._wait_for_peer()
-        store = await self._state.store()
+        await self._cluster.start()
         # Imported late: a standalone node does not need it.
         from novacron.orchestration.nodes.reports import HostGossip
 
-        await HostGossip(store, self.neighbours, self._host.events, self.own.report).run()
+        await self._cluster.run_with_service(
+            lambda state: HostGossip(
+                state.store, self.neighbours, self._host.events, self.own.report
+            ).run()
+        )

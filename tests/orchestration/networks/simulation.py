@@ -6,6 +6,7 @@ import contextlib
 import random
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 import trio
 import trio.testing
@@ -410,4 +411,8 @@ def simulate(story, *, seed=0, nodes=3):
             await story(world)
             nursery.cancel_scope.cancel()
 
-    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    # As Hypothesis does: otherwise Trio shuffles tasks, and the seed would not repeat a story.
+    with mock.patch.multiple(
+        trio._core._run, _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=random.Random(seed)
+    ):
+        trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
