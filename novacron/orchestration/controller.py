@@ -55,6 +55,7 @@ class BackgroundWork(ABC):
         self._error: str | None = None
         self._last_pass_failed = False
         self._restarting = 0
+        self._error_is_bug = False
         self._escaping: BaseException | None = None
         """The exception that is leaving a pass, which whoever catches it must not count again."""
 
@@ -82,6 +83,15 @@ class BackgroundWork(ABC):
         """Return the status of this work, and then of the work that it has started."""
         return [self.status(), *(one for work in self._inner.values() for one in work.statuses())]
 
+    def health_problem(self) -> str:
+        """Describe a bug that keeps this work, or work that it has started, from running.
+
+        Other failures, such as a lost quorum or an absent pool, are reported where they are.
+        """
+        if self._error_is_bug and self.status()["state"] == "failing":
+            return f"cannot {self.name}: {self._error}"
+        return next(filter(None, (work.health_problem() for work in self._inner.values())), "")
+
     def _is_failing(self) -> bool:
         return self._restarting > 0 or self._last_pass_failed
 
@@ -106,6 +116,7 @@ class BackgroundWork(ABC):
             self._errors += 1
         self._escaping = None
         self._error, self._last_error_at = text, time.time()
+        self._error_is_bug = exc is not None and not _is_expected(exc)
 
     async def _run_until_it_returns(self, function: Callable[[], Awaitable[object]]) -> None:
         """Call *function*, and again with back-off after each exception."""
@@ -354,6 +365,12 @@ def report_error(error: Exception | str, action: str = "") -> None:
     if (work := _current.get()) is not None:
         exc, text = (None, error) if isinstance(error, str) else (error, describe_error(error))
         work._record_error(f"cannot {action}: {text}" if action else text, exc)
+
+
+def _is_expected(exc: BaseException) -> bool:
+    if isinstance(exc, BaseExceptionGroup):
+        return all(map(_is_expected, exc.exceptions))
+    return isinstance(exc, NovaCronError | OSError | trio.BrokenResourceError | trio.TooSlowError)
 
 
 def describe_error(exc: BaseException) -> str:

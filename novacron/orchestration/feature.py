@@ -245,7 +245,10 @@ class Feature(ObservableComponent, Generic[Services]):
 
     @property
     def health_problem(self) -> str:
-        return "" if self.loaded is None else self.loaded.health_problem
+        if self.loaded is None:
+            return ""
+        problems = (self.loaded.health_problem, *(work.health_problem() for work in self._work))
+        return next(filter(None, problems), "")
 
     async def health_check(self, depth: HealthDepth) -> Health:
         if self.loaded is None and self._has_work:

@@ -98,6 +98,7 @@ class Host:
                     SimpleNamespace(
                         run=partial(run_in_scope, _after_checkpoint(one.run), scopes[one.name]),
                         statuses=one.statuses,
+                        health_problem=one.health_problem,
                     )
                     for one in self._work
                 ]

@@ -12,10 +12,13 @@ from novacron.component import ComponentState, Criticality, HealthDepth, HealthS
 from novacron.node.composition import component_classes
 from novacron.orchestration import component, feature
 from novacron.orchestration.component import Orchestration
+from novacron.orchestration.controller import Controller
+from novacron.orchestration.metrics.wiring import MetricServices
 from novacron.orchestration.peers import NodePeers, PeerStartingError
 from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, OfVm, StopVm
 from novacron.orchestration.storage.requests import TakeSnapshot
 from novacron.orchestration.storage.snapshots import RemoveFile
+from novacron.retry import RetryPolicy
 from novacron.security.access.policy import RULES
 from novacron.tasks.queue import TaskContext
 from novacron.vm.errors import VmUnavailableError
@@ -144,6 +147,26 @@ async def test_a_failure_on_first_use_degrades_the_component(root, monkeypatch, 
             assert (await node.view.health())["backups"].state is HealthState.UNHEALTHY
         await until_whole(node)
         assert (await (await node["backups"].use()).targets.list())["targets"] == []
+
+
+async def test_a_loop_that_keeps_crashing_degrades_its_component_until_it_recovers(
+    root, monkeypatch
+):
+    async def until_health(state):
+        while (await node["vm_metrics"].health_check(HealthDepth.SHALLOW)).state is not state:
+            await trio.sleep(0.05)
+
+    async def reconcile(key):
+        if broken:
+            raise KeyError("a bug")
+
+    broken, controller = True, Controller("count", reconcile, retry=RetryPolicy(delay=0.05))
+    monkeypatch.setattr(MetricServices, "background_work", lambda self: [controller])
+    async with running_node(root, SETTINGS) as node:
+        with trio.fail_after(90):
+            await until_health(HealthState.DEGRADED)
+            broken = False
+            await until_health(HealthState.HEALTHY)
 
 
 async def test_vms_are_adopted_and_managed_while_every_degradable_component_is_down(root):
