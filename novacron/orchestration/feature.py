@@ -125,7 +125,9 @@ class Feature(ObservableComponent, Generic[Services]):
     async def _request_load_after_ready(self) -> None:
         await self.orchestration.wait_open()
         await trio.sleep(LOAD_DELAY_SECONDS)
-        self.request_load()
+        # An import cannot be cancelled, and would delay the stop.
+        if self.context.view.state is not NodeState.STOPPING:
+            self.request_load()
 
     async def _run(self, nursery: trio.Nursery) -> None:
         if self.loaded is None:
