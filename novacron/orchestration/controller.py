@@ -360,6 +360,11 @@ def loop_pass() -> Iterator[None]:
         work._record_run()
 
 
+def leave_loop() -> None:
+    """Stop charging errors to the loop whose context this Trio task has inherited."""
+    _current.set(None)
+
+
 def report_error(error: Exception | str, action: str = "") -> None:
     """Make an error that the caller handles the last error of the work that runs it, if any."""
     if (work := _current.get()) is not None:

@@ -304,6 +304,8 @@ class Tasks:
         entry = self._find_task(reference)
         if entry.task.state == "running" and entry.scope is None:
             await self._started.wait()  # It was interrupted, and is about to be rolled back.
+            if entry.task.state in ENDED:
+                return entry.view()
         if entry.task.state in ENDED and entry.task.rollback_error:
             await self._rollbacks.abandon(entry)
             return entry.view()
@@ -369,10 +371,7 @@ class Tasks:
             if self._running >= self._settings.parallel_tasks and not idle:
                 continue
             may_pass = task.kind in self._despite_rollback or stalled.isdisjoint(task.holds)
-            if not may_pass:
-                stalled.update(task.holds)
-                continue
-            if needed.isdisjoint(task.holds):
+            if may_pass and needed.isdisjoint(task.holds):
                 self._running += not idle
                 self._held.update(task.holds)
                 entry.scope = trio.CancelScope()

@@ -224,8 +224,16 @@ async def test_a_waiting_task_of_a_broken_feature_runs_once_that_is_restored(roo
         assert (waiting["state"], "storage" in waiting["progress"]["text"]) == ("waiting", True)
         stop = await (await node["vms"].use()).commands.stop(StopVm(vm="web"), "test")
         await finish(node, stop)
+        # A stop does not pass a start that waits, or the VM would end up running.
+        commands = (await node["vms"].use()).commands
+        start = await commands.start(OfVm(vm="web"), "test")
+        stop = await commands.stop(StopVm(vm="web", timeout=0.1), "test")
         fault.active = False
-        await finish(node, task)
+        ended = [
+            await node[Orchestration].host.tasks.wait_ended(one.id) for one in (task, start, stop)
+        ]
+        assert ended[0].state == "done"
+        assert ended == sorted(ended, key=lambda one: one.started_at)
 
 
 async def test_records_of_a_later_release_halt_the_boot(root):

@@ -229,3 +229,28 @@ async def test_a_failed_rollback_of_an_earlier_release_is_repeated_only_if_that_
     async with tasks_on(tmp_path, prepare=prepare) as tasks:
         assert (tmp_path / "disk").exists() != safe_later
         assert (await tasks.wait_ended(task.id)).undo == ()
+
+
+async def test_cancelling_an_interrupted_task_does_not_abandon_its_rollback(tmp_path):
+    async def hang(running):
+        made.set()
+        await trio.sleep_forever()
+
+    made = trio.Event()
+    async with tasks_on(tmp_path) as tasks:
+        handle(tasks, making(tmp_path, hang))
+        task = await tasks.enqueue(Make(name="disk"), "web")
+        await made.wait()
+    records = HostRecords(tmp_path / "state.db", DataDirectory(tmp_path))
+    await records.open()
+    tasks = Tasks(records, Events(), OrchestrationSettings(), lambda: "its component is down")
+    await tasks.open()
+    async with trio.open_nursery() as running:
+        async with trio.open_nursery() as cancelling:
+            cancelling.start_soon(tasks.cancel, task.id)
+            await trio.testing.wait_all_tasks_blocked()
+            await tasks.run(running)
+        running.cancel_scope.cancel()
+    await records.close()
+    [pending] = tasks.unfinished()
+    assert [step.kind for step in pending.undo] == ["remove"]

@@ -80,7 +80,7 @@ class Failover:
         self._published: dict[str, bytes] = {}
         self._unconfirmed = True
         """Whether other nodes may have taken over VMs of this node."""
-        self._frozen = False
+        self.is_frozen = False
         self._free_since: dict[str, float] = {}
         """When each VM became available for takeover."""
         self._failed: dict[str, tuple[int, float]] = {}
@@ -217,8 +217,8 @@ class Failover:
 
     def _report_if_freeze_changed(self, *, frozen: bool) -> None:
         """Report that fencing has frozen or resumed the local VMs, if that has changed."""
-        if frozen != self._frozen:
-            self._frozen = frozen
+        if frozen != self.is_frozen:
+            self.is_frozen = frozen
             self._hosted.report_frozen(frozen=frozen)
 
     async def run(self) -> None:

@@ -95,6 +95,8 @@ class FenceServices(FeatureServices):
             lambda: why_no_failover(service),
             removed=lambda: service.network.members.removed,
         )
+        # Or VMs that an earlier engine has reported frozen would never be reported resumed.
+        engine.is_frozen = self.fence.engine is not None and self.fence.engine.is_frozen
         self.fence.connect(engine)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(engine.run)

@@ -9,8 +9,10 @@ from itertools import takewhile
 
 import trio
 
+from novacron import disk_full
 from novacron.config.schema import OrchestrationSettings
-from novacron.orchestration.controller import Controller
+from novacron.database.store import DatabaseFullError
+from novacron.orchestration.controller import Controller, leave_loop
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.vms.autostart import Autostart
@@ -67,12 +69,18 @@ class Agent:
         """Roll back interrupted tasks, then run tasks and automatic starts in *nursery*."""
         # Plan before tasks run: an interrupted task may need a VM that is about to be started.
         missing = await self._autostart.plan()
-        await self._tasks.run(nursery, self._before_task, self._confirm_vm_ownership)
+        while True:
+            # The rollback of an interrupted task has to be saved.
+            with contextlib.suppress(DatabaseFullError):
+                await self._tasks.run(nursery, self._before_task, self._confirm_vm_ownership)
+                break
+            await trio.sleep(disk_full.RETRY_SECONDS)
         nursery.start_soon(self._autostart.start_all, missing)
         self.started.set()
 
     async def _before_task(self, task: Task) -> None:
         """Delay *task* until overtaking tasks and automatic starts of its VMs have finished."""
+        leave_loop()
         if task.overtakes:
             return
         for id in task.holds:

@@ -9,7 +9,6 @@ from typing import Final
 
 import trio
 
-from novacron.database.store import DatabaseFullError
 from novacron.errors import NovaCronError
 from novacron.orchestration.containment import contained
 from novacron.orchestration.controller import BackgroundWork, Loop, loop_pass, report_error
@@ -32,12 +31,8 @@ from novacron.vm.errors import VmError
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import pools_of
 
-ADOPTION_WAIT_SECONDS: Final = 10.0
-"""A launcher that hangs must not halt the boot. Tasks and automatic starts go on waiting."""
 SETTLE_SECONDS: Final = 0.5
 """How long the boot waits for the state of pools and VMs. A hung mount or QEMU must not delay READY."""
-DISK_FULL_RETRY_SECONDS: Final = 1.0
-STILL_ADOPTING: Final = "some running VMs are not adopted yet, and show as stopped; check the launcher with `novacron doctor`"
 
 
 class VmServices(FeatureServices):
@@ -69,7 +64,6 @@ class VmServices(FeatureServices):
         self.capacity = HostCapacity(host)
         self.agent = Agent(host, context.settings, fence)
         self._is_taking_over = False
-        self._adopted = trio.Event()
         self._settled = trio.Event()
         self._pools_prepared = host.power.tpm_saver.pools_prepared
 
@@ -82,16 +76,11 @@ class VmServices(FeatureServices):
         if not self._is_taking_over:
             self._is_taking_over = True
             self._nursery.start_soon(self._take_over)
-        with trio.move_on_after(ADOPTION_WAIT_SECONDS):
-            await self._settled.wait()
-        if not self._adopted.is_set():
-            self._warn([STILL_ADOPTING])
+        await self._settled.wait()
 
     async def _take_over(self) -> None:
         """Adopt the running VMs and prepare the pools, then start the tasks at READY."""
         await self._host.power.adopt_running(self._nursery)
-        self._adopted.set()
-        self._view.withdraw_warning(STILL_ADOPTING)
         await self._nursery.start(self._prepare_pools)
         with trio.move_on_after(SETTLE_SECONDS):
             await self._pools_prepared.wait()
@@ -100,11 +89,7 @@ class VmServices(FeatureServices):
                 await guest.wait_connected(math.inf)
         self._settled.set()
         await self._wait_open()
-        while True:
-            # The rollback of an interrupted task has to be saved.
-            with contextlib.suppress(DatabaseFullError):
-                return await self.agent.start(self._nursery)
-            await trio.sleep(DISK_FULL_RETRY_SECONDS)
+        await self.agent.start(self._nursery)
 
     async def _prepare_pools(self, task_status: trio.TaskStatus[None]) -> None:
         pools = self._host.pools
