@@ -36,6 +36,8 @@ class State:
     iso: Content | None = None
     ram: int | None = None
     """The mark in its RAM, 0 after a boot. None: it is stopped, or no memory was saved."""
+    is_one_disk: bool = field(default=False, compare=False)
+    """A trash entry that returns as a further disk: a removed one, or the former copy of a moved one."""
 
     def cold(self) -> State:
         return State(dict(self.disks), self.variables, self.iso)
@@ -53,7 +55,7 @@ class Vm:
     """One with saved memory has the mark 0: the real one shows only when it is restored."""
     saved_marks: dict[str, int] = field(default_factory=dict)
     trash: dict[str, State] = field(default_factory=dict)
-    """By id. An entry without the root disk holds a disk that was removed."""
+    """By id."""
 
     @property
     def running(self) -> bool:

@@ -95,6 +95,7 @@ class Observation:
             variables = _saved_variables(snapshot)
             kept = self._state(node, pool, snapshot["hardware"], snapshot["disks"], variables)
             if snapshot.get("displaced"):
+                kept.is_one_disk = snapshot["displaced"].get("scope") == "disk"
                 vm.trash[snapshot["id"]] = kept
                 continue
             if snapshot["memory"]:

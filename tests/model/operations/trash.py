@@ -32,7 +32,7 @@ class RestoreTrash(_OfEntry):
     @classmethod
     def choose(cls, choice: Choice) -> Self | None:
         chosen = super().choose(choice)
-        if chosen and "root" not in choice.vm.trash[chosen.entry].disks:
+        if chosen and choice.vm.trash[chosen.entry].is_one_disk:
             chosen.disk = choice.random.choice([None, None, *DATA_DISKS])
         return chosen
 
@@ -44,7 +44,7 @@ class RestoreTrash(_OfEntry):
         require(self.entry in vm.trash, "no such entry")
         kept = vm.trash.pop(self.entry)
         model.discarded.append(kept.disks)
-        if "root" not in kept.disks:
+        if kept.is_one_disk:
             [(name, disk)] = kept.disks.items()
             require((self.disk or name) not in vm.state.disks, "name taken")
             vm.state.disks[self.disk or name] = disk
