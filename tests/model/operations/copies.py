@@ -41,9 +41,10 @@ class Clone(Operation):
     def apply(self, model: Model) -> None:
         vm = self.vm(model)
         require(self.snapshot in (None, *vm.snapshots), "no such snapshot")
-        state = (vm.snapshots[self.snapshot] if self.snapshot else vm.state).cold()
-        state.ram = 0 if self.start else None
-        model.vms[self.clone] = Vm(vm.node, vm.pool, state, vm.restart)
+        clone = model.vms[self.clone] = Vm(vm.node, vm.pool, vm.state.cold(), vm.restart)
+        if self.snapshot:
+            clone.return_to(vm.snapshots[self.snapshot])
+        clone.state.ram = 0 if self.start else None
 
 
 @dataclass
