@@ -59,6 +59,7 @@ from novacron.vm.qemu.installation import Qemu, QemuLocator
 from novacron.vm.qemu.launcher import Child, Launch, Launcher
 from novacron.vm.qemu.processes import Process
 from novacron.vm.spec import Disk, Hardware, Image, Nic, Vm
+from novacron.vm.storage.driver import BackingFile
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
@@ -427,6 +428,9 @@ class Hypervisor:
     async def grant_volume_access(self, pool: str, name: str) -> None:
         """Let QEMU write to the files of a new volume."""
         await self.grant_access(*driver_for(self._pools, pool).volume_file_paths(name))
+
+    async def backing_files(self, disk: Disk) -> list[BackingFile]:
+        return await driver_for(self._pools, disk.pool).backing_files(disk.file)
 
     async def find_all(self) -> dict[str, Process]:
         """Return every QEMU on this host by VM id; of two for one VM, the one this node started."""

@@ -15,6 +15,7 @@ from novacron.vm.hypervisor import START_MARKER, START_TIMEOUT_SECONDS, Hypervis
 from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Disk, Vm
+from novacron.vm.storage.driver import BackingFile
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.volumes import variables_file
@@ -85,7 +86,18 @@ async def open_disk(
     if name:
         node["node-name"] = name
         node["file"].pop("locking", None)  # No former QEMU has this new volume open.
+    elif (path := node["file"].get("filename")) and await guest.passed_files.passes(path):
+        await _pass_backing_files(guest, node, await hypervisor.backing_files(disk))
     await add_node(hypervisor, guest, vm, disk.pool, node)
+
+
+async def _pass_backing_files(guest: Guest, node: dict[str, Any], files: list[BackingFile]) -> None:
+    """Spell out the backing chain of *node*: QEMU cannot follow a name from a descriptor."""
+    for file in files:
+        passed = guest.passed_files
+        options = await (passed.read_only_options if file.is_image else passed.options)(file.path)
+        node["backing"] = {"driver": file.format, "file": {"driver": "file", **options}}
+        node = node["backing"]
 
 
 async def add_node(

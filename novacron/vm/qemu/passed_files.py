@@ -33,6 +33,9 @@ class PassedFiles:
         text = json.dumps(sorted({directory, *await self._directories()}))
         await trio.to_thread.run_sync(write_atomically, self._list, text.encode())
 
+    async def passes(self, path: str) -> bool:
+        return os.path.dirname(path) in await self._directories()
+
     async def read_only_options(self, path: str) -> dict[str, Any]:
         """Pass *path*, which never changes, and return the options with which QEMU reads it."""
         try:
@@ -45,7 +48,7 @@ class PassedFiles:
 
     async def options(self, path: str) -> dict[str, Any]:
         """Pass *path* if necessary, and return the options with which one file node opens it."""
-        if os.path.dirname(path) not in await self._directories():
+        if not await self.passes(path):
             return {}
         fdset: dict[str, int] = {}
         # From 9.1 on, QEMU takes only a descriptor with the cache mode that it wants.

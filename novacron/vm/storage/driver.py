@@ -38,6 +38,12 @@ class VolumeInfo(Record):
     backing: str = ""  # the volume or image of the same pool that it is an overlay of
 
 
+class BackingFile(Record):
+    path: str
+    format: str
+    is_image: bool
+
+
 class VolumeOwner(Protocol):
     """The VM whose volumes are merged."""
 
@@ -246,6 +252,10 @@ class PoolDriver(ABC):
     @abstractmethod
     def volume_file_paths(self, name: str) -> list[str]:
         """Return the files that QEMU's sandbox must allow for the volume."""
+
+    async def backing_files(self, name: str) -> list[BackingFile]:
+        """Return the files that QEMU opens by itself below the volume, topmost first."""
+        return []
 
     @abstractmethod
     async def node_name(self, guest: RunningVm, name: str) -> str | None:

@@ -16,14 +16,18 @@ from novacron.orchestration.storage.requests import (
     DeleteSnapshot,
     LimitDisk,
     MoveDisk,
+    RemoveDisk,
     RestoreSnapshot,
+    RestoreTrashEntry,
     TakeSnapshot,
 )
+from novacron.vm.devices.pci import free_disk_slot
 from novacron.vm.errors import VmError
+from novacron.vm.live import hot_plug
 from novacron.vm.storage.directory import block_jobs
 from tests.orchestration.backups.nodes import do
 from tests.orchestration.disk_contents import assert_clean, limits, mebibytes, move
-from tests.orchestration.qemu_host import MIB, create, failure, state, until
+from tests.orchestration.qemu_host import MIB, bring, create, disk_path, failure, state, until
 from tests.orchestration.replicas import write
 
 
@@ -38,6 +42,29 @@ async def filled(parts, **more):
     vm = await create(parts, "db", disk_bytes=3 * MIB, **more)
     await write(parts, "write -P 1 0 1M")
     return vm
+
+
+async def test_a_trashed_disk_with_backing_files_returns_to_a_vm_that_runs_without_its_pool(
+    host, other
+):
+    async with host.running() as parts:
+        await create(parts, "db")
+        added = AddDisk(vm="db", name="data", size_bytes=3 * MIB, pool="other")
+        await do(parts, parts.disks.add, added)
+        for number, name in enumerate("ab"):
+            await write(parts, f"write -P {number + 1} {number}M 1M", disk="data")
+            await do(parts, parts.snapshots.create, TakeSnapshot(vm="db", name=name, memory=False))
+        await do(parts, parts.commands.stop, StopVm(vm="db", force=True))
+        [entry] = (await do(parts, parts.disks.remove, RemoveDisk(vm="db", disk="data")))["trash"]
+        await do(parts, parts.commands.start, OfVm(vm="db"))
+        await do(parts, parts.trash.restore, RestoreTrashEntry(entry=entry["id"]))
+        await write(parts, "write -P 3 2M 1M", disk="data")
+        for name in "ba":
+            await do(parts, parts.snapshots.delete, DeleteSnapshot(vm="db", snapshot=name))
+        await assert_clean(parts)
+        await do(parts, parts.commands.stop, StopVm(vm="db", force=True))
+        assert await mebibytes(parts, disk="data") == [1, 2, 3]
+        assert len(list(other.glob("machines/*/*.qcow2"))) == 1
 
 
 async def test_a_moved_disk_takes_snapshots_and_moves_back(host, other, monkeypatch):
@@ -152,3 +179,21 @@ async def test_a_late_rollback_spares_the_disk_of_a_vm_that_has_left(host, other
         moves = parts.disk_moves.move.__self__
         await moves._settle_disk(SettleDisk(id=vm.id, old=vm.disks[0], new=new, qemu=None))
         assert (other / new.file).exists()
+
+
+async def test_a_disk_on_an_image_is_hot_plugged_from_outside_the_sandbox(host, other, tmp_path):
+    """As the former copy of a root disk is, which a rolled back move has put into the trash."""
+    (tmp_path / "base.raw").write_bytes(b"\7" * 2 * MIB)
+    async with host.running() as parts:
+        await bring(parts, "base", tmp_path / "base.raw", "disk", "other")
+        source = await create(
+            parts, "old", image="base", disk_bytes=None, pool="other", start=False
+        )
+        vm = await create(parts, "db")
+        guest = parts.power.guest_of(vm)
+        disk = source.disks[0].model_copy(update={"name": "data", "slot": free_disk_slot(vm)})
+        await guest.passed_files.allow(str(disk_path(parts, disk).parent))
+        await hot_plug.plug(parts.hypervisor, guest, vm, disk)
+        await write(parts, "write -P 1 0 1M", disk="data")
+        await guest.execute("stop")
+        assert await mebibytes(parts, "old") == [1, 7]

@@ -33,6 +33,7 @@ from novacron.vm.storage.directory import (
     stored_bitmaps,
 )
 from novacron.vm.storage.driver import (
+    BackingFile,
     Capabilities,
     PoolDriver,
     StagedVolume,
@@ -378,6 +379,15 @@ class DirectoryDriver(PoolDriver):
 
     def volume_file_paths(self, name: str) -> list[str]:
         return [str(self.pool.path_of(name))]
+
+    async def backing_files(self, name: str) -> list[BackingFile]:
+        links = await trio.to_thread.run_sync(chains.read_chain, self.pool, name)
+        found = [BackingFile(str(self.pool.path_of(one.name)), "qcow2", False) for one in links[1:]]
+        last = links[-1]
+        if image := chains.resolve_backing(last.name, last.header.backing):
+            path = str(self.pool.path_of(image))
+            found.append(BackingFile(path, last.header.backing_format or "raw", True))
+        return found
 
     async def node_name(self, guest: RunningVm, name: str) -> str | None:
         """Return the name of QEMU's block node for a volume; None if it is not open."""
