@@ -18,12 +18,17 @@ BOOT: dict[str, Any] = {
     "runs": 3,
     "import_floor": FIGURES,
     "boot": FIGURES,
+    "serving": FIGURES,
+    "serving_to_trio_pydantic": 2.5,
+    "serving_to_ready": 1.05,
     "ratio_p50": 1.0,
     "ratio_p99": 2.0,
     "boot_seen_from_outside": FIGURES,
     "trio_pydantic": FIGURES,
     "ratio_to_trio_pydantic": 1.0,
-    "cpu_ms": dict.fromkeys(("boot", "import_floor", "trio_pydantic", "vm_list"), MILLISECONDS),
+    "cpu_ms": dict.fromkeys(
+        ("boot", "serving", "import_floor", "trio_pydantic", "vm_list"), MILLISECONDS
+    ),
     "rss_mib": 61.0,
     "stop_ms": MILLISECONDS,
     "first_boot": FIGURES,
@@ -86,6 +91,7 @@ def test_a_bench_that_cannot_measure_says_why(
 
 def test_text_of_each_bench_names_its_figures() -> None:
     assert "boot p50 / floor p50: 1.000" in ready.as_text(BOOT)
+    assert "first VM list p50 / import trio, pydantic p50: 2.500" in ready.as_text(BOOT)
     assert "boot p50 / etcd p50: 0.500" in ready.as_text(BOOT)
     row = parallel.result_row(
         reference_graph(), {"sequential": 17.4, "level": 9.8, "dataflow": 8.4}

@@ -123,6 +123,9 @@ class LocalNode:
         except urllib.error.HTTPError as exc:
             raise AssertionError((path, exc.code, exc.read(), self._said())) from exc
 
+    def has_session(self, other: LocalNode) -> bool:
+        return any(peer["node_id"] == other.id for peer in self.ask("peers")["peers"])
+
     def wait_transfer(self, wanted: Callable[[dict[str, Any]], bool]) -> dict[str, Any]:
         """The newest transfer, once it is as *wanted*."""
         give_up = time.monotonic() + DEADLINE
@@ -142,8 +145,17 @@ Pair = tuple[LocalNode, LocalNode]
 
 
 def start_both(*nodes: LocalNode) -> None:
+    """Start them together, and wait until those with seeds have reached them."""
     for process in [node.launch() for node in nodes]:
         process.wait_ready()
+    # READY waits for no peer, and a seed that did not listen yet is tried again later.
+    give_up = time.monotonic() + DEADLINE
+    for node in nodes:
+        for seed in nodes:
+            if seed.peer in json.loads(node.settings.get("network.seeds", "[]")):
+                while not (node.has_session(seed) and seed.has_session(node)):
+                    assert time.monotonic() < give_up, node._said()
+                    time.sleep(0.05)
 
 
 def digest(path: Path) -> str:

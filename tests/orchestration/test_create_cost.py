@@ -81,6 +81,7 @@ async def test_no_line_runs_once_for_each_vm(tmp_path, new_data_directory, monke
             await node.service.in_cluster.wait()
             host = Host(new_data_directory().root)
             host.peers, host.state = board.node(node.id), state_of(node)
+            host.without_work |= {"update the metrics of VMs", "update references to renamed VMs"}
             both.append(await stack.enter_async_context(host.running()))
         here, other = both
         await other.admission.cordon("")

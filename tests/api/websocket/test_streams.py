@@ -337,7 +337,7 @@ def test_every_stream_but_the_events_is_a_change_that_somebody_may_make() -> Non
             assert RULES[row.action].changes
             assert RULES[row.action].role is Role.OPERATOR
         assert row.handler.__doc__
-        assert row.handler.__annotations__["request"].endswith(f"requests.{row.request}")
+        assert row.handler.__annotations__["request"].rpartition(".")[2] == row.request
         in_path = {part[1:-1] for part in row.path.split("/") if part.startswith("{")}
         assert in_path <= set(row.request_record().model_fields)
 

@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 from novacron.api.operations.responses import DoctorReport
 from novacron.config.vm import VmSettings
+from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.doctor import versions
 from novacron.orchestration.doctor.service import Doctor
 from novacron.orchestration.host.context import NodeContext
@@ -24,7 +25,15 @@ def broken_doctor(data, degraded=(), bridges=("absent0",)):
     hypervisor = Hypervisor(settings, data, pools, lambda guest: None)
     node = SimpleNamespace(degraded=lambda: degraded)
     context = NodeContext(
-        Node("a", "a"), None, settings, data, node, board.node("a"), None, Hooks()
+        own=Node("a", "a"),
+        settings=None,
+        vm_settings=settings,
+        data=data,
+        view=node,
+        peers=board.node("a"),
+        state=None,
+        cluster=ClusterRecords(None),
+        hooks=Hooks(),
     )
     return Doctor(context, hypervisor, pools)
 

@@ -46,6 +46,8 @@ def sent_pages(result):
 
 
 async def test_memory_that_an_image_holds_is_not_sent(hosts, disk):
+    for host in hosts:
+        host.without_work.add("index images")
     async with hosts[0].running() as a, hosts[1].running() as b:
         sums = await boot_on(disk, a, b)
         await a.indexer.index_images()

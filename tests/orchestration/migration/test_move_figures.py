@@ -29,6 +29,8 @@ async def test_every_move_is_counted_once_by_how_it_ended(hosts):
         board.mend()
         await until(lambda: not a.tasks.list("active"), "the end of all tasks")
         await ended(b, await b.migration.migrate(MigrateVm(vm="web", to="a"), "test"))
+        # The task ends at its commit, a moment before the migration is counted.
+        await until(lambda: sum(metrics.SECONDS.values.get((), ([0], 0))[0]) > moved, "the count")
         assert Counter(metrics.MIGRATIONS.values) - before == {("done",): 2, ("cancelled",): 1}
         assert (Counter(metrics.BYTES.values) - sent).keys() == {("memory",), ("disks",)}
         assert sum(metrics.SECONDS.values[()][0]) == moved + 1

@@ -282,6 +282,8 @@ async def test_a_receiver_that_knows_nothing_of_blocks_gets_everything(
         await sent(nodes, image)
         for method in ("amst.dedup", "amst.blocks"):
             nodes.b.node.network.remove_handler(method)
+            # An earlier release does not know the method, and so does not ask the caller to wait.
+            del nodes.b.node.network._placeholders[method]
         view = view_of(await sent(nodes, image, to="copy.img", tenant="acme"))
         assert (view.bytes_moved, view.bytes_deduplicated) == (SIZE, 0)
 
