@@ -225,6 +225,9 @@ class Hypervisor:
                 remedy=f"stop it first: novacron vm stop {vm.name}",
             )
         await self.ceph.prepare_start(vm, images, fence=fence)
+        if not await trio.Path(self._pools.get(vm.pool).vms / vm.id).is_dir():
+            # A clone or an import whose disks are all in other pools has no file in its own.
+            await driver_for(self._pools, vm.pool).create_vm(vm.id)
         for disk in registry.writable_disks(vm):
             await driver_for(self._pools, disk.pool).prepare_writing(disk.file)
         for device in () if incoming or paused else registry.devices_of(vm):

@@ -121,6 +121,18 @@ async def test_a_snapshot_stays_and_takes_its_disk_back(host, other):
         await assert_clean(parts)
 
 
+async def test_a_clone_starts_although_none_of_its_disks_is_in_its_own_pool(host, other):
+    async with host.running() as parts:
+        await filled(parts)
+        await do(parts, parts.snapshots.create, TakeSnapshot(vm="db", name="a", memory=False))
+        await move(parts, "other")
+        await do(parts, parts.clones.clone, CloneVm(vm="db", name="copy", snapshot="a", start=True))
+        copy = parts.inventory.find_vm("copy")
+        assert (copy.pool, [disk.pool for disk in copy.disks]) == ("other", ["local"])
+        assert state(parts, "copy")["state"] == "running"
+        await assert_clean(parts)
+
+
 async def test_a_running_vm_takes_a_new_disk_in_any_pool(host, other):
     async with host.running() as parts:
         await filled(parts)
