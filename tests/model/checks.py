@@ -67,7 +67,9 @@ class Checks:
             if vm["pending_rollback"] and not waits_for_pool:
                 self._waiting_for = f"the rollback of {vm}"
                 return False
-            if vm["state"] not in reached and not (waits_for_pool and vm["state"] == "stopped"):
+            # One whose pools are there only waits for the delay of its restart policy.
+            is_blocked = waits_for_pool and vm["state"] == "stopped" and vm["why"]
+            if vm["state"] not in reached and not is_blocked:
                 self._waiting_for = f"the wanted state of {vm}"
                 return False
         return True
