@@ -160,8 +160,10 @@ async def test_a_client_that_dribbles_its_first_message_is_dropped_at_the_same_d
                         await stream.send_all(bytes([byte]))
                         await trio.sleep(0.4)  # a header would take 6.4 s
 
-            nursery.start_soon(dribble)
-            await until(lambda: failures("handshake_timeout") == before + 1)
+            async with trio.open_nursery() as client:
+                client.start_soon(dribble)
+                await until(lambda: failures("handshake_timeout") == before + 1)
+                client.cancel_scope.cancel()
             nursery.cancel_scope.cancel()
             with trio.CancelScope(shield=True):
                 await stream.aclose()
