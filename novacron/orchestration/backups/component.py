@@ -32,6 +32,10 @@ class Backups(Feature["BackupServices"]):
         self._images = images
         self._networks = networks
 
+    async def has_records(self) -> bool:
+        # Targets and schedules are in the cluster state, which starts after READY.
+        return False
+
     def build(self) -> BackupServices:
         from novacron.orchestration.backups.wiring import BackupServices
 
