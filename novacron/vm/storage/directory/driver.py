@@ -277,14 +277,19 @@ class DirectoryDriver(PoolDriver):
         return await trio.to_thread.run_sync(chains.read_tree, self.pool, directory_of(vm_id))
 
     async def vms_using_image(self, name: str) -> list[str]:
+        def is_backed_by_image(path: Path) -> bool:
+            try:
+                return qcow2.read_header(path).backing == f"../../{name}"
+            except (FileNotFoundError, VmInvalidError):
+                return False
+
         def find_vms_backed_by_image() -> list[str]:
             found = set()
-            for path in chain(
-                self.pool.vms.glob("*/*.qcow2"), self.pool.path.glob("trash/*/*.qcow2")
-            ):
-                with contextlib.suppress(FileNotFoundError, VmInvalidError):
-                    if qcow2.read_header(path).backing == f"../../{name}":
-                        found.add(path.parent.name)
+            for directory in chain(self.pool.vms.glob("*/"), self.pool.path.glob("trash/*/")):
+                # Another VM may be deleted meanwhile, and its directory with it.
+                with contextlib.suppress(FileNotFoundError):
+                    if any(map(is_backed_by_image, directory.glob("*.qcow2"))):
+                        found.add(directory.name)
             return sorted(found)
 
         return await trio.to_thread.run_sync(find_vms_backed_by_image)
