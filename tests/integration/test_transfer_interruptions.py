@@ -10,6 +10,7 @@ import pytest
 from novacron.units import MIB
 from tests.integration.node_process import DEADLINE
 from tests.integration.two_nodes import Pair, digest, left_over, sparse_image, start_both
+from tests.listing import matching
 
 pytestmark = pytest.mark.slow
 
@@ -65,7 +66,7 @@ def test_a_node_that_is_killed_in_mid_transfer_goes_on_after_its_restart(
     assert out.startswith("sent 1 file, 96.0 MiB")
     assert digest(two.transfers / "disk.img") == digest(image)
     assert left_over(two.data) == []
-    assert not list((two.data / "dwcp" / "incoming").glob("*/*.journal"))
+    assert not matching(two.data, "dwcp/incoming/*/*.journal")
     again = two.ask("transfers")["transfers"][0]
     assert again["state"] == "done"
     if victim == 1:
@@ -108,7 +109,7 @@ def test_a_cancelled_transfer_leaves_nothing_at_either_end(patient: Pair, image:
     assert one.process is not None
     one.process.wait_log("transfer cancelled")
     assert list(two.transfers.iterdir()) == []
-    assert list((two.data / "dwcp" / "incoming").glob("*/*.journal")) == []
+    assert matching(two.data, "dwcp/incoming/*/*.journal") == []
     # Nor does a restart take it up again.
     for node in patient:
         node.kill()

@@ -20,6 +20,7 @@ from typing import Any
 from bench.processes import free_port
 from tests.integration.commands import run_here
 from tests.integration.node_process import ANY_HOST, DEADLINE, REPOSITORY, NodeProcess
+from tests.listing import matching
 from tests.security.issuing import OutsideAuthority, key_pem, pem, write_private
 
 SECTIONS = ("api", "network", "monitoring", "dwcp.amst")
@@ -164,7 +165,7 @@ def digest(path: Path) -> str:
 
 
 def left_over(directory: Path) -> list[str]:
-    return [path.name for path in directory.rglob("*.novacron-part")]
+    return [path.name for path in matching(directory, "**/*.novacron-part")]
 
 
 @contextmanager

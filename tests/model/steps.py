@@ -15,6 +15,7 @@ from pathlib import Path
 from random import Random
 
 from novacron.units import KIB
+from tests.listing import matching
 from tests.model import disk_bytes, ram
 from tests.model.checks import Checks, check_error
 from tests.model.guest_writes import RacingWriter, write_device
@@ -405,4 +406,4 @@ class Steps:
 
 
 def _files(pool: Path) -> list[Path]:
-    return [path for path in pool.glob("*/**/*") if path.is_file()]
+    return [path for path in matching(pool, "*/**/*") if path.is_file()]

@@ -20,6 +20,7 @@ from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.amst.transfers.transfers import Transfers
 from novacron.retry import RetryPolicy
 from tests.dwcp.amst.memory import Faults, MemoryLink, MemoryWire
+from tests.listing import matching
 from tests.network.authority import Certificates
 from tests.network.conftest import Node
 from tests.waiting import until
@@ -174,10 +175,10 @@ class Side:
 
     def parts(self) -> list[Path]:
         """What is left of unfinished files."""
-        return [path for path in self.files.rglob("*.novacron-part") if path.is_file()]
+        return [path for path in matching(self.files, "**/*.novacron-part") if path.is_file()]
 
     def journals(self) -> list[Path]:
-        return [path for path in (self.data / "dwcp" / "incoming").rglob("*") if path.is_file()]
+        return [path for path in matching(self.data, "dwcp/incoming/**/*") if path.is_file()]
 
 
 class Pair:

@@ -8,6 +8,7 @@ from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.requests import DeleteVm, OfVm
 from novacron.orchestration.storage.requests import DeleteSnapshot, ResizeDisk, RestoreSnapshot
 from novacron.vm.errors import VmConflictError, VmUnavailableError
+from tests.listing import matching
 from tests.orchestration.qemu_host import (
     MIB,
     answering,
@@ -43,7 +44,7 @@ async def read(parts):
 
 
 def places(parts):
-    return sorted(path.name for path in parts.pools.get("local").vms.glob("*/*"))
+    return sorted(path.name for path in matching(parts.pools.get("local").vms, "*/*"))
 
 
 @pytest.mark.slow

@@ -27,6 +27,7 @@ from novacron.vm.errors import VmConflictError
 from novacron.vm.live.point_in_time import data_disks
 from novacron.vm.spec import Nic
 from novacron.vm.storage import replica_files, volumes
+from tests.listing import matching
 from tests.orchestration.qemu_host import (
     MIB,
     Host,
@@ -68,7 +69,7 @@ async def replica(parts):
 
 
 def held_files(parts):
-    return list(parts.pools.get("local").path.glob("replicas/*/*"))
+    return matching(parts.pools.get("local").path, "replicas/*/*")
 
 
 async def do(parts, action, request):
@@ -184,7 +185,7 @@ async def test_a_replica_shows_one_moment_however_a_round_ends(hosts, monkeypatc
         async with hosts[0].running() as a:
             assert (await next_round(a))["why"] == ""
             assert await replica(b) == last
-            await until(lambda: not list(hosts[0].root.rglob("*.scratch")), "tidying up")
+            await until(lambda: not matching(hosts[0].root, "**/*.scratch"), "tidying up")
 
 
 async def test_a_holder_that_dies_between_two_disks_has_the_whole_round(hosts, monkeypatch):

@@ -18,6 +18,7 @@ from novacron.orchestration.storage.requests import (
 )
 from novacron.stored import new_id
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmUnavailableError
+from tests.listing import matching
 from tests.orchestration.qemu_host import MIB, bring, create, ended, failure, restore, take, until
 from tests.orchestration.replicas import content
 from tests.orchestration.storage.test_snapshots import die
@@ -39,7 +40,7 @@ def read(parts, disk="root", vm="web"):
 
 
 def overlays(parts):
-    return list(parts.pools.get("local").path.glob("[mts]*/**/*.qcow2"))
+    return matching(parts.pools.get("local").path, "[mts]*/**/*.qcow2")
 
 
 async def idle(parts):
