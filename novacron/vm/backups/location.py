@@ -4,16 +4,28 @@ from __future__ import annotations
 
 import re
 from typing import Final
+from urllib.parse import unquote
 
 from pydantic import Field
 
+from novacron.record import Record
 from novacron.stored import Stored
 from novacron.vm.errors import VmInvalidError
 
 _HOST: Final = r"(?P<host>[A-Za-z0-9][A-Za-z0-9.-]*|\[[0-9A-Fa-f:]+\])"
 _USER: Final = r"(?P<user>[A-Za-z0-9_][A-Za-z0-9_.-]*)@"
 _S3: Final = rf"s3:(https?://)?{_HOST}(:\d+)?/[^/@?#][^@?#]*"
-_SFTP_FORMS: Final = (rf"sftp://{_USER}{_HOST}(:(?P<port>\d+))?/.+", rf"sftp:{_USER}{_HOST}:.+")
+_SFTP_FORMS: Final = (
+    rf"sftp://{_USER}{_HOST}(:(?P<port>\d+))?/(?P<path>.+)",
+    rf"sftp:{_USER}{_HOST}:(?P<path>.+)",
+)
+
+
+class SftpServer(Record):
+    user: str
+    host: str  # an IPv6 address is in brackets
+    port: str
+    path: str
 
 
 class Location(Stored):
@@ -26,18 +38,20 @@ class Location(Stored):
     ssh_key: str = Field("", repr=False)
     ssh_known_hosts: str = ""
 
-    def ssh_destination(self) -> list[str]:
-        """Return ssh's arguments for an sftp location; none for any other."""
+    def sftp_server(self) -> SftpServer | None:
         for form in _SFTP_FORMS:
             if found := re.fullmatch(form, self.url):
                 port = found.groupdict().get("port") or "22"
-                return ["-p", port, "-l", found["user"], found["host"].strip("[]")]
-        return []
+                path = unquote(found["path"]) if self.url.startswith("sftp://") else found["path"]
+                return SftpServer(found["user"], found["host"], port, path)
+        return None
 
     def check(self, what: str) -> None:
         """Raise VmInvalidError if restic must not get this location. A bad URL may hold a secret."""
-        is_s3, is_sftp = bool(re.fullmatch(_S3, self.url)), bool(self.ssh_destination())
-        if not self.url.isprintable() or not (self.url.startswith("/") or is_s3 or is_sftp):
+        is_s3, is_sftp = bool(re.fullmatch(_S3, self.url)), bool(self.sftp_server())
+        if not unquote(self.url).isprintable() or not (
+            self.url.startswith("/") or is_s3 or is_sftp
+        ):
             raise VmInvalidError(
                 what,
                 why="the location has an unsupported form",

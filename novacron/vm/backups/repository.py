@@ -12,7 +12,8 @@ from typing import Final
 import trio
 
 from novacron.vm.backups.index import TAG, Backup, Index
-from novacron.vm.backups.restic import Feed, Restic, damaged_error
+from novacron.vm.backups.messages import damaged_error
+from novacron.vm.backups.restic import Feed, Restic
 from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnavailableError
 
 MAX_IDS_PER_CALL: Final = 2000
@@ -33,6 +34,10 @@ class Repository:
             await self._restic.run("init", action="create")
             return True
         return False
+
+    async def free_bytes(self) -> int | None:
+        """Return the target's free space, or None if it cannot tell, as S3. Raises VmError."""
+        return await self._restic.files.free_bytes()
 
     async def index(self, vm_id: str = "") -> Index:
         """List the backups of all VMs, or of one, without waiting for a lock."""

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
-import json
 import os
 import random
 import re
 import shutil
 import signal
+import socket
 import subprocess
-import tempfile
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Final
@@ -22,14 +21,16 @@ from novacron.errors import NovaCronError
 from novacron.system_calls import memfd_create
 from novacron.units import KIB, MIB
 from novacron.vm.backups.location import Location
-from novacron.vm.errors import (
-    VmCapacityError,
-    VmConflictError,
-    VmError,
-    VmInvalidError,
-    VmNotFoundError,
-    VmUnavailableError,
+from novacron.vm.backups.messages import FULL, LOCKED, UNWRITABLE, error_from_output
+from novacron.vm.backups.s3_files import S3Files
+from novacron.vm.backups.target_files import (
+    DirectoryFiles,
+    SftpFiles,
+    TargetFiles,
+    key_file,
+    ssh_options,
 )
+from novacron.vm.errors import VmUnavailableError
 
 STALL_SECONDS = 600.0
 MIN_PROGRESS_BYTES: Final = 256 * KIB  # in that time; retries against a dead server move less
@@ -40,16 +41,8 @@ NICE: Final = 10
 MAX_STDERR_BYTES: Final = 16 * KIB
 INHERITED_VARIABLES: Final = ("PATH", "TMPDIR", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY")
 
-_FULL: Final = "no space left|quota exceeded|QuotaExceeded|storage ?full|free drive threshold"
-_UNWRITABLE: Final = "permission denied|read-only file"
-_LOCKED: Final = "already locked"
-_MISSING: Final = "config.*(no such file|does not exist)|repository does not exist"
-_DAMAGED: Final = (
-    "verification failed|contains errors|not found in (repository|index)|invalid data|damaged"
-    "|does not match|<data/.*(no such file|does not exist|EOF|too short)"
-)
 _FUTILE_RETRY: Final = re.compile(
-    rf"(?i)(retrying.*({_FULL}|{_UNWRITABLE})|Stat\(<config.*retrying).*\n".encode()
+    rf"(?i)(retrying.*({FULL}|{UNWRITABLE})|Stat\(<config.*retrying).*\n".encode()
 )
 """restic would retry these for 15 minutes. The last is its first request, as with a wrong key."""
 
@@ -72,6 +65,7 @@ class Restic:
         self._location = location
         self._cache = cache
         self._notify = notify
+        self.files = _files_of(name, location, socket.gethostname())
         self.warnings = ""  # the error output of the last successful call
 
     async def run(
@@ -94,7 +88,7 @@ class Restic:
             if code == 0:
                 self.warnings = errors
                 return output
-            if _LOCKED in errors and trio.current_time() < deadline:
+            if LOCKED in errors and trio.current_time() < deadline:
                 self._notify(f"waiting for a lock on {self.name}")
                 # This removes only the locks of processes that have died.
                 await self._run_once(["unlock"], b"", subprocess.DEVNULL, what)
@@ -103,7 +97,7 @@ class Restic:
             elif reads_only and re.search(r"Save\(<lock/|unable to create lock", errors):
                 arguments, reads_only = ("--no-lock", *arguments), False
             else:
-                raise error_from_output(what, code, errors)
+                raise error_from_output(what, code, errors, self.name, socket.gethostname())
 
     async def _run_once(
         self, arguments: Sequence[str], stdin: bytes | Feed, stdout: int, what: str
@@ -151,25 +145,21 @@ class Restic:
 
     def _prepare_options(self, stack: contextlib.ExitStack) -> list[str]:
         """Return the options for keys and certificates, whose files last as long as *stack*."""
-
-        def write_file(text: str) -> str:
-            descriptor, path = tempfile.mkstemp(prefix="novacron-")
-            stack.callback(os.unlink, path)
-            with open(descriptor, "w", encoding="utf-8") as file:
-                file.write(f"{text.strip()}\n")
-            return path
-
         location = self._location
-        if destination := location.ssh_destination():
-            settings = (
-                f"IdentityFile={write_file(location.ssh_key)}",
-                f"UserKnownHostsFile={write_file(location.ssh_known_hosts)}",
-                *("BatchMode=yes", "IdentitiesOnly=yes", "StrictHostKeyChecking=yes"),
-                *("UpdateHostKeys=no", "ConnectTimeout=15", "ServerAliveInterval=30"),
-            )
-            words = ["ssh -F none", *(f"'-o{one}'" for one in settings), *destination, "-s sftp"]
-            return ["--option", f"sftp.command={' '.join(words)}"]
-        return ["--cacert", write_file(location.s3_ca)] if location.s3_ca else []
+        if server := location.sftp_server():
+            options = (f"'{one}'" for one in ssh_options(location, stack))
+            destination = f"-p {server.port} -l {server.user} {server.host.strip('[]')}"
+            return [
+                "--option",
+                f"sftp.command=ssh -F none {' '.join(options)} {destination} -s sftp",
+            ]
+        return ["--cacert", key_file(location.s3_ca, stack)] if location.s3_ca else []
+
+
+def _files_of(name: str, location: Location, node: str) -> TargetFiles:
+    if location.url.startswith("s3:"):
+        return S3Files(name, location, node)
+    return (SftpFiles if location.sftp_server() else DirectoryFiles)(name, location, node)
 
 
 class _Run:
@@ -260,58 +250,3 @@ class _Run:
         for pipe in (process.stdin, process.stdout, process.stderr):
             if pipe is not None:
                 await pipe.aclose()
-
-
-def error_from_output(what: str, code: int, errors: str) -> VmError:
-    """Translate restic's exit status and error output. Pure."""
-    lines = [_plain(line) for line in errors.splitlines()]
-    text = "\n".join(lines).partition("Is there a repository")[0]
-    # Go's stack traces follow some errors.
-    lines = [line for line in text.splitlines() if " " in line.strip()]
-    why = "; ".join(list(dict.fromkeys(lines))[-3:])[-600:]
-    if "wrong password" in text:
-        return VmInvalidError(
-            what, why="wrong password", remedy="add the target again with the repository's password"
-        )
-    if re.search(_FULL, text, re.IGNORECASE):
-        return VmCapacityError(
-            what,
-            why=f"no space is left: {why}",
-            remedy="enlarge the storage, or free space with `novacron backup delete`",
-        )
-    if _LOCKED in text:
-        return VmConflictError(what, why=why, remedy="wait for the other restic process, or end it")
-    if re.search(_MISSING, text):
-        return VmNotFoundError(
-            what,
-            why="the location holds no restic repository",
-            remedy="check that the target is mounted on this node",
-        )
-    if re.search(_DAMAGED, text):
-        return damaged_error(what, why)
-    if re.search(_UNWRITABLE, text):
-        return VmUnavailableError(
-            what,
-            why=why,
-            remedy="give the directory to the node's user; under systemd it must be below /mnt, /srv or /media",
-        )
-    return VmUnavailableError(
-        what,
-        why=f"restic was killed by signal {-code}" if code < 0 else why or f"exit status {code}",
-        remedy="check that this node reaches the target, and that its keys are valid",
-    )
-
-
-def damaged_error(what: str, why: str) -> VmError:
-    return VmInvalidError(
-        what,
-        why=f"the repository is damaged: {why}",
-        remedy="try another backup, and see docs/guide/backups.md#damage",
-    )
-
-
-def _plain(line: str) -> str:
-    """Return an error line's text; newer releases of restic wrap it in JSON."""
-    with contextlib.suppress(ValueError, KeyError, TypeError):
-        line = str(json.loads(line)["message"])
-    return line.strip().removeprefix("Fatal: ")
