@@ -103,6 +103,22 @@ class BackupAdministration(Group):
         """Remove a backup target from the cluster. Its backups stay in the repository."""
         return await (await self._use(Backups)).targets.remove(request.target)
 
+    @operation("backup.target.prune", f"POST {_TARGET}/prune")
+    async def prune_target(self, caller: Caller, request: requests.OfBackupTarget) -> JsonObject:
+        """Free the data that no backup needs, also on a full target. The task's result has
+        `free_bytes`, which is null if the target cannot tell."""
+        targets = (await self._use(Backups)).targets
+        return self._task_response(await targets.prune(request.target, str(caller)))
+
+    @operation("backup.target.unlock", f"POST {_TARGET}/unlock")
+    async def unlock_target(
+        self, caller: Caller, request: requests.UnlockBackupTarget
+    ) -> JsonObject:
+        """Remove the locks of restic processes that have ended, and those of `host`. The task's
+        result lists the locks that were `removed` and `kept`."""
+        locks = (await self._use(Backups)).locks
+        return self._task_response(await locks.unlock(request, str(caller)))
+
     @operation("backup.schedule.set", "POST /backup-schedules", answer="BackupSchedule")
     async def set_schedule(self, caller: Caller, request: requests.SetBackupSchedule) -> JsonObject:
         """Create or replace a backup schedule with its retention."""

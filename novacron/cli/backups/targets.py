@@ -4,10 +4,18 @@ from __future__ import annotations
 
 import argparse
 
-from novacron.cli.actions import add_group, add_node_action, add_shared_options, quote_segment
+from novacron.cli.actions import (
+    add_group,
+    add_node_action,
+    add_shared_options,
+    add_task_options,
+    quote_segment,
+)
 from novacron.cli.client import NodeClient, client_for
+from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import cell, print_result, table
 from novacron.cli.stored import ArgumentError, Subparsers
+from novacron.cli.task_progress import Task, TaskRunner
 from novacron.cli.vm.arguments import parse_name, read_secret
 
 _FILE_OPTIONS = {
@@ -24,7 +32,7 @@ def register(actions: Subparsers) -> None:
     target = add_group(
         actions,
         "target",
-        "Add, list and remove backup targets",
+        "Add, list, remove, prune and unlock backup targets",
         "A backup target is a restic repository that every node reaches.",
         [("novacron backup target list", "")],
     )
@@ -61,6 +69,34 @@ def register(actions: Subparsers) -> None:
         "Remove a target and its password from the cluster. Its backups stay in the repository.",
         [("novacron backup target remove vault", "")],
     ).add_argument("name", metavar="NAME", help="the target's name")
+    prune = add_node_action(
+        target,
+        "prune",
+        prune_target,
+        "Free unused space in a backup target",
+        "Free the data that no backup needs, such as that of a backup that filled the target.\nEvery backup stays.",
+        [("novacron backup target prune vault", "")],
+    )
+    unlock = add_node_action(
+        target,
+        "unlock",
+        unlock_target,
+        "Show and remove the locks of a backup target",
+        "Remove the locks of restic processes that have ended, and name the holders of the others.\nRemoving the lock of a host that is still pruning can destroy backups.",
+        [
+            ("novacron backup target unlock vault", "who holds a lock"),
+            ("novacron backup target unlock vault --host node-c", "node-c is off for certain"),
+        ],
+    )
+    for parser in (prune, unlock):
+        parser.add_argument("name", metavar="NAME", help="the target's name")
+        add_task_options(parser)
+    unlock.add_argument(
+        "--host",
+        dest="lock_host",
+        metavar="HOST",
+        help="also remove the locks of this host, which must be off or run no restic",
+    )
     add_shared_options(target, forwardable=False)
 
 
@@ -119,3 +155,29 @@ def list_targets(args: argparse.Namespace) -> int:
 def remove_target(args: argparse.Namespace) -> int:
     response = client_for(args).delete(target_path(args.name))
     return print_result(args, response, f"removed {cell(response['deleted'])}; its backups stay")
+
+
+def prune_target(args: argparse.Namespace) -> int:
+    def describe(task: Task) -> str:
+        free_bytes = task["result"]["free_bytes"]
+        free = "" if free_bytes is None else f"; {format_size(free_bytes)} are free"
+        return f"pruned {cell(task['subject'])}{free}"
+
+    with TaskRunner(args) as runner:
+        return runner.run(
+            [lambda client: client.post(f"{target_path(args.name)}/prune", {})], describe
+        )
+
+
+def unlock_target(args: argparse.Namespace) -> int:
+    def describe(task: Task) -> str:
+        result = task["result"]
+        lines = [f"removed the lock of {one['holder']}" for one in result["removed"]]
+        for one in result["kept"]:
+            lines.append(f"kept the lock of {one['holder']}")
+            lines.append(f"  {one['remedy'] or 'it is still running'}")
+        return "\n".join(map(cell, lines)) or f"{cell(task['subject'])} has no locks"
+
+    path, request = f"{target_path(args.name)}/unlock", {"host": args.lock_host}
+    with TaskRunner(args) as runner:
+        return runner.run([lambda client: client.post(path, request)], describe)

@@ -20,6 +20,7 @@ from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.tasks.queue import TaskContext
 from novacron.vm.backups.index import Backup, Index
+from novacron.vm.backups.locks import ResticNode
 from novacron.vm.backups.reader import BackupReader
 from novacron.vm.backups.repository import Repository
 from novacron.vm.backups.restic import Restic
@@ -35,11 +36,13 @@ class BackupCatalog:
         inventory: Inventory,
         neighbours: Neighbours,
         cache: Path,
+        node: ResticNode,
     ) -> None:
         self.cluster = cluster
         self._inventory = inventory
         self._neighbours = neighbours
         self._cache = cache
+        self.restic_node = node
         self._own_status: dict[str, BackupStatus] = {}
         """What this node has published, which takes until there is a quorum."""
         inventory.observers.append(self._drop_status)
@@ -68,7 +71,9 @@ class BackupCatalog:
 
     def repository(self, target: Target, task: TaskContext | None = None) -> Repository:
         notify = task.progress if task is not None else lambda text: None
-        return Repository(Restic(target.name, target.location, self._cache, notify))
+        return Repository(
+            Restic(target.name, target.location, self._cache, notify, self.restic_node)
+        )
 
     async def open(self, task: TaskContext, name: str, vm_id: str = "") -> tuple[Repository, Index]:
         """Open a target, and list the backups of all VMs or of one."""

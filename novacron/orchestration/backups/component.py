@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 class Backups(Feature["BackupServices"]):
     name: ClassVar[str] = "backups"
+    peer_calls: ClassVar[tuple[str, ...]] = ("backup.lock_holders", "backup.probe")
 
     def __init__(
         self,

@@ -33,6 +33,15 @@ class AddBackupTarget(Request):
     ssh_known_hosts: KeyText = Field("", description="The sftp server's lines of `known_hosts`.")
 
 
+class UnlockBackupTarget(OfBackupTarget):
+    host: str | None = Field(
+        None,
+        min_length=1,
+        max_length=253,
+        description="Also remove the locks of the host with this name. It must be off or run no restic.",
+    )
+
+
 class ListBackups(OfBackupTarget):
     source: Reference | None = Field(None, description=f"{_SOURCE} Null: all backups.")
 

@@ -20,7 +20,7 @@ from novacron.orchestration.backups.records import Schedule
 from novacron.orchestration.controller import UNLIMITED, WHOLE, Controller
 from novacron.orchestration.drains.records import Drain
 from novacron.orchestration.host.inventory import Inventory
-from novacron.tasks.queue import TaskContext, Tasks
+from novacron.tasks.queue import ENDED, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
 from novacron.vm.backups.index import plausible
 from novacron.vm.errors import VmCapacityError
@@ -89,9 +89,15 @@ class ScheduleRunner:
         for vm, _ in random.sample(due, min(free, len(due))):
             await self._start_backup(schedule, vm)
         # Only now: a prune cannot run beside a backup.
-        if not due and free == MAX_PARALLEL_BACKUPS and name in self._retention_due:
+        is_idle = not due and free == MAX_PARALLEL_BACKUPS
+        if is_idle and name in self._retention_due and not self._is_expiring(name):
             retention = RetentionTask(schedule=name, target_is_full=self._retention_due.pop(name))
             await self._tasks.enqueue(retention, name, caller=f"schedule:{name}", resumes=True)
+
+    def _is_expiring(self, schedule: str) -> bool:
+        """Return whether a retention task still runs, or waits for a lock. The next follows it."""
+        tasks = (one for one in self._tasks.unfinished() if one.state not in ENDED)
+        return any((one.kind, one.subject) == (RetentionTask.KIND, schedule) for one in tasks)
 
     def _overdue(self, schedule: Schedule) -> Iterator[tuple[Vm, float]]:
         """Yield each local VM that lacks its backup, and since when. One run makes up for all."""

@@ -30,12 +30,18 @@ class DeleteBackupTask(TaskArguments):
     backup: str
 
 
+class PruneTargetTask(TaskArguments):
+    KIND = "backup.prune"
+    target: str
+
+
 class BackupTargets:
     def __init__(self, catalog: BackupCatalog, tasks: Tasks) -> None:
         self._catalog = catalog
         self._tasks = tasks
         self._listings = trio.CapacityLimiter(MAX_PARALLEL_LISTINGS)
         tasks.register(DeleteBackupTask, self._run_delete, idle=True)
+        tasks.register(PruneTargetTask, self._run_prune, idle=True)
 
     async def list(self) -> JsonObject:
         await self._catalog.cluster.load()
@@ -62,7 +68,7 @@ class BackupTargets:
         collections = await self._catalog.cluster.start()
         known, _ = await collections.read(TARGETS, target.name)
         replace(known)
-        with _responding(target):
+        with responding(target, self._catalog.restic_node.name):
             # A known target without a repository is probably just not mounted.
             created = await self._catalog.repository(target).open(create=known is None)
         await collections.update(TARGETS, target.name, replace)
@@ -83,7 +89,7 @@ class BackupTargets:
 
     async def list_backups(self, request: ListBackups) -> JsonObject:
         target = await self._catalog.find_target(request.target)
-        with _responding(target):
+        with responding(target, self._catalog.restic_node.name):
             async with self._listings:
                 index = await self._catalog.repository(target).index()
         found = self._catalog.matching(index, request.source) if request.source else index.backups
@@ -107,16 +113,28 @@ class BackupTargets:
         await repository.delete(index, found)
         await task.commit(result={"backup": backup_view(repository.name, found[0])})
 
+    async def prune(self, name: str, caller: str) -> Task:
+        target = await self._catalog.find_target(name)
+        return await self._tasks.enqueue(
+            PruneTargetTask(target=target.name), target.name, caller=caller
+        )
+
+    async def _run_prune(self, task: TaskContext, arguments: PruneTargetTask) -> None:
+        repository, index = await self._catalog.open(task, arguments.target)
+        task.progress("freeing space")
+        await repository.delete(index, (), is_full=True)
+        await task.commit(result={"free_bytes": await repository.free_bytes()})
+
 
 @contextlib.contextmanager
-def _responding(target: Target) -> Iterator[None]:
+def responding(target: Target, node: str) -> Iterator[None]:
     with trio.move_on_after(RESPONSE_SECONDS) as scope:
         yield
     if scope.cancelled_caught:
         raise VmUnresponsiveError(
-            f"backup target {target.name} did not respond",
+            f"backup target {target.name} did not respond to {node}",
             why=f"no complete response from {target.location.url} in {RESPONSE_SECONDS:g} s",
-            remedy="check that this node reaches it, and that its keys are valid; then try again",
+            remedy=f"check that {node} reaches it, and that its keys are valid; then try again",
         )
 
 

@@ -68,6 +68,8 @@ class BackupVerification:
             await task.commit(result={"backups": await self._check_target(task, request.target)})
             return
         reader = await self._catalog.open_backup(task, request.target, request.source, request.at)
+        # Chosen with the cache: without it, a damaged backup would pass unseen for an older one.
+        reader = await reader.reopen_without_caches()
         result: JsonObject = {"backup": backup_view(request.target, reader.backup)}
         if request.boot:
             result["boot_seconds"] = await self._boot(task, arguments, reader)

@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from novacron.orchestration.backups.catalog import BackupCatalog
 from novacron.orchestration.backups.creation import BackupCreation
 from novacron.orchestration.backups.disks import BackupDisks
+from novacron.orchestration.backups.locks import TargetLocks, restic_node
+from novacron.orchestration.backups.probes import TargetProbes
 from novacron.orchestration.backups.restores import BackupRestores
 from novacron.orchestration.backups.runner import ScheduleRunner
 from novacron.orchestration.backups.schedules import BackupSchedules
@@ -34,7 +36,10 @@ class BackupServices(FeatureServices):
         networks: NetworkServices,
     ) -> None:
         cache = context.data.root / "vm" / "restic-cache"
-        catalog = BackupCatalog(context.cluster, host.inventory, nodes.neighbours, cache)
+        node = restic_node(context)
+        catalog = BackupCatalog(context.cluster, host.inventory, nodes.neighbours, cache, node)
+        self.locks = TargetLocks(catalog, context.peers, host.tasks)
+        self.probes = TargetProbes(catalog, context)
         self.targets = BackupTargets(catalog, host.tasks)
         self.schedules = BackupSchedules(catalog, host.inventory, nodes.neighbours)
         self.runner = ScheduleRunner(catalog, host.inventory, host.tasks)
@@ -48,4 +53,4 @@ class BackupServices(FeatureServices):
         self.verification = BackupVerification(host, catalog, storage.vms.provisioner)
 
     def background_work(self) -> Sequence[BackgroundWork]:
-        return self.runner.controller, self.runner.result_controller
+        return self.locks.controller, self.runner.controller, self.runner.result_controller

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, ClassVar
 
+from novacron.orchestration.backups.component import Backups
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature
 from novacron.orchestration.networks.component import GuestNetworks
@@ -16,9 +17,12 @@ class HostDoctor(Feature["DoctorServices"]):
     name: ClassVar[str] = "doctor"
     peer_calls: ClassVar[tuple[str, ...]] = ("host.versions",)
 
-    def __init__(self, orchestration: Orchestration, networks: GuestNetworks | None) -> None:
+    def __init__(
+        self, orchestration: Orchestration, networks: GuestNetworks | None, backups: Backups | None
+    ) -> None:
         super().__init__(orchestration)
         self._networks = networks
+        self._backups = backups
 
     async def has_records(self) -> bool:
         return False
@@ -26,4 +30,4 @@ class HostDoctor(Feature["DoctorServices"]):
     def build(self) -> DoctorServices:
         from novacron.orchestration.doctor.wiring import DoctorServices
 
-        return DoctorServices(self.host, self.context, self._networks)
+        return DoctorServices(self.host, self.context, self._networks, self._backups)

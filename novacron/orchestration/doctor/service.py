@@ -77,9 +77,13 @@ class Doctor:
         except (VmError, OSError) as exc:
             log.warning("cannot remove the test VM of novacron doctor: %s", exc)
 
-    async def run_host_checks(self, timeout_seconds: float) -> JsonObject:
+    async def run_host_checks(
+        self, timeout_seconds: float, more: Mapping[str, Check] | None = None
+    ) -> JsonObject:
         unit = host.own_unit(Host())
-        findings = await run_checks(self._applicable_checks(unit), timeout_seconds)
+        findings = await run_checks(
+            {**self._applicable_checks(unit), **(more or {})}, timeout_seconds
+        )
         if unit is None:
             findings = [(check, _without_unit_commands(finding)) for check, finding in findings]
         return report(self._own.name, findings)

@@ -120,6 +120,8 @@ RULES: dict[str, Rule] = {
         f"backup.{verb}": Rule(Role.ADMIN, changes=True)
         for verb in ("delete", "target.add", "target.remove", "schedule.set", "schedule.delete")
     },
+    "backup.target.prune": Rule(Role.ADMIN, changes=True),
+    "backup.target.unlock": Rule(Role.ADMIN, changes=True),
     "backup.restore_all": Rule(Role.ADMIN, changes=True),  # creates networks
     "replica.clone": Rule(Role.OPERATOR, changes=True),
     "replica.delete": Rule(Role.OPERATOR, changes=True),
@@ -227,6 +229,9 @@ RULES: dict[str, Rule] = {
     # Whether a pool is mounted, and whether two nodes share its storage.
     "pool.identity": Rule(None, node=True),
     "pool.probe": Rule(None, node=True),
+    # Whether a node can use a backup target, and whether a restic of its own holds a lock there.
+    "backup.probe": Rule(None, node=True),
+    "backup.lock_holders": Rule(None, node=True),
     # Send an image for a VM that the requesting node creates.
     "image.send": Rule(None, node=True),
     # Two-phase image deletion; the node that received the request writes the audit record.

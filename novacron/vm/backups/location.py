@@ -46,6 +46,11 @@ class Location(Stored):
                 return SftpServer(found["user"], found["host"], port, path)
         return None
 
+    def ssh_destination(self) -> list[str]:
+        """Return ssh's arguments for an sftp location; none for any other."""
+        server = self.sftp_server()
+        return ["-p", server.port, "-l", server.user, server.host.strip("[]")] if server else []
+
     def check(self, what: str) -> None:
         """Raise VmInvalidError if restic must not get this location. A bad URL may hold a secret."""
         is_s3, is_sftp = bool(re.fullmatch(_S3, self.url)), bool(self.sftp_server())

@@ -24,7 +24,7 @@ _DAMAGED: Final = (
     "verification failed|contains errors|not found in (repository|index)|invalid data|damaged"
     "|does not match|nonce is invalid|<(data|index)/.*(no such file|does not exist|EOF|too short)"
 )
-NOT_REMOVED: Final = r"(Remove\(<|unable to remove <?)(snapshot|data|index)"
+_NOT_REMOVED: Final = r"(Remove\(<|unable to remove <?)(snapshot|data|index)"
 
 
 def error_from_output(what: str, code: int, errors: str, target: str, node: str) -> VmError:
@@ -54,7 +54,7 @@ def error_from_output(what: str, code: int, errors: str, target: str, node: str)
             why="the location holds no restic repository",
             remedy=f"check that the target is mounted on {node}",
         )
-    if re.search(NOT_REMOVED, text):
+    if re.search(_NOT_REMOVED, text):
         return undeleted_error(what, why)
     if re.search(_DAMAGED, text) and "signature" not in text:
         return damaged_error(what, why)

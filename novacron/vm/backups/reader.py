@@ -76,14 +76,22 @@ class BackupReader:
         reader._check_manifest()
         return reader
 
+    async def reopen_without_caches(self) -> Self:
+        """Return a reader that gets everything from the target, as another host would have to."""
+        await self._repository.bypass_caches()
+        index = await self._repository.index(self.backup.vm_id)
+        return await self.open(self._repository, index, self.backup, self._progress)
+
     def _check_manifest(self) -> None:
         vm, media = self.manifest.vm, self.manifest.media
         what = f"cannot restore {self.backup.vm_name}"
         if self.manifest.format > FORMAT:
             raise VmUnavailableError(
-                what, why="the backup is from a newer release", remedy="upgrade this node first"
+                what,
+                why="the backup is from a newer release",
+                remedy=f"upgrade {self._repository.node} first",
             )
-        check_receiver(vm, SPEC_VERSION, what, "this node")
+        check_receiver(vm, SPEC_VERSION, what, self._repository.node)
         registry.validate_devices(vm)
         # These names become file names.
         if not (

@@ -21,7 +21,9 @@ from novacron.errors import NovaCronError
 from novacron.system_calls import memfd_create
 from novacron.units import KIB, MIB
 from novacron.vm.backups.location import Location
+from novacron.vm.backups.locks import Holder, Locks, ResticNode, describe_holders, unlock_advice
 from novacron.vm.backups.messages import FULL, LOCKED, UNWRITABLE, error_from_output
+from novacron.vm.backups.processes import Processes
 from novacron.vm.backups.s3_files import S3Files
 from novacron.vm.backups.target_files import (
     DirectoryFiles,
@@ -30,7 +32,7 @@ from novacron.vm.backups.target_files import (
     key_file,
     ssh_options,
 )
-from novacron.vm.errors import VmUnavailableError
+from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
 
 STALL_SECONDS = 600.0
 MIN_PROGRESS_BYTES: Final = 256 * KIB  # in that time; retries against a dead server move less
@@ -38,13 +40,17 @@ LOCK_WAIT_SECONDS = 6 * 3600.0  # a prune waits for all nodes' backups, and they
 MAX_LOCK_DELAY_SECONDS: Final = 30.0
 EXIT_SECONDS: Final = 5.0
 NICE: Final = 10
+OOM_SCORE_ADJUST: Final = 1000  # the highest; guests have 0, and the node's own is inherited
+EXCLUSIVE_COMMANDS: Final = ("forget", "prune", "check")
 MAX_STDERR_BYTES: Final = 16 * KIB
 INHERITED_VARIABLES: Final = ("PATH", "TMPDIR", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY")
 
 _FUTILE_RETRY: Final = re.compile(
-    rf"(?i)(retrying.*({FULL}|{UNWRITABLE})|Stat\(<config.*retrying).*\n".encode()
+    rf"(?i)(retrying.*({FULL}|{UNWRITABLE})|Remove\(<(?!lock).*retrying.*(not permitted|denied)"
+    r"|Stat\(<config.*retrying).*\n".encode()
 )
 """restic would retry these for 15 minutes. The last is its first request, as with a wrong key."""
+_ANY_RETRY: Final = re.compile(rb"retrying.*\n")
 
 Send = Callable[[bytes | memoryview], Awaitable[None]]
 Feed = Callable[[Send], Awaitable[None]]
@@ -60,13 +66,18 @@ class Restic:
         location: Location,
         cache: Path,
         notify: Callable[[str], None] = lambda text: None,
+        node: ResticNode | None = None,
     ) -> None:
         self.name = name
         self._location = location
         self._cache = cache
         self._notify = notify
-        self.files = _files_of(name, location, socket.gethostname())
+        self.node = node or ResticNode(socket.gethostname(), Processes(cache / "processes"))
+        self.files = _files_of(name, location, self.node.name)
+        self.locks = Locks(self._query, self.files, self.node)
+        self.uses_cache = True
         self.warnings = ""  # the error output of the last successful call
+        self._ignored: Sequence[Holder] = ()  # whose locks a read has not waited for
 
     async def run(
         self,
@@ -75,33 +86,95 @@ class Restic:
         stdin: bytes | Feed = b"",
         stdout: int = subprocess.PIPE,
         reads_only: bool = False,
+        waits: bool = True,
     ) -> bytes:
         """Return restic's output. *action* completes "cannot … backup target". Raises VmError.
 
-        With *reads_only* it also works on a target where it cannot create a lock.
+        With *reads_only* it also works on a target where it cannot create a lock, and waits only
+        for a restic that is known to run. Unless it *waits*, a lock is a VmConflictError.
         """
-        what = f"cannot {action} backup target {self.name}"
-        self._location.check(what)
+        what = self._describe(action)
         deadline, delay_seconds = trio.current_time() + LOCK_WAIT_SECONDS, 0.25
         while True:
             code, output, errors = await self._run_once(arguments, stdin, stdout, what)
             if code == 0:
                 self.warnings = errors
                 return output
-            if LOCKED in errors and trio.current_time() < deadline:
-                self._notify(f"waiting for a lock on {self.name}")
-                # This removes only the locks of processes that have died.
-                await self._run_once(["unlock"], b"", subprocess.DEVNULL, what)
-                await trio.sleep(random.uniform(delay_seconds / 2, delay_seconds))
-                delay_seconds = min(2 * delay_seconds, MAX_LOCK_DELAY_SECONDS)
-            elif reads_only and re.search(r"Save\(<lock/|unable to create lock", errors):
-                arguments, reads_only = ("--no-lock", *arguments), False
-            else:
-                raise error_from_output(what, code, errors, self.name, socket.gethostname())
+            if LOCKED not in errors or not waits:
+                if not (reads_only and re.search(r"<lock/|unable to create lock", errors)):
+                    raise self._error(what, code, errors)
+                return await self.run("--no-lock", *arguments, action=action, stdout=stdout)
+            # restic names the lock. Asking a dead node again would delay every file of a restore.
+            is_known = reads_only and any(one.lock.id[:8] in errors for one in self._ignored)
+            holders = self._ignored if is_known else await self._blocking(arguments[0], reads_only)
+            if reads_only and holders and all(one.state != "running" for one in holders):
+                self._ignored = holders
+                return await self._read_past_locks(arguments, action, stdout)
+            abandoned = any(one.state == "unknown" and one.lock.is_expired for one in holders)
+            if (abandoned and not reads_only) or trio.current_time() > deadline:
+                raise self._locked_error(what, holders)
+            parts = describe_holders(holders), unlock_advice(self.name, holders)
+            held = "; ".join(filter(None, parts))
+            self._notify(f"waiting for a lock on {self.name}{held and f', held by {held}'}")
+            await trio.sleep(random.uniform(delay_seconds / 2, delay_seconds))
+            delay_seconds = min(2 * delay_seconds, MAX_LOCK_DELAY_SECONDS)
+
+    async def _blocking(self, command: str, reads_only: bool) -> Sequence[Holder]:
+        """Remove the locks of ended processes, and return the others that *command* must await."""
+        holders = await self.locks.holders()
+        try:
+            await self.locks.remove(one for one in holders if one.state == "ended")
+            holders = [one for one in holders if one.state != "ended"]
+        except VmError:
+            if not reads_only:
+                raise
+        return [one for one in holders if one.lock.exclusive or command in EXCLUSIVE_COMMANDS]
+
+    async def _read_past_locks(self, arguments: Sequence[str], action: str, stdout: int) -> bytes:
+        """Read without a lock. Every chunk is verified, so a prune can only make this fail."""
+        try:
+            return await self.run("--no-lock", *arguments, action=action, stdout=stdout)
+        except VmInvalidError as exc:
+            if all(one.state == "ended" for one in self._ignored):
+                raise
+            raise VmConflictError(
+                exc.what,
+                why=f"{describe_holders(self._ignored)} has locked it and may be changing it, or else {exc.why}",
+                remedy=f"try again later; {unlock_advice(self.name, self._ignored)}",
+            ) from exc
+
+    def _locked_error(self, what: str, holders: Sequence[Holder]) -> VmError:
+        return VmConflictError(
+            what,
+            why=f"it is locked by {describe_holders(holders) or 'another restic process'}",
+            remedy=unlock_advice(self.name, holders) or "wait for that process, or end it",
+        )
+
+    async def _query(self, *arguments: str) -> bytes:
+        """Read the locks. One may vanish at any time, which restic would retry for minutes."""
+        what = self._describe("read the locks of")
+        code, output, errors = await self._run_once(
+            ["--no-lock", *arguments], b"", subprocess.PIPE, what, _ANY_RETRY
+        )
+        if code:
+            raise self._error(what, code, errors)
+        return output
+
+    def _describe(self, action: str) -> str:
+        return f"cannot {action} backup target {self.name} on {self.node.name}"
+
+    def _error(self, what: str, code: int, errors: str) -> VmError:
+        return error_from_output(what, code, errors, self.name, self.node.name)
 
     async def _run_once(
-        self, arguments: Sequence[str], stdin: bytes | Feed, stdout: int, what: str
+        self,
+        arguments: Sequence[str],
+        stdin: bytes | Feed,
+        stdout: int,
+        what: str,
+        futile: re.Pattern[bytes] = _FUTILE_RETRY,
     ) -> tuple[int, bytes, str]:
+        self._location.check(what)
         program = shutil.which("restic")
         if program is None:
             raise VmUnavailableError(
@@ -110,6 +183,7 @@ class Restic:
         try:
             with contextlib.ExitStack() as stack:
                 options = await trio.to_thread.run_sync(self._prepare_options, stack)
+                options += [] if self.uses_cache else ["--no-cache"]
                 source = subprocess.PIPE
                 if isinstance(stdin, bytes):
                     # Not a pipe: if the node died, restic would store a truncated input.
@@ -124,9 +198,26 @@ class Restic:
                     env=self._environment(),
                     start_new_session=True,
                 )
-                return await _Run(process).finish(None if isinstance(stdin, bytes) else stdin)
+                lower_priority(process.pid)
+                run, feed = _Run(process, futile), None if isinstance(stdin, bytes) else stdin
+                if "--no-lock" in arguments:
+                    return await run.finish(feed)
+                return await self._finish_recorded(run, process.pid, feed)
         except OSError as exc:
             raise VmUnavailableError(what, why=f"cannot run restic: {exc}") from exc
+
+    async def _finish_recorded(
+        self, run: _Run, pid: int, feed: Feed | None
+    ) -> tuple[int, bytes, str]:
+        """Keep a record of the process for as long as a lock of it may exist."""
+        processes = self.node.processes
+        # Only finish() ends the process.
+        with trio.CancelScope(shield=True):
+            record = await trio.to_thread.run_sync(processes.add, self.name, pid)
+        code, output, errors = await run.finish(feed)
+        if (code == 0 or LOCKED in errors) and not re.search("<lock/|unlocking", errors):
+            await trio.to_thread.run_sync(processes.discard, record)
+        return code, output, errors
 
     def _environment(self) -> dict[str, str]:
         location = self._location
@@ -146,14 +237,19 @@ class Restic:
     def _prepare_options(self, stack: contextlib.ExitStack) -> list[str]:
         """Return the options for keys and certificates, whose files last as long as *stack*."""
         location = self._location
-        if server := location.sftp_server():
+        if destination := location.ssh_destination():
             options = (f"'{one}'" for one in ssh_options(location, stack))
-            destination = f"-p {server.port} -l {server.user} {server.host.strip('[]')}"
-            return [
-                "--option",
-                f"sftp.command=ssh -F none {' '.join(options)} {destination} -s sftp",
-            ]
+            words = ["ssh -F none", *options, *destination, "-s sftp"]
+            return ["--option", f"sftp.command={' '.join(words)}"]
         return ["--cacert", key_file(location.s3_ca, stack)] if location.s3_ca else []
+
+
+def lower_priority(pid: int) -> None:
+    """Make restic and its ssh yield the CPU to guests, and die first when memory runs out."""
+    with contextlib.suppress(OSError):
+        os.setpriority(os.PRIO_PGRP, pid, NICE)
+    with contextlib.suppress(OSError):
+        Path(f"/proc/{pid}/oom_score_adj").write_text(str(OOM_SCORE_ADJUST))
 
 
 def _files_of(name: str, location: Location, node: str) -> TargetFiles:
@@ -165,8 +261,9 @@ def _files_of(name: str, location: Location, node: str) -> TargetFiles:
 class _Run:
     """One restic process."""
 
-    def __init__(self, process: trio.Process) -> None:
+    def __init__(self, process: trio.Process, futile: re.Pattern[bytes]) -> None:
         self._process = process
+        self._futile = futile
         self._output = bytearray()
         self._errors = b""
         self._input_error: Exception | None = None
@@ -176,8 +273,6 @@ class _Run:
         """Return the exit status, the output and the end of the error output."""
         code = 1
         try:
-            with contextlib.suppress(OSError):
-                os.setpriority(os.PRIO_PGRP, self._process.pid, NICE)
             with self._scope:
                 async with trio.open_nursery() as watching:
                     watching.start_soon(self._abort_if_stalled)
@@ -224,7 +319,7 @@ class _Run:
         assert self._process.stderr is not None
         async for chunk in self._process.stderr:
             self._errors = (self._errors + chunk)[-MAX_STDERR_BYTES:]
-            if _FUTILE_RETRY.search(self._errors):
+            if self._futile.search(self._errors):
                 self._scope.cancel()
 
     async def _abort_if_stalled(self) -> None:

@@ -32,7 +32,7 @@ class TargetFiles(ABC):
     """Paths are relative to the repository, and have one folder. All methods raise VmError."""
 
     def __init__(self, name: str, location: Location, node: str) -> None:
-        self._name = name
+        self.name = name
         self._location = location
         self._node = node
 
@@ -68,13 +68,13 @@ class TargetFiles(ABC):
     async def _remove(self, path: str) -> None: ...
 
     async def _translated(self, action: str, call: Callable[[], Awaitable[T]]) -> T:
-        what = f"cannot {action} backup target {self._name} on {self._node}"
+        what = f"cannot {action} backup target {self.name} on {self._node}"
         self._location.check(what)
         try:
             with trio.move_on_after(TIMEOUT_SECONDS):
                 return await call()
         except OSError as exc:
-            raise error_from_output(what, 1, str(exc), self._name, self._node) from exc
+            raise error_from_output(what, 1, str(exc), self.name, self._node) from exc
         raise VmUnresponsiveError(
             what,
             why=f"no response in {TIMEOUT_SECONDS:g} s",

@@ -133,6 +133,22 @@ async def test_a_slow_vm_holds_up_no_other_and_a_drain_cancels_its_backup(
     assert b.inventory.find_vm("db").snapshots == ()
 
 
+async def test_a_retention_that_waits_for_a_lock_is_not_started_again(
+    a, calendar, nursery, monkeypatch
+):
+    unlocked = trio.Event()
+    monkeypatch.setattr(Repository, "delete", lambda *arguments, **options: unlocked.wait())
+    await create(a, "db", start=False)
+    await set_schedule(a, all=True, keep_last=1)
+    nursery.start_soon(a.backups.runner.controller.run)
+    for calendar.days in (1, 2, 3):
+        await until(lambda: count(a, "backup.create") == calendar.days)
+        await until(lambda: count(a, "backup.expire", "running"))
+    assert sum(task["kind"] == "backup.expire" for task in a.tasks.list()) == 1
+    unlocked.set()
+    await until(lambda: count(a, "backup.expire") >= 2)
+
+
 async def test_a_clock_that_was_ahead_does_not_date_later_backups(a, calendar, monkeypatch):
     monkeypatch.setattr(creation, "time", calendar)
     await create(a, "db", start=False)

@@ -4,7 +4,6 @@ import hashlib
 import os
 import signal
 import socket
-import time
 from pathlib import Path
 
 import psutil
@@ -13,10 +12,7 @@ import trio
 
 from bench.lab.netns import Lab
 from novacron.units import MIB
-from novacron.vm.backups import restic
-from novacron.vm.backups.index import Backup
-from novacron.vm.backups.location import Location
-from novacron.vm.backups.repository import Repository
+from novacron.vm.backups import reserve, restic
 from novacron.vm.errors import (
     VmCapacityError,
     VmConflictError,
@@ -30,35 +26,12 @@ from tests.vm.backups.repositories import (
     PASSWORD,
     damage_largest_pack,
     isolate_restic,
+    leave_lock,
     quick_repository,
     shell,
 )
 from tests.vm.backups.servers import start_s3, start_sftp
-
-
-def opened(tmp_path, notify=print, **fields):
-    location = Location(**{"url": str(tmp_path / "vault"), "password": PASSWORD} | fields)
-    return Repository(restic.Restic("vault", location, tmp_path / "cache", notify))
-
-
-@pytest.fixture
-def vault(tmp_path, monkeypatch):
-    isolate_restic(tmp_path, monkeypatch)
-    quick_repository(tmp_path / "vault")
-    return opened(tmp_path)
-
-
-async def begin(vault, id, *parents, data=b"data"):
-    files = {name: size for one in parents for name, size in one.files.items()}
-    backup = Backup(id, "1", "web", round(time.time(), 3), files | {f"{id}.raw": len(data)})
-    await vault.store(f"{id}.raw", len(data), data, backup.file_tags())
-    return backup
-
-
-async def back_up(vault, id, *parents, **more):
-    backup = await begin(vault, id, *parents, **more)
-    await vault.commit(backup, b"{}", parents)
-    return backup
+from tests.vm.backups.vaults import back_up, begin, opened
 
 
 @pytest.mark.slow
@@ -147,6 +120,7 @@ async def test_a_lock_is_waited_for_until_its_process_is_killed(vault, tmp_path)
         await until(lambda: list(tmp_path.glob("vault/locks/" + "?" * 64)))
         [process] = [one for one in psutil.Process().children() if one.name() == "restic"]
         assert PASSWORD not in " ".join(process.cmdline())
+        assert Path(f"/proc/{process.pid}/oom_score_adj").read_text() == "1000\n"
         nursery.start_soon(opened(tmp_path, notes.append).delete, await vault.index(), [first])
         await until(lambda: len(notes) > 1)
         assert (await vault.index()).backups == [first]
@@ -197,6 +171,14 @@ async def test_a_server_holds_backups(namespace, tmp_path, start, secret, cause)
     index = await vault.index()
     assert index.backups == [first]
     assert await vault.read(index, "first.raw") == data
+    assert (await vault.free_bytes() is None) == (start is start_s3)
+    files = vault._restic.files
+    assert await files.sizes(reserve.FOLDER) == {f"{reserve.FOLDER}/0": MIB}
+    await reserve.release(files)
+    assert await files.sizes(reserve.FOLDER) == {}
+    await leave_lock(vault, tmp_path)
+    await vault.delete(index, [first])
+    assert await files.sizes("snapshots") == await files.sizes("locks") == {}
     with pytest.raises(VmError, match=cause):
         await opened(tmp_path, **fields | {secret: "wrong"}).open(create=True)
 

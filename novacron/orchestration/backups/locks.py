@@ -1,0 +1,160 @@
+"""Clears the locks that restic processes leave in backup targets, and tells other nodes of its own."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.errors import NovaCronError
+from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.records import TARGETS
+from novacron.orchestration.backups.requests import UnlockBackupTarget
+from novacron.orchestration.controller import UNLIMITED, Controller
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.peer_calls import PeerCall, PeerMessage
+from novacron.orchestration.peers import Node, Peers
+from novacron.retry import RetryPolicy
+from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments
+from novacron.vm.backups.locks import Holder, Lock, ResticNode, describe_holders, unlock_advice
+from novacron.vm.backups.processes import Processes, State
+from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
+
+PEER_TIMEOUT_SECONDS: Final = 5.0
+SWEEP_INTERVAL_SECONDS: Final = 60.0
+
+
+class LockingProcess(PeerMessage):
+    host: str
+    pid: int
+    renewed_at: float
+
+
+class LockQuery(PeerMessage):
+    locks: dict[str, LockingProcess]
+    """By the lock's id."""
+
+
+class LockStates(PeerMessage):
+    states: dict[str, State]
+
+
+LOCK_HOLDERS: Final = PeerCall("backup.lock_holders", LockQuery, LockStates)
+
+
+class UnlockTask(TaskArguments):
+    KIND = "backup.unlock"
+    request: UnlockBackupTarget
+
+
+def restic_node(context: NodeContext) -> ResticNode:
+    processes = Processes(context.data.root / "vm" / "restic-processes")
+    return ResticNode(context.own.name, processes, partial(_ask_nodes, context.peers))
+
+
+async def _ask_nodes(peers: Peers, locks: Sequence[Lock]) -> list[Holder]:
+    query = LockQuery(locks={one.id: LockingProcess(**one._asdict()) for one in locks})
+    found: list[Holder] = []
+
+    async def ask(node: Node) -> None:
+        # A node that is silent, or of an older release, proves nothing.
+        with trio.move_on_after(PEER_TIMEOUT_SECONDS), contextlib.suppress(NovaCronError):
+            states = (await LOCK_HOLDERS.call(peers, node.id, query)).states
+            found.extend(Holder(one, states.get(one.id, "unknown"), node.name) for one in locks)
+
+    async with trio.open_nursery() as nursery:
+        for node in peers.all_nodes():
+            nursery.start_soon(ask, node)
+    return found
+
+
+class TargetLocks:
+    def __init__(self, catalog: BackupCatalog, peers: Peers, tasks: Tasks) -> None:
+        self._catalog = catalog
+        self._node = catalog.restic_node
+        self._tasks = tasks
+        self.controller = Controller(
+            "clear the locks of ended restic processes",
+            self._sweep,
+            keys=lambda: catalog.targets,
+            watches=[catalog.cluster.watch(TARGETS)],
+            resync=SWEEP_INTERVAL_SECONDS,
+            after=catalog.cluster.wait_started,
+            workers=UNLIMITED,
+            retry=RetryPolicy(delay=10.0, max_delay=SWEEP_INTERVAL_SECONDS),
+            expected=(VmError,),
+        )
+        LOCK_HOLDERS.serve(peers, self._send_states)
+        tasks.register(UnlockTask, self._run_unlock, idle=True)
+
+    async def _send_states(self, node: str, query: LockQuery) -> LockStates:
+        locks = [Lock(id, one.host, one.pid, one.renewed_at) for id, one in query.locks.items()]
+        states = await self._node.own_states(locks)
+        return LockStates(states=dict(zip(query.locks, states, strict=True)))
+
+    async def _sweep(self, name: str) -> None:
+        """Clear this node's dead locks, for which other clusters and older nodes cannot ask."""
+        processes = self._node.processes
+        ended, targets = await trio.to_thread.run_sync(processes.ended), self._catalog.targets
+        if name not in targets:
+            return
+        done = [path for path, process in ended.items() if process.target not in targets]
+        records = [path for path, process in ended.items() if process.target == name]
+        if records:
+            locks = self._catalog.repository(targets[name]).locks
+            holders = await locks.holders()
+            await locks.remove(one for one in holders if one.state == "ended")
+            # A lock that could not be read may be one of these.
+            done += records if all(one.lock.renewed_at for one in holders) else ()
+        for path in done:
+            await trio.to_thread.run_sync(processes.discard, path)
+
+    async def unlock(self, request: UnlockBackupTarget, caller: str) -> Task:
+        target = await self._catalog.find_target(request.target)
+        return await self._tasks.enqueue(UnlockTask(request=request), target.name, caller=caller)
+
+    async def _run_unlock(self, task: TaskContext, arguments: UnlockTask) -> None:
+        target, host = (
+            await self._catalog.find_target(arguments.request.target),
+            arguments.request.host,
+        )
+        task.progress(f"reading the locks of {target.name}")
+        locks = self._catalog.repository(target, task).locks
+        holders = await locks.holders()
+        named = [one for one in holders if host and one.lock.host.lower() == host.lower()]
+        what = f"cannot remove the locks of {host} from backup target {target.name}"
+        if host and holders and not named:
+            raise VmNotFoundError(
+                what,
+                why=f"it is locked only by {describe_holders(holders)}",
+                remedy=f"see `novacron backup target unlock {target.name}`",
+            )
+        if named and all(one.state == "running" for one in named):
+            raise VmConflictError(
+                what,
+                why=f"{describe_holders(named)} is still running",
+                remedy="wait for its task, or cancel it; `novacron task list` shows it",
+            )
+        removed = [
+            one
+            for one in holders
+            if one.state == "ended" or (one in named and one.state != "running")
+        ]
+        await locks.remove(removed)
+        kept = [one for one in holders if one not in removed]
+        view = partial(_lock_view, target.name)
+        await task.commit(result={"removed": [*map(view, removed)], "kept": [*map(view, kept)]})
+
+
+def _lock_view(target: str, holder: Holder) -> JsonObject:
+    return holder.lock._asdict() | {
+        "node": holder.node or None,
+        "state": holder.state,
+        "holder": str(holder),
+        "remedy": unlock_advice(target, [holder]),
+    }

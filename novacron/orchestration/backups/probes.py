@@ -1,0 +1,99 @@
+"""Tries a backup target from every node, ahead of the backups that will need it."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from novacron.errors import NovaCronError
+from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.targets import RESPONSE_SECONDS, responding
+from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.peer_calls import PeerCall, PeerMessage
+from novacron.orchestration.peers import Node, UnknownRequestError
+from novacron.record import Record
+from novacron.vm.backups.locks import Holder
+from novacron.vm.errors import VmError
+
+LOAD_SECONDS: Final = 5.0
+PEER_TIMEOUT_SECONDS: Final = RESPONSE_SECONDS + 6
+"""Leaves a peer the time to report a silent target, within the doctor's default."""
+
+
+class ProbeTarget(PeerMessage):
+    target: str
+
+
+class Probe(PeerMessage):
+    """What one node has found: the repository's id, or an error."""
+
+    repository: str = ""
+    code: str = ""
+    why: str = ""
+    remedy: str = ""
+
+
+PROBE: Final = PeerCall("backup.probe", ProbeTarget, Probe)
+
+
+class Survey(Record):
+    probes: dict[str, Probe]  # by the node's name
+    unchecked: dict[str, str]  # by the node's name, why
+    holders: list[Holder]
+    free_bytes: int | None
+
+
+class TargetProbes:
+    def __init__(self, catalog: BackupCatalog, context: NodeContext) -> None:
+        self._catalog = catalog
+        self._own = context.own
+        self._peers = context.peers
+        PROBE.serve(context.peers, self._probe)
+
+    async def target_names(self) -> list[str]:
+        await self._catalog.cluster.load(LOAD_SECONDS)
+        return sorted(self._catalog.targets)
+
+    async def survey(self, name: str) -> Survey:
+        probes: dict[str, Probe] = {}
+        unchecked: dict[str, str] = {}
+        request = ProbeTarget(target=name)
+
+        async def ask(node: Node) -> None:
+            try:
+                with trio.fail_after(PEER_TIMEOUT_SECONDS):
+                    probes[node.name] = await PROBE.call(self._peers, node.id, request)
+            except UnknownRequestError:
+                unchecked[node.name] = "it runs an older NovaCron"
+            except VmError as exc:
+                unchecked[node.name] = exc.what
+            except (NovaCronError, trio.TooSlowError):
+                unchecked[node.name] = "it is unreachable"
+
+        holders: list[Holder] = []
+        free_bytes = None
+        repository = self._catalog.repository(await self._catalog.find_target(name))
+        async with trio.open_nursery() as nursery:
+            for node in self._peers.all_nodes():
+                nursery.start_soon(ask, node)
+            own = probes[self._own.name] = await self._probe(self._own.id, request)
+            try:
+                if own.repository:
+                    holders = await repository.locks.holders()
+                    free_bytes = await repository.free_bytes()
+            except VmError as exc:
+                probes[self._own.name] = _failed(exc)
+        return Survey(dict(sorted(probes.items())), unchecked, holders, free_bytes)
+
+    async def _probe(self, node: str, request: ProbeTarget) -> Probe:
+        try:
+            target = await self._catalog.find_target(request.target)
+            with responding(target, self._own.name):
+                return Probe(repository=await self._catalog.repository(target).probe())
+        except VmError as exc:
+            return _failed(exc)
+
+
+def _failed(error: VmError) -> Probe:
+    return Probe(code=error.code, why=error.why or error.what, remedy=error.remedy)

@@ -1,0 +1,102 @@
+"""What two nodes report of a backup target: its damage, its locks, and who can use it."""
+
+import shutil
+import socket
+
+import pytest
+
+from novacron.orchestration.backups.probes import Probe, Survey
+from novacron.orchestration.backups.requests import UnlockBackupTarget, VerifyBackup
+from novacron.orchestration.doctor.backup_targets import judge_target, target_checks
+from novacron.vm.backups.repository import Repository
+from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError, VmNotFoundError
+from tests.orchestration.backups.nodes import back_up, disks, do, restored
+from tests.orchestration.qemu_host import create, failure, until
+from tests.vm.backups.repositories import leave_lock, lock_files, locked, zero_trees
+from tests.vm.backups.vaults import opened
+
+UNLOCK = UnlockBackupTarget(target="vault")
+UNLOCK_HOST = UnlockBackupTarget(target="vault", host=socket.gethostname())
+
+
+async def vault_of(parts):
+    catalog = parts.backups.locks._catalog
+    return catalog.repository(await catalog.find_target("vault"))
+
+
+async def finding(parts):
+    await vault_of(parts)
+    return await (await target_checks(parts.backups.probes))["backup target vault"]()
+
+
+async def test_verify_finds_damage_that_the_cache_of_the_node_hides(a, tmp_path):
+    await create(a, "db", start=False)
+    await back_up(a)
+    await do(a, a.backups.verification.verify, VerifyBackup(target="vault", source="db"))
+    zero_trees(tmp_path / "vault")
+    for source in ("db", None):
+        request = VerifyBackup(target="vault", source=source)
+        error = await failure(a, await a.backups.verification.verify(request, "test"))
+        assert error["code"] == VmInvalidError.code
+
+
+async def test_the_lock_of_a_node_goes_once_its_restic_has_ended(members, a, b, tmp_path):
+    b.stop_work("clear the locks of ended restic processes")
+    await create(a, "db", start=False)
+    async with locked(await vault_of(b), tmp_path):
+        [kept] = (await do(a, a.backups.locks.unlock, UNLOCK))["kept"]
+        assert (kept["node"], kept["state"]) == ("b", "running")
+        error = await failure(a, await a.backups.locks.unlock(UNLOCK_HOST, "test"))
+        assert error["code"] == VmConflictError.code
+        assert (await finding(a)).status == "ok"
+    await back_up(a)  # a asks b.
+    assert lock_files(tmp_path / "vault") == []
+
+    await leave_lock(await vault_of(b), tmp_path)
+    await members[1].stop()
+    assert await restored(a) == disks(a)
+    assert len(lock_files(tmp_path / "vault")) == 1
+    await members[1].boot()
+    await until(lambda: not lock_files(tmp_path / "vault"), "the removal of the lock")
+
+
+async def test_the_lock_of_a_stranger_is_named_and_goes_on_command(a, tmp_path):
+    await leave_lock(opened(tmp_path), tmp_path)
+    found = await finding(a)
+    assert found.code == "backup_target.locked"
+    assert found.commands == (f"novacron backup target unlock vault --host {UNLOCK_HOST.host}",)
+    result = await do(a, a.backups.locks.unlock, UNLOCK)
+    assert (result["removed"], result["kept"][0]["host"]) == ([], UNLOCK_HOST.host)
+    mistyped = UnlockBackupTarget(target="vault", host="no-such-host")
+    error = await failure(a, await a.backups.locks.unlock(mistyped, "test"))
+    assert error["code"] == VmNotFoundError.code
+    assert len((await do(a, a.backups.locks.unlock, UNLOCK_HOST))["removed"]) == 1
+    assert (await finding(a)).status == "ok"
+
+
+async def test_the_doctor_tries_a_target_from_every_node(members, a, b, tmp_path, monkeypatch):
+    await vault_of(b)
+    assert (await finding(a)).summary.startswith("usable from a, b, ")
+    probe, unmounted = Repository.probe, opened(tmp_path, url=str(tmp_path / "unmounted"))
+    with monkeypatch.context() as patch:
+        patch.setattr(Repository, "probe", lambda one: probe(unmounted if one.node == "b" else one))
+        found = await finding(a)
+    assert (found.status, found.code) == ("failed", "backup_target.unusable")
+    assert found.summary.startswith("b cannot use it")
+    await members[1].stop()
+    assert (await finding(a)).code == "backup_target.unchecked"
+    shutil.rmtree(tmp_path / "vault")
+    assert (await finding(a)).code == "backup_target.unusable"
+
+
+@pytest.mark.parametrize(
+    ("other", "code"),
+    [
+        (Probe(repository="1"), ""),
+        (Probe(repository="2"), "backup_target.differs"),
+        (Probe(code=VmCapacityError.code, why="no space is left"), "backup_target.full"),
+    ],
+)
+def test_all_nodes_must_write_to_the_same_repository(other, code):
+    survey = Survey({"a": Probe(repository="1"), "b": other}, {}, [], None)
+    assert judge_target("vault", survey).code == code

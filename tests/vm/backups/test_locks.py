@@ -1,0 +1,86 @@
+"""A lock goes only when its restic has provably ended, and a restore never waits for a dead host."""
+
+import json
+import os
+import socket
+import time
+
+import pytest
+import trio
+
+from novacron.vm.backups import locks
+from novacron.vm.backups.processes import Processes
+from novacron.vm.errors import VmConflictError
+from tests.orchestration.qemu_host import until
+from tests.vm.backups.repositories import damage_largest_pack, leave_lock, lock_files, locked
+from tests.vm.backups.vaults import back_up, opened
+
+
+def test_a_process_has_ended_only_if_this_node_has_started_it(tmp_path):
+    processes, host, pid = Processes(tmp_path), socket.gethostname(), os.getpid()
+    assert processes.state(host, pid, time.time()) == "unknown"
+    record = processes.add("vault", pid)
+    assert processes.state(host, pid, time.time()) == "running"
+    assert processes.ended() == {}
+
+    # After a reboot, another process has the pid.
+    fields = json.loads(record.read_text())
+    fields["identity"] = f"earlier-boot/{fields['identity'].partition('/')[2]}"
+    record.write_text(json.dumps(fields))
+    assert processes.state(host, pid, time.time()) == "ended"
+    assert list(processes.ended()) == [record]
+    assert processes.state(f"not-{host}", pid, time.time()) == "unknown"
+    assert processes.state(host, pid, time.time() - 3600) == "unknown"
+
+
+async def test_the_lock_of_an_unknown_host_stays_and_stops_no_restore(vault, tmp_path, monkeypatch):
+    first, notes = await back_up(vault, "first", data=os.urandom(65536)), []
+    await leave_lock(opened(tmp_path, cache="namesake"), tmp_path)
+    [lock] = lock_files(tmp_path / "vault")
+    index, vault = await vault.index(), opened(tmp_path, notes.append)
+    assert await vault.read(index, "first.json") == b"{}"
+    assert notes == []
+
+    command = f"novacron backup target unlock vault --host {socket.gethostname()}"
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(back_up, vault, "second")
+        await until(lambda: notes)
+        nursery.cancel_scope.cancel()
+    assert command in notes[0]
+    monkeypatch.setattr(locks, "EXPIRY_SECONDS", 0)
+    with pytest.raises(VmConflictError) as refusal:
+        await vault.delete(index, [first])
+    assert command in refusal.value.remedy
+    assert lock_files(tmp_path / "vault") == [lock]
+
+    # The holder may be in the middle of a prune, so this is no proof of damage.
+    damage_largest_pack(tmp_path / "vault")
+    with pytest.raises(VmConflictError):
+        await vault.read(index, "first.raw")
+
+
+async def test_a_restore_waits_for_a_restic_that_is_known_to_run(vault, tmp_path):
+    await back_up(vault, "first")
+    index, notes, found = await vault.index(), [], []
+
+    async def read():
+        found.append(await opened(tmp_path, notes.append).read(index, "first.raw"))
+
+    async with trio.open_nursery() as nursery, locked(vault, tmp_path) as process:
+        nursery.start_soon(read)
+        await until(lambda: notes)
+        assert f"pid {process.pid}" in notes[0]
+        assert found == []
+    assert found == [b"data"]
+    assert lock_files(tmp_path / "vault") == []
+
+
+@pytest.mark.parametrize("content", [b"", b"torn by a loss of power" * 9], ids=["empty", "torn"])
+async def test_an_unreadable_lock_stops_no_restore_and_can_be_removed(vault, tmp_path, content):
+    await back_up(vault, "first")
+    (tmp_path / "vault/locks" / ("a" * 64)).write_bytes(content)
+    assert await vault.read(await vault.index(), "first.raw") == b"data"
+    [holder] = await vault.locks.holders()
+    assert (holder.state, holder.lock.host) == ("unknown", locks.UNKNOWN_HOST)
+    await vault.locks.remove([holder])
+    assert await vault.locks.holders() == []
