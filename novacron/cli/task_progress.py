@@ -165,6 +165,13 @@ def with_notes(line: str, task: Task) -> str:
     return "\n".join(lines)
 
 
+def start_hint(name: str, task: Task) -> str:
+    """Say how to start the VM that *task* has restored or imported, or what it needs first."""
+    if needs := (task.get("result") or {}).get("before_start"):
+        return "\n".join([f"{name} cannot start here yet:", *(f"  {cell(one)}" for one in needs)])
+    return f"start it with `novacron vm start {name}`"
+
+
 def format_progress(task: Task) -> str:
     """Format a task's progress: ``vm.create web: copying, 120 MiB of 2.0 GiB, 22 s left``."""
     progress = task["progress"]

@@ -14,6 +14,7 @@ import json
 import re
 import shutil
 import tarfile
+import time
 import uuid
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
@@ -24,12 +25,15 @@ import trio
 from pydantic import ValidationError
 
 from novacron.record import Record
+from novacron.stored import Stored
 from novacron.units import MIB
 from novacron.vm.cloud_init.seed import instance_id
 from novacron.vm.devices import registry
 from novacron.vm.devices.cdrom import CDROM_SLOTS, with_iso
-from novacron.vm.errors import VmInvalidError, VmNotFoundError
+from novacron.vm.errors import VmError, VmInvalidError, VmNotFoundError
+from novacron.vm.pool_layout import Part, PoolChoice, PoolLayout
 from novacron.vm.spec import NAME_PATTERN, Disk, Image, Vm, VmSpec
+from novacron.vm.storage.directory.files import changing
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images import extents, store
 from novacron.vm.storage.images.formats import COMPRESSION_FORMATS
@@ -48,6 +52,13 @@ MAX_STATE_FILE_BYTES = 256 * MIB
 REGULAR_TYPES = (tarfile.REGTYPE, tarfile.AREGTYPE)
 
 Send = Callable[[bytes], Awaitable[None]]
+
+
+class ImageOrigin(Stored):
+    """The name and pool that an ISO, kernel or initrd had. Earlier releases saved neither."""
+
+    name: str = ""
+    pool: str = ""
 
 
 async def export(
@@ -70,7 +81,7 @@ async def export(
     vm = portable_spec(vm)
     media = await media_paths(pools, vm, images, "export")
     stream = _TarWriter(send, progress)
-    await stream.add_bytes(SPEC_MEMBER, _encode_vm_spec_json(vm))
+    await stream.add_bytes(SPEC_MEMBER, _encode_vm_spec_json(vm, image_origins(vm, images)))
     for disk in registry.writable_disks(vm):
         async with driver_for(pools, disk.pool).as_qcow2(disk.file) as path:
             await stream.add_file(disk_member_name(disk), path)
@@ -86,7 +97,7 @@ def portable_spec(vm: Vm) -> Vm:
     disks = [
         disk for disk in vm.disks if registry.drive_of(disk).spec_for_vm_copy(vm.id, disk.pool)
     ]
-    fields = vm.model_dump(include={*VmSpec.model_fields, "id", "created_at"})
+    fields = vm.model_dump(include={*VmSpec.model_fields, "id", "created_at", "ancestors"})
     return Vm.model_validate(fields | {"disks": disks})
 
 
@@ -111,6 +122,17 @@ async def media_paths(
     return found
 
 
+def image_origins(vm: Vm, images: Mapping[str, Image]) -> dict[str, ImageOrigin]:
+    """Return the origins of the VM's ISOs, kernel and initrd, by archive member name."""
+    ids = {_iso_member_name(one): one.image for one in registry.cdrom_drives(vm)}
+    ids |= {part: getattr(vm, part) for part in BOOT_PARTS}
+    return {
+        member: ImageOrigin(name=image.name, pool=image.pool)
+        for member, id in ids.items()
+        if (image := images.get(id or "")) is not None
+    }
+
+
 def disk_member_name(disk: Disk) -> str:
     return f"{disk.name}.qcow2"
 
@@ -127,10 +149,11 @@ def media_member_names(vm: Vm) -> list[str]:
     ]
 
 
-def _encode_vm_spec_json(vm: Vm) -> bytes:
+def _encode_vm_spec_json(vm: Vm, origins: Mapping[str, ImageOrigin]) -> bytes:
     vm = vm.model_copy(update={part: part for part in BOOT_PARTS if getattr(vm, part)})
     plain = not registry.cdrom_drives(vm) and required_version(vm) == FIRST_SPEC_VERSION
     document = {"format": FIRST_FORMAT if plain else FORMAT, "machine": vm.model_dump(mode="json")}
+    document["images"] = {member: one.model_dump() for member, one in origins.items()}
     return json.dumps(document, indent=1, ensure_ascii=False).encode() + b"\n"
 
 
@@ -205,7 +228,9 @@ def _read_and_hash_chunk(file: BinaryIO, size: int, digest: Any) -> bytes:
 
 class UnpackedVm(Record):
     vm: Vm  # under its new id, with its files in place
-    images: tuple[Image, ...]  # the VM's ISOs, kernel and initrd, not yet registered
+    images: tuple[
+        Image, ...
+    ]  # the VM's ISOs, kernel and initrd, not yet registered; a name may be empty
 
 
 StoredUpload = dict[str, str | int]
@@ -236,7 +261,7 @@ async def remove_unpacked(pools: Pools, pool: Pool, id: str) -> None:
 async def unpack(
     pools: Pools,
     received: Received,
-    pool: Pool,
+    pool: Pool | PoolChoice,
     id: str,
     adapt: Callable[[Vm], Awaitable[Vm]],
     progress: Progress | None = None,
@@ -252,12 +277,12 @@ async def unpack(
     name = received.name
     try:
         needed = await trio.to_thread.run_sync(extents.data_bytes, received.path)
-        await pools.require_space(pool, needed, f"the VM in {name}")
         index = await trio.to_thread.run_sync(_read_contents, received.path, name)
         sizes = {member: size for member, (_, size) in index.members.items()}
         extract = partial(_extract, received.path, index, name=name, progress=progress)
-        contents = Contents(index.vm, sizes, index.sums)
-        return await install(pools, pool, id, name, contents, adapt, extract)
+        contents = Contents(index.vm, sizes, index.sums, index.origins, time.time())
+        layout = await choose_pools(pools, pool, contents, f"the VM in {name}", needed)
+        return await install(pools, layout, id, name, contents, adapt, extract)
     finally:
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(store.discard, received)
@@ -269,41 +294,76 @@ class Contents(Record):
     vm: Vm
     sizes: Mapping[str, int]
     sums: Mapping[str, str]  # at least of the ISOs, kernel and initrd
+    origins: Mapping[str, ImageOrigin]
+    shared_until: float  # see ``Vm.ancestors``
+
+
+async def choose_pools(
+    pools: Pools, pool: Pool | PoolChoice, contents: Contents, what: str, most_bytes: int
+) -> PoolLayout:
+    """Return where *contents* go, once there is space for them. Raises VmError."""
+    parts = {member: Part(member, "", size) for member, size in contents.sizes.items()}
+    for member in media_member_names(contents.vm):
+        origin = contents.origins.get(member, ImageOrigin())
+        parts[member] = Part(f"image {origin.name}", origin.pool, contents.sizes[member])
+    for disk in registry.writable_disks(contents.vm):
+        member = disk_member_name(disk)
+        parts[member] = Part(f"disk {disk.name}", disk.pool, contents.sizes[member])
+    choice = pool if isinstance(pool, PoolChoice) else PoolChoice(pool)
+    return await choice.choose(pools, contents.vm.pool, parts, what, most_bytes)
 
 
 async def install(
     pools: Pools,
-    pool: Pool,
+    layout: PoolLayout,
     id: str,
     name: str,
     contents: Contents,
     adapt: Callable[[Vm], Awaitable[Vm]],
-    extract: Callable[[Path], Awaitable[None]],
+    extract: Callable[[Mapping[str, Path]], Awaitable[None]],
 ) -> UnpackedVm:
-    """Create the VM *id* from the source *name*, whose members *extract* writes to a directory."""
-    vm, media = _relocate_vm(contents, pool, id, name)
+    """Create the VM *id* from the source *name*; *extract* writes each member to its path."""
+    vm, media = _relocate_vm(contents, layout, id, name)
     vm = await adapt(vm)
-    async with pools.changing(pool), contextlib.AsyncExitStack() as stack:
-        temp_dir = pool.new_temp_path()
-        await trio.to_thread.run_sync(temp_dir.mkdir, 0o700)
-        stack.push_async_callback(_remove_directory_tree, temp_dir)
-        await extract(temp_dir)
-        vm = await _with_checked_disks(vm, temp_dir, name)
-        await registry.create_files(pools, vm)
+    async with contextlib.AsyncExitStack() as stack:
+        temp_dirs = {}
+        for pool in layout.all():
+            await stack.enter_async_context(changing(pools, pool))
+            temp_dir = temp_dirs[pool.name] = pool.new_temp_path()
+            await trio.to_thread.run_sync(temp_dir.mkdir, 0o700)
+            stack.push_async_callback(_remove_directory_tree, temp_dir)
+        paths = {one: temp_dirs[layout.pool_of(one).name] / one for one in contents.sizes}
+        await extract(paths)
+        vm = await _with_checked_disks(vm, paths, name)
+        await _create_device_files(pools, vm, contents)
         written = {disk_member_name(disk): disk.file for disk in registry.writable_disks(vm)}
         written |= {file.name: file.file for file in registry.state_files(vm)}
         files = written | {member: store.image_file(one) for member, one in media.items()}
-        for member in files.keys() & contents.sizes.keys():
+        for member in files.keys() & paths.keys():
+            pool, is_written = layout.pool_of(member), member in written
             await publish_volume(
-                pool, temp_dir / member, files[member], written=member in written, replace=True
+                pool, paths[member], files[member], written=is_written, replace=True
             )
         return UnpackedVm(vm, tuple(media.values()))
+
+
+async def _create_device_files(pools: Pools, vm: Vm, contents: Contents) -> None:
+    """Create the seed and blank state files. Saved UEFI variables need no firmware on this host."""
+    for device in registry.devices_of(vm):
+        saved = [file.name in contents.sizes for file in device.state_files(vm)]
+        if saved and all(saved):
+            try:
+                device.check_host_support(vm, ())
+            except VmError:
+                continue
+        await device.create_files(vm, pools, ())
 
 
 class _ArchiveIndex(Record):
     vm: Vm
     members: Mapping[str, tuple[int, int]]  # offset and size by member name
     sums: Mapping[str, str]
+    origins: Mapping[str, ImageOrigin]
 
 
 class _MetadataReader(io.BufferedReader):
@@ -343,7 +403,7 @@ def _read_contents(path: Path, name: str) -> _ArchiveIndex:
         found[2].removeprefix("./"): found[1]
         for found in re.finditer(r"^([0-9a-f]{64}) [ *](.+?)\r?$", small[CHECKSUMS_MEMBER].decode(errors="replace"), re.M)
     }  # fmt: skip
-    vm = _decode_vm_spec_json(small[SPEC_MEMBER], name)
+    vm, origins = _decode_vm_spec_json(small[SPEC_MEMBER], name)
     expected = {SPEC_MEMBER, *map(disk_member_name, registry.writable_disks(vm))}
     expected.update(media_member_names(vm))
     optional = {CHECKSUMS_MEMBER, *(file.name for file in registry.state_files(vm))}
@@ -356,7 +416,7 @@ def _read_contents(path: Path, name: str) -> _ArchiveIndex:
             raise _vm_import_error(name, f"{member} is too large", "export the VM again")
     for unsummed in set(members) - set(sums) - {CHECKSUMS_MEMBER}:
         raise _vm_import_error(name, f"SHA256SUMS has no entry for {unsummed}", "add its checksum")
-    return _ArchiveIndex(vm, members, sums)
+    return _ArchiveIndex(vm, members, sums, origins)
 
 
 def _index_tar_members(file: BinaryIO, total_bytes: int, name: str) -> dict[str, tuple[int, int]]:
@@ -385,7 +445,7 @@ def _index_tar_members(file: BinaryIO, total_bytes: int, name: str) -> dict[str,
     return members
 
 
-def _decode_vm_spec_json(data: bytes, name: str) -> Vm:
+def _decode_vm_spec_json(data: bytes, name: str) -> tuple[Vm, dict[str, ImageOrigin]]:
     try:
         document = json.loads(data)
         if document["format"] not in (FIRST_FORMAT, FORMAT):
@@ -395,6 +455,8 @@ def _decode_vm_spec_json(data: bytes, name: str) -> Vm:
         vm = Vm.model_validate_json(json.dumps(document["machine"]))
         if not re.fullmatch(NAME_PATTERN, vm.name):
             raise ValueError(f"{vm.name[:60]!r} is not a valid VM name")
+        images = dict(document.get("images", {}))
+        origins = {member: ImageOrigin.model_validate(one) for member, one in images.items()}
     except ValidationError as exc:
         where = ".".join(map(str, exc.errors()[0]["loc"]))
         raise _vm_import_error(
@@ -408,13 +470,17 @@ def _decode_vm_spec_json(data: bytes, name: str) -> Vm:
         registry.validate_devices(vm)
     except VmInvalidError as exc:
         raise _vm_import_error(name, f"invalid machine.json: {exc.what}", exc.remedy) from None
-    return vm
+    return vm, origins
 
 
 async def _extract(
-    path: Path, contents: _ArchiveIndex, temp_dir: Path, name: str, progress: Progress | None
+    path: Path,
+    contents: _ArchiveIndex,
+    paths: Mapping[str, Path],
+    name: str,
+    progress: Progress | None,
 ) -> None:
-    """Extract all members to *temp_dir* and verify their checksums."""
+    """Extract all members to their *paths* and verify their checksums."""
     total_bytes = sum(size for _, size in contents.members.values())
     done = 0
 
@@ -422,7 +488,7 @@ async def _extract(
         """Extract one file of the VM's tar archive into the temporary directory."""
         nonlocal done
         at, left = contents.members[member]
-        target = SparseFileWriter(temp_dir / member)
+        target = SparseFileWriter(paths[member])
         with open(path, "rb") as source, contextlib.closing(target.open()):
             source.seek(at)
             while left:
@@ -442,18 +508,21 @@ async def _extract(
             await trio.to_thread.run_sync(extract_member, member)
 
 
-def _relocate_vm(contents: Contents, pool: Pool, id: str, name: str) -> tuple[Vm, dict[str, Image]]:
-    """Return the archived VM as *id* in *pool*, and its images by member, all with new file names."""
+def _relocate_vm(
+    contents: Contents, layout: PoolLayout, id: str, name: str
+) -> tuple[Vm, dict[str, Image]]:
+    """Return the archived VM as *id*, and its images by member, all with new file names."""
     original = contents.vm
 
     def make_image_record(member: str, use: str, kind: Literal["iso", "boot"]) -> Image:
         """Return the image record for an ISO, kernel or initrd in the VM archive."""
         size_bytes = contents.sizes[member]
+        former = contents.origins.get(member, ImageOrigin()).name
         return Image(
             id=_image_id(id, use),
-            name=f"{original.name[:50].rstrip('-.')}-{member.removesuffix('.iso')[:12].rstrip('-')}",
+            name=former if re.fullmatch(NAME_PATTERN, former) else "",
             kind=kind,
-            pool=pool.name,
+            pool=layout.pool_of(member).name,
             file=f"{_image_id(id, use)}.{kind}",
             format="raw",
             sha256=contents.sums[member],
@@ -475,19 +544,22 @@ def _relocate_vm(contents: Contents, pool: Pool, id: str, name: str) -> tuple[Vm
                 _iso_member_name(disk), f"ide{disk.slot}", "iso"
             )
             disks.append(with_iso(disk, iso))
-        elif (copy := registry.drive_of(disk).spec_for_vm_copy(id, pool.name)) is not None:
+            continue
+        pool = layout.pool_of(disk_member_name(disk))
+        if (copy := registry.drive_of(disk).spec_for_vm_copy(id, pool.name)) is not None:
             disks.append(copy.model_copy(update={"image": None}))
-    changes |= {"id": id, "pool": pool.name, "disks": tuple(disks)}
+    changes |= {"id": id, "pool": layout.home.name, "disks": tuple(disks)}
+    changes["ancestors"] = original.ancestors_of_copy(contents.shared_until)
     changes["instance_id"] = instance_id(original)
     return portable_spec(original).model_copy(update=changes), media
 
 
-async def _with_checked_disks(vm: Vm, temp_dir: Path, name: str) -> Vm:
+async def _with_checked_disks(vm: Vm, paths: Mapping[str, Path], name: str) -> Vm:
     """Check that the extracted disks are standalone qcow2; return *vm* with their real sizes."""
     checked = {}
     for disk in registry.writable_disks(vm):
         member = disk_member_name(disk)
-        found = await store.inspect(temp_dir / member, name=f"{member} of {name}", kind="disk")
+        found = await store.inspect(paths[member], name=f"{member} of {name}", kind="disk")
         if found.format != "qcow2":
             raise _vm_import_error(name, f"{member} is not a qcow2 file", "export the VM again")
         changes = {"size_bytes": found.size_bytes, "format": "qcow2"}

@@ -14,6 +14,8 @@ from novacron.vm.settings import NAME_PATTERN as NAME_PATTERN
 from novacron.vm.settings import DiskBus, HardwareSettings, NicModel, PolicySettings
 from novacron.vm.versions import FIRST_SPEC_VERSION, SPEC_VERSION, Since, required_version
 
+MAX_ANCESTORS = 16
+
 
 def next_generation(current: int) -> int:
     """Return a VM's next generation, at least the time in ms because older nodes drop it."""
@@ -257,6 +259,14 @@ class Vm(VmSpec):
     """The latest migration, while it is relevant."""
     generation: Annotated[int, Since(FIRST_SPEC_VERSION)] = 0
     """Set by :func:`next_generation` whenever the VM changes nodes."""
+    ancestors: Annotated[dict[str, float], Since(FIRST_SPEC_VERSION)] = {}  # noqa: RUF012
+    """The ids of the VMs that it was restored or imported from, each with the time up to which
+    that VM's backups are also its own. An ancestor may live on, as production does in a drill."""
+
+    def ancestors_of_copy(self, until: float) -> dict[str, float]:
+        """Return the :attr:`ancestors` of a VM that is restored from this one."""
+        known = sorted({**self.ancestors, self.id: until}.items(), key=lambda one: one[1])
+        return dict(known[-MAX_ANCESTORS:])
 
     def current_generation(self) -> int:
         """Return the VM's generation; of two nodes, the one with the greater owned it last."""

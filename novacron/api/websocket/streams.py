@@ -167,9 +167,8 @@ class Streams(Group):
                 request, str(caller), file
             )
         else:
-            task = await imports.receive(
-                request.name or "", request.size, str(caller), file, request.pool
-            )
+            pool = request.pool if "pool" in request.model_fields_set else None
+            task = await imports.receive(request.name or "", request.size, str(caller), file, pool)
         await stream.send_json(self._task_response(task))
 
     async def export_vm(self, caller: Caller, request: OfVm, stream: WebSocket) -> None:

@@ -15,7 +15,7 @@ from novacron.cli.backups.commands import describe_backup
 from novacron.cli.backups.targets import add_target_option, chosen_target, target_path
 from novacron.cli.output.tables import cell
 from novacron.cli.stored import ArgumentError, Subparsers
-from novacron.cli.task_progress import Task, TaskRunner, with_notes
+from novacron.cli.task_progress import Task, TaskRunner, start_hint, with_notes
 from novacron.cli.times import parse_time
 from novacron.cli.vm.arguments import parse_name
 from novacron.text import parse_duration
@@ -150,7 +150,7 @@ def restore_backup(args: argparse.Namespace) -> int:
         if args.replace:
             return f"replaced the disks of {cell(result['name'])} with {describe_backup(task)}"
         name = cell(result["vm"]["name"])
-        return f"restored {describe_backup(task)}; start it with `novacron vm start {name}`"
+        return f"restored {describe_backup(task)}; {start_hint(name, task)}"
 
     if args.replace:
         return _run_task(args, "backups/restore", describe, args.name or args.source)

@@ -22,7 +22,7 @@ from novacron.cli.output.tables import as_json, cell, print_result
 from novacron.cli.storage.upload import upload
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.cli.streams import StreamBrokenError, open_stream, run
-from novacron.cli.task_progress import Task, TaskRunner, with_notes
+from novacron.cli.task_progress import Task, TaskRunner, start_hint, with_notes
 from novacron.cli.vm.arguments import parse_integer, parse_name, parse_network_name
 from novacron.standard_streams import discard_stdout
 
@@ -61,7 +61,9 @@ def register(actions: Subparsers) -> None:
         "--name", type=parse_name, metavar="NAME", help="VM name (default: the original name)"
     )
     importing.add_argument(
-        "--pool", metavar="POOL", help="storage pool for its disks (default: local)"
+        "--pool",
+        metavar="POOL",
+        help="storage pool for its disks (default: for an export their former pools, else local)",
     )
     add_task_options(importing)
     add = importing.add_argument_group("from other hypervisors").add_argument
@@ -225,7 +227,7 @@ def import_vm(args: argparse.Namespace) -> int:
 
     def summarize(task: Task) -> str:
         name = cell(task["subject"])
-        line = with_notes(f"imported {name}; start it with `novacron vm start {name}`", task)
+        line = with_notes(f"imported {name}; {start_hint(name, task)}", task)
         return line + foreign.format_omissions(task.get("result") or {})
 
     with TaskRunner(args) as runner:

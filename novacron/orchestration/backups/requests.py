@@ -56,7 +56,7 @@ class BackupTime(OfBackupTarget):
 
 class RestoreAllBackups(BackupTime):
     pool: Name | None = Field(
-        None, description="Pool for all disks. Null: the VM's former pool, or else local."
+        None, description="Pool for all disks. Null: each disk's former pool, or else local."
     )
 
 

@@ -87,7 +87,7 @@ class BackupRestores:
         request = arguments.request
         reader = await self._catalog.open_backup(task, request.target, request.source, request.at)
         await self._check_name_free(request.name or reader.manifest.vm.name)
-        pool = choose_pool(self._pools, request.pool, reader.manifest.vm.pool)
+        pool = self._imports.pool_choice(task, arguments.id, request.pool)
         unpack = partial(reader.unpack, self._pools, pool, arguments.id)
         result = {"backup": backup_view(request.target, reader.backup)}
         await self._imports.create_vm(task, arguments.id, request.name or "", pool, unpack, result)

@@ -25,7 +25,7 @@ from novacron.stored import Stored
 from novacron.tasks.stored_records import load_records
 from novacron.text import format_size
 from novacron.vm.cloud_init.seed import seed_files
-from novacron.vm.devices.registry import check_host, validate_devices
+from novacron.vm.devices.registry import check_host, devices_of, validate_devices
 from novacron.vm.errors import (
     VmCapacityError,
     VmConflictError,
@@ -168,6 +168,49 @@ class VmAdmission:
                 refusals.setdefault(part, exc)
         return refusals
 
+    async def admit_stopped(self, vm: Vm) -> None:
+        """Raise VmError unless this node can store *vm*, which comes from a backup or an export.
+
+        What it needs only to run must not keep an operator from its data: see :meth:`before_start`.
+        """
+        request = _AdmissionRequest(vm, Purpose.IMPORT, False, False, None)
+        await self._check_spec_version(request)
+        await self._check_placement_rules(request)
+        await self._check_pools_usable(request)
+        _validate_spec(vm)
+
+    async def before_start(self, vm: Vm) -> list[str]:
+        """Return every reason, with its remedy, for which a start of *vm* would be refused now."""
+        request = _AdmissionRequest(vm, Purpose.START, True, False, None)
+        found: list[NovaCronError] = []
+
+        @contextlib.contextmanager
+        def noting() -> Iterator[None]:
+            try:
+                yield
+            except NovaCronError as exc:
+                found.append(exc)
+
+        for check_size in (self._check_memory_size, self._check_vcpu_count):
+            with noting():
+                check_size(vm, Purpose.START)
+        if not found:
+            with noting():
+                await self._check_memory_and_vcpus(request)
+        for device in devices_of(vm):
+            with noting(), _advising_on_bridges(vm):
+                device.check_host_support(vm, self._settings.bridges)
+        with noting():
+            await self._check_pci_devices(request)
+        for nic in vm.nics:
+            alone = vm.model_copy(update={"nics": (nic,)})
+            with noting():
+                await self.networks.check(alone, request.error_summary, arriving=True)
+                self.networks.check_addresses(alone, request.error_summary)
+        with noting():
+            await self._check_published_ports(request)
+        return [str(one).removeprefix(f"{request.error_summary}: ") for one in found]
+
     @contextlib.contextmanager
     def reserving(self, vm: Vm) -> Iterator[None]:
         """Reserve capacity for a launching VM; enter after :meth:`admit` with no await between."""
@@ -273,10 +316,9 @@ class VmAdmission:
         if not (request.adds_vm or request.runs):
             return
         if request.adds_vm:
-            validate_devices(vm)
-        check_host(vm, self._settings.bridges)
-        if request.adds_vm and any(disk.kind == "seed" for disk in vm.disks):
-            seed_files(vm)
+            _validate_spec(vm)
+        with contextlib.nullcontext() if request.purpose in _NEW else _advising_on_bridges(vm):
+            check_host(vm, self._settings.bridges)
 
     async def _check_pci_devices(self, request: _AdmissionRequest) -> None:
         vm, what = request.vm, request.error_summary
@@ -351,14 +393,24 @@ class VmAdmission:
             self.networks.check_host_ports(vm, [p for p in vm.published_ports() if p not in held])
         if request.runs or request.purpose is Purpose.EDIT:
             running = self._hooks.running_vms()
-            await check_ports(vm, running, next((one for one in running if one.id == vm.id), None))
+            try:
+                await check_ports(
+                    vm, running, next((one for one in running if one.id == vm.id), None)
+                )
+            except (VmConflictError, VmInvalidError) as exc:
+                if request.purpose is Purpose.START:
+                    exc.remedy += f"; `novacron vm edit {vm.name} --publish` sets the VM's ports"
+                raise
 
     async def _check_memory_and_vcpus(self, request: _AdmissionRequest) -> None:
+        # Each by itself, so that a VM from a larger host can be reduced in two steps.
+        if request.runs or request.changes(lambda vm: vm.memory_bytes):
+            self._check_memory_size(request.vm, request.purpose)
+        if request.runs or request.changes(lambda vm: vm.cpus):
+            self._check_vcpu_count(request.vm, request.purpose)
         if request.runs:
             holders = self._starting | {vm.id: vm for vm in self._hooks.running_vms()}
             self.check_free_capacity(request.vm, holders.values())
-        elif request.changes(lambda vm: (vm.cpus, vm.memory_bytes)):
-            self.check_size(request.vm)
 
     @property
     def _active_cordon(self) -> _Cordon | None:
@@ -390,18 +442,24 @@ class VmAdmission:
 
     def check_size(self, vm: Vm) -> None:
         """Raise VmCapacityError if *vm* alone exceeds this host's memory or vCPU limit."""
+        self._check_memory_size(vm, Purpose.CREATE)
+        self._check_vcpu_count(vm, Purpose.CREATE)
+
+    def _check_memory_size(self, vm: Vm, purpose: Purpose) -> None:
         if vm.memory_bytes > self.memory_limit_bytes:
             raise VmCapacityError(
                 f"{vm.name} is too large for this host",
                 why=f"the VM needs {format_size(vm.memory_bytes)} of memory; the limit for VMs is {format_size(self.memory_limit_bytes)} of {format_size(self.memory_bytes)}",
-                remedy="reduce the VM's memory with --memory",
+                remedy=f"reduce the VM's memory with {_edit_option(vm, purpose, '--memory SIZE')}",
                 key="vm.memory_overcommit",
             )
+
+    def _check_vcpu_count(self, vm: Vm, purpose: Purpose) -> None:
         if vm.cpus > self.cpu_limit:
             raise VmCapacityError(
                 f"{vm.name} is too large for this host",
                 why=f"the VM needs {vm.cpus} vCPUs; the limit for VMs is {self.cpu_limit}",
-                remedy="reduce the VM's vCPUs with --cpus",
+                remedy=f"reduce the VM's vCPUs with {_edit_option(vm, purpose, '--cpus N')}",
                 key="vm.cpu_overcommit",
             )
 
@@ -459,6 +517,33 @@ class VmAdmission:
             "cpus_committed": sum(vm.cpus for vm in running),
             "cpus_limit": self.cpu_limit,
         }
+
+
+def _validate_spec(vm: Vm) -> None:
+    """Raise VmInvalidError if no host could run *vm*."""
+    validate_devices(vm)
+    if any(disk.kind == "seed" for disk in vm.disks):
+        seed_files(vm)
+
+
+def _edit_option(vm: Vm, purpose: Purpose, option: str) -> str:
+    """Name an option of `vm edit`, with that command unless the refused one has the option too."""
+    is_own = purpose in (Purpose.CREATE, Purpose.EDIT, Purpose.IMPORT)
+    return option.split()[0] if is_own else f"`novacron vm edit {vm.name} {option}`"
+
+
+@contextlib.contextmanager
+def _advising_on_bridges(vm: Vm) -> Iterator[None]:
+    """Replace the advice to omit --bridge, which only the creation of a VM can follow."""
+    try:
+        yield
+    except VmInvalidError as exc:
+        if exc.key == "vm.bridges":
+            exc.remedy = (
+                f"{exc.remedy.partition(', or omit')[0]}; or replace the NIC with "
+                f"`novacron vm nic remove {vm.name}` and `novacron vm nic add {vm.name}`"
+            )
+        raise
 
 
 def _pools_used_by(vm: Vm | None) -> set[str]:

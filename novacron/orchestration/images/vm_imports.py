@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, Awaitable, Callable
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack
 from functools import partial
 
+from novacron.cluster.state.errors import StateUnavailableError
 from novacron.component import JsonObject
 from novacron.orchestration.host import Host
-from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.images.local import ImageNames
 from novacron.orchestration.vms.blueprint import new_mac
@@ -20,7 +20,8 @@ from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm import archive
 from novacron.vm.cloud_init.seed import instance_id
 from novacron.vm.devices.registry import with_image
-from novacron.vm.errors import VmConflictError
+from novacron.vm.errors import VmCapacityError, VmConflictError, VmNotFoundError, VmUnavailableError
+from novacron.vm.pool_layout import PoolChoice
 from novacron.vm.spec import Image, Publish, Vm
 from novacron.vm.storage.images import store
 from novacron.vm.storage.images.file_streams import FileSource
@@ -38,6 +39,8 @@ class Import(TaskArguments):
     name: str
     """Empty: the name in the archive."""
     received: archive.StoredUpload
+    former_pools: bool = False
+    """Whether disks return to their pools, and do not go to the one that has the archive."""
 
 
 class RemoveImport(UndoStep):
@@ -64,9 +67,9 @@ class VmImports:
         size: int,
         caller: str,
         content: AsyncIterable[bytes] | FileSource,
-        pool: str = LOCAL,
+        pool: str | None = None,
     ) -> Task:
-        """Receive an archive into *pool* and queue a task that creates a stopped VM from it.
+        """Receive an archive, and queue a task that creates a stopped VM in *pool* or its former pools.
 
         The VM gets a new id, and the archive's name if *name* is empty. Raises VmError: the name is
         taken, the node is cordoned, or the pool is unknown, absent or full.
@@ -75,14 +78,17 @@ class VmImports:
         self._admission.check_new(subject)
         if name:
             await self._admission.names.check(name)
-        target = self._pools.get(pool)
+        target = self._pools.get(pool or LOCAL)
         received = await receive(self._pools, target, content, name or "the archive", size=size)
-        arguments = Import(id=new_id(), name=name, received=archive.upload_to_dict(received))
+        upload = archive.upload_to_dict(received)
+        arguments = Import(id=new_id(), name=name, received=upload, former_pools=pool is None)
         return await self._tasks.enqueue(arguments, subject, caller=caller, holds=[arguments.id])
 
     async def _create_vm_from_archive(self, task: TaskContext, arguments: Import) -> None:
         received = archive.upload_from_dict(arguments.received)
-        pool = self._pools.get(received.pool)
+        pool = self.pool_choice(
+            task, arguments.id, None if arguments.former_pools else received.pool
+        )
         unpack = partial(
             archive.unpack,
             self._pools,
@@ -93,33 +99,59 @@ class VmImports:
         )
         await self.create_vm(task, arguments.id, arguments.name, pool, unpack, {})
 
+    def pool_choice(self, task: TaskContext, id: str, requested: str | None) -> PoolChoice:
+        """Return the choice of pools for the new VM *id*, in which *task* then cleans up."""
+        return PoolChoice(
+            self._pools.get(requested) if requested else None,
+            lambda pool: task.record_undo(RemoveImport(id=id, pool=pool.name)),
+        )
+
     async def create_vm(
-        self, task: TaskContext, id: str, name: str, pool: Pool, unpack: Unpack, result: JsonObject
+        self,
+        task: TaskContext,
+        id: str,
+        name: str,
+        pool: Pool | PoolChoice,
+        unpack: Unpack,
+        result: JsonObject,
     ) -> None:
-        """Create the stopped VM *id*, which *task* holds, and commit with more than *result*."""
-        await task.record_undo(RemoveImport(id=id, pool=pool.name))
-        notes: list[str] = []
+        """Create the stopped VM *id*, which *task* holds, and commit with more than *result*.
+
+        The VM need not be able to run here; the result's ``before_start`` says what it lacks.
+        """
+        if isinstance(pool, Pool):
+            await task.record_undo(RemoveImport(id=id, pool=pool.name))
+        notes: list[str] = [*filter(None, [result.get("warning")])]
         vm, unpacked_images = await unpack(partial(self._assign_identity, name, notes))
         # Unpacking is slow: the name may have been taken meanwhile.
-        await self._admission.admit(vm, Purpose.IMPORT)
-        new_images = []
+        await self._admission.admit_stopped(vm)
+        notes += pool.notes if isinstance(pool, PoolChoice) else ()
+        result = result | {"before_start": await self._admission.before_start(vm)}
+        new_images: list[Image] = []
         duplicates = {}
         for image in unpacked_images:
-            if (known := self._find_identical_image(image, pool)) is not None:
+            if (known := self._find_identical_image(image, vm, new_images)) is not None:
                 vm = with_image(vm, image.id, known)
-                duplicates[image.id] = known
+                duplicates[image] = known
             else:
-                new_images.append(image)
+                new_images.append(
+                    image.model_copy(update={"name": image.name or _invented_name(vm, image)})
+                )
         for duplicate in duplicates:
-            await store.remove(pool, duplicate)
+            await store.remove(self._pools.get(duplicate.pool), duplicate.id)
         async with self._admission.names.reserving(vm.name, vm.id), AsyncExitStack() as claims:
             named = [
                 await claims.enter_async_context(self._names.claimed(image, exact=False))
                 for image in new_images
             ]
+            notes += [
+                f"image {old.name} is called {new.name}, because another image has its name"
+                for old, new in zip(new_images, named, strict=True)
+                if old.name != new.name
+            ]
             # Nothing protected the reused images while the names were being reserved.
             for reused in duplicates.values():
-                if reused.id not in self._inventory.images:
+                if reused.id not in self._inventory.images and reused not in new_images:
                     raise VmConflictError(
                         f"cannot import {vm.name}",
                         why=f"image {reused.name}, which the VM needs, was deleted during the import",
@@ -151,13 +183,35 @@ class VmImports:
         )
         instance = vm.instance_id if replaces else None
         vm = vm.model_copy(update={"name": name or vm.name, "nics": nics, "instance_id": instance})
-        await self._admission.admit(vm, Purpose.IMPORT)
-        adopted = self._without_gateway_ports(await self._reservations.adopt(vm))
+        await self._admission.admit_stopped(vm)
+        adopted = self._without_gateway_ports(await self._reserve_nics(vm, notes))
         notes += notes_on_import(vm, adopted)
         if [nic.mac.lower() for nic in adopted.nics] != [nic.mac.lower() for nic in vm.nics]:
             # The original is on another node, and cloud-init must configure the new MAC.
             return adopted.model_copy(update={"instance_id": None})
         return adopted
+
+    async def _reserve_nics(self, vm: Vm, notes: list[str]) -> Vm:
+        """Reserve the NICs that can be. The node reserves the others once that is possible."""
+        possible = []
+        for nic in vm.nics:
+            alone = vm.model_copy(update={"nics": (nic,)})
+            try:
+                await self._admission.networks.check(alone, "", arriving=True)
+            except VmNotFoundError:
+                continue
+            except VmUnavailableError:
+                pass  # The network may exist on other nodes.
+            possible.append(nic)
+        try:
+            adopted = await self._reservations.adopt(
+                vm.model_copy(update={"nics": tuple(possible)})
+            )
+        except (StateUnavailableError, VmCapacityError, VmNotFoundError, VmUnavailableError) as exc:
+            notes.append(f"the VM's addresses are not reserved yet: {exc}")
+            return vm
+        by_slot = {nic.slot: nic for nic in adopted.nics}
+        return vm.model_copy(update={"nics": tuple(by_slot.get(nic.slot, nic) for nic in vm.nics)})
 
     def _without_gateway_ports(self, vm: Vm) -> Vm:
         """Drop the ports of user NICs that a gateway publishes, and so would intercept."""
@@ -177,15 +231,32 @@ class VmImports:
         )
         return vm.model_copy(update={"nics": nics})
 
-    def _find_identical_image(self, image: Image, pool: Pool) -> Image | None:
-        """Return an existing image with the same content. A VM in a shared pool needs it there."""
-        for known in self._inventory.images.values():
-            reachable = known.pool == pool.name or not pool.shared
-            if reachable and (known.kind, known.sha256) == (image.kind, image.sha256):
-                return known
-        return None
+    def _find_identical_image(self, image: Image, vm: Vm, new: Iterable[Image]) -> Image | None:
+        """Return an image with the same content, to use in place of *image*.
+
+        A VM in a shared pool needs it there. A copy under another name serves only if the former
+        name is unknown or taken, because apply files name images.
+        """
+        shared = all(self._pools.get(pool).shared for pool in (vm.pool, image.pool))
+        images = [*self._inventory.images.values(), *new]
+        identical = [
+            one
+            for one in images
+            if (one.kind, one.sha256) == (image.kind, image.sha256)
+            and (one.pool == image.pool or not shared)
+        ]
+        named = [one for one in images if one.name.lower() == image.name.lower()]
+        if image.name and not named:
+            return None
+        return next(iter([one for one in identical if one in named] or identical), None)
 
     async def _remove_unpacked_files(self, step: RemoveImport) -> None:
         # The id is unique to the task, and has a record only if the task succeeded.
         if step.id not in self._inventory.vms:
             await archive.remove_unpacked(self._pools, self._pools.get(step.pool), step.id)
+
+
+def _invented_name(vm: Vm, image: Image) -> str:
+    """Return a name for an image whose former one is unknown, such as ``web-kernel``."""
+    uses = {vm.kernel: "kernel", vm.initrd: "initrd"} | {one.image: one.name for one in vm.disks}
+    return f"{vm.name[:50].rstrip('-.')}-{uses[image.id][:12].rstrip('-')}"

@@ -13,7 +13,10 @@ _NETWORK = NAME_PATTERN.strip("^$")
 
 class ImportOptions(Request):
     name: Name | None = Field(None, description="The VM's name. Null: its original name.")
-    pool: Reference = Field("local", description="Storage pool for the VM's disks and images.")
+    pool: Reference = Field(
+        "local",
+        description="Storage pool for the VM's disks and images. If omitted, those of an export return to their former pools.",
+    )
     networks: str | None = Field(
         None,
         pattern=rf"^{_NETWORK}(,{_NETWORK}){{0,3}}$",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import TypeVar
 
 import trio
@@ -139,6 +140,7 @@ def _as_new_vm(old: Vm, vm_id: str, name: str) -> Vm:
         "name": name,
         # The disks are already provisioned: cloud-init must not run again.
         "instance_id": old.instance_id or old.id,
+        "ancestors": old.ancestors_of_copy(time.time()),
         "snapshots": tuple(_snapshot_for_new_vm(one, vm_id, macs) for one in old.snapshots),
         "wanted": "stopped",
         "autostart": "last",

@@ -5,12 +5,13 @@ from __future__ import annotations
 from typing import Any, Final
 
 from novacron.stored import Stored
+from novacron.vm.archive import ImageOrigin
 from novacron.vm.spec import Vm
 
 FORMAT: Final = 1
 
 
-class MediaFile(Stored):
+class MediaFile(ImageOrigin):
     file: str
     sha256: str
 

@@ -19,6 +19,7 @@ from novacron.vm.backups.repository import Repository
 from novacron.vm.backups.writer import Progress
 from novacron.vm.devices import registry
 from novacron.vm.errors import VmUnavailableError
+from novacron.vm.pool_layout import PoolChoice
 from novacron.vm.spec import NAME_PATTERN, Disk, Vm
 from novacron.vm.storage import qemu_img
 from novacron.vm.storage.directory import files, qcow2
@@ -104,7 +105,7 @@ class BackupReader:
             done += size_bytes
 
     async def unpack(
-        self, pools: Pools, pool: Pool, id: str, adapt: Callable[[Vm], Awaitable[Vm]]
+        self, pools: Pools, pool: Pool | PoolChoice, id: str, adapt: Callable[[Vm], Awaitable[Vm]]
     ) -> archive.UnpackedVm:
         """Create the files of the new VM *id*, as :func:`novacron.vm.archive.unpack` does."""
         vm, media, source = self.manifest.vm, self.manifest.media, f"backup {self.backup.id}"
@@ -112,19 +113,22 @@ class BackupReader:
         sizes = {member: self.backup.files[one.file] for member, one in media.items()}
         sizes |= {member: self._space_for(disk) for member, disk in disks.items()}
         sizes |= {member: len(content) for member, content in self.state.items()}
-        await pools.require_space(pool, sum(sizes.values()), source)
 
-        async def download(directory: Path) -> None:
+        async def download(paths: Mapping[str, Path]) -> None:
             for member, one in media.items():
-                await self._download(one.file, directory / member, member, [one.file])
+                await self._download(one.file, paths[member], member, [one.file])
             for member, disk in disks.items():
-                await self._download_disk(disk, directory / member)
+                await self._download_disk(disk, paths[member])
             for member, content in self.state.items():
-                await trio.Path(directory / member).write_bytes(content)
+                await trio.Path(paths[member]).write_bytes(content)
 
-        contents = archive.Contents(vm, sizes, {name: one.sha256 for name, one in media.items()})
-        with files.translate_pool_os_errors(pool):
-            return await archive.install(pools, pool, id, source, contents, adapt, download)
+        sums = {name: one.sha256 for name, one in media.items()}
+        latest = max(
+            one.created_at for one in self._index.backups if one.vm_id == self.backup.vm_id
+        )
+        contents = archive.Contents(vm, sizes, sums, media, latest)
+        layout = await archive.choose_pools(pools, pool, contents, source, sum(sizes.values()))
+        return await archive.install(pools, layout, id, source, contents, adapt, download)
 
     @contextlib.asynccontextmanager
     async def restored_disk(

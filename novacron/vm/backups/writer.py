@@ -83,10 +83,12 @@ class BackupWriter:
         """Store the disks, to which nothing may write, and the ISOs, kernel and initrd."""
         sums = {image.file: image.sha256 for image in images.values()}
         paths = await archive.media_paths(self._pools, archive.portable_spec(vm), images, "back up")
+        origins = archive.image_origins(vm, images)
         for member, path in paths.items():
             sha256 = sums.get(path.name) or await sha256_of(path, None)
             file = await self._store_media(backup, member, path, sha256[:32])
-            self._media[member] = MediaFile(file=file, sha256=sha256)
+            origin = dict(origins.get(member, ()))
+            self._media[member] = MediaFile(file=file, sha256=sha256, **origin)
         for disk in writable_disks(vm):
             try:
                 await self._store_disk(backup, disk)
