@@ -52,7 +52,8 @@ class BackupOperations(Group):
 
     @operation("backup.restore", f"POST {_TARGET}/restore")
     async def restore(self, caller: Caller, request: requests.RestoreBackup) -> JsonObject:
-        """Create a new, stopped VM from a backup. Refused if a VM has its name."""
+        """Create a new, stopped VM from a backup. Refused if a VM has its name. The task's result
+        says in `before_start` what the VM lacks on this host."""
         return self._task_response(
             await (await self._use(Backups)).restores.restore(request, str(caller))
         )
@@ -121,8 +122,10 @@ class BackupAdministration(Group):
         targets = (await self._use(Backups)).targets
         return self._task_response(await targets.delete_backup(request, str(caller)))
 
-    @operation("backup.restore_all", f"POST {_TARGET}/restore-all")
+    @operation("backup.restore_all", f"POST {_TARGET}/restore-all", dry_run="on request")
     async def restore_all(self, caller: Caller, request: requests.RestoreAllBackups) -> JsonObject:
-        """Restore each VM of a target whose name is free, and create missing guest networks."""
-        restores = (await self._use(Backups)).restores
+        """Restore a cluster as its last backup saw it: each VM whose name is free, spread over the
+        nodes, its guest networks, and its schedules, paused. The task's result has `vms`, `networks`,
+        `schedules`, `existing`, `left_out` and `notes`."""
+        restores = (await self._use(Backups)).cluster_restores
         return self._task_response(await restores.restore_all(request, str(caller)))

@@ -66,7 +66,8 @@ def describe_backup(task: Task) -> str:
     """Name the backup in a task's result."""
     backup = task["result"]["backup"]
     at = format_time(backup["created_at"], precise=True)
-    return cell(f"backup {backup['id'][:SHORT_ID_LENGTH]} of {backup['vm']} ({at})")
+    whose = f"another VM named {backup['vm']}" if backup.get("namesake") else backup["vm"]
+    return cell(f"backup {backup['id'][:SHORT_ID_LENGTH]} of {whose} ({at})")
 
 
 def create_backups(args: argparse.Namespace) -> int:
@@ -87,13 +88,15 @@ def create_backups(args: argparse.Namespace) -> int:
 
 
 def list_backups(args: argparse.Namespace) -> int:
-    client, backups, status = client_for(args), [], 0
+    client, backups, namesakes, status = client_for(args), [], 0, 0
     query = f"?source={quote_segment(args.source)}" if args.source else ""
     names = target_names(client, args)
     for name in names:
         try:
             path = f"{target_path(name)}/backups{query}"
-            backups += client.get(path, timeout_seconds=WRITE_TIMEOUT_SECONDS)["backups"]
+            listing = client.get(path, timeout_seconds=WRITE_TIMEOUT_SECONDS)
+            backups += listing["backups"]
+            namesakes += listing.get("namesakes", 0)
         except ApiError as error:
             if len(names) == 1:
                 raise
@@ -102,14 +105,16 @@ def list_backups(args: argparse.Namespace) -> int:
     backups.sort(key=lambda one: one["created_at"])
     heads = ("id", "vm", "created", "target", "kind", "frozen", "new data", "schedule")
     text = table(heads, [_row(one) for one in backups]) if backups else "no backups found"
-    return print_result(args, {"backups": backups}, text) or status
+    if namesakes:
+        text += f"\nleft out: {namesakes} of another VM named {cell(args.source)}; `novacron backup list` shows all"
+    return print_result(args, {"backups": backups, "namesakes": namesakes}, text) or status
 
 
 def _row(backup: Mapping[str, Any]) -> list[object]:
     kind = "incremental" if backup["incremental"] else "full"
     return [
         backup["id"][:SHORT_ID_LENGTH],
-        backup["vm"],
+        backup["vm"] + (" (another VM)" if backup.get("namesake") else ""),
         format_time(backup["created_at"], precise=True),
         backup["target"],
         kind if backup["complete"] else "damaged",

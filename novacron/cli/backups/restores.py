@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import re
 from collections.abc import Callable
 
 from novacron.cli.actions import (
@@ -11,6 +12,7 @@ from novacron.cli.actions import (
     add_task_options,
     quote_segment,
 )
+from novacron.cli.backups.cluster_restores import format_cluster_restore
 from novacron.cli.backups.commands import describe_backup
 from novacron.cli.backups.targets import add_target_option, chosen_target, target_path
 from novacron.cli.output.tables import cell
@@ -31,7 +33,8 @@ def register(actions: Subparsers) -> None:
         [
             ("novacron backup restore web --at yesterday --name web-2", "a copy"),
             ("novacron backup restore web --replace", "its current disks go to the trash"),
-            ("novacron backup restore --all --from vault", "on an empty cluster"),
+            ("novacron backup restore --all --dry-run", "the plan for an empty cluster"),
+            ("novacron backup restore --all --skip-deleted", "the cluster as it last was"),
         ],
     )
     verify = add_node_action(
@@ -66,7 +69,7 @@ def register(actions: Subparsers) -> None:
         )
     for parser in (restore, verify):
         parser.add_argument(
-            "--pool", metavar="POOL", help="pool for the disks (default: the former one)"
+            "--pool", metavar="POOL", help="pool for the disks (default: their former ones)"
         )
     restore.add_argument(
         "--name", type=parse_name, metavar="NAME", help="the VM to create or replace"
@@ -77,7 +80,23 @@ def register(actions: Subparsers) -> None:
         help="replace the disks of the existing VM, and restart it",
     )
     restore.add_argument(
-        "--all", action="store_true", help="restore every VM that is missing, with its networks"
+        "--all",
+        action="store_true",
+        help="restore every missing VM, network and schedule, over all nodes",
+    )
+    restore.add_argument(
+        "--skip-deleted",
+        action="store_true",
+        help="with --all: leave out the VMs that had been deleted",
+    )
+    restore.add_argument(
+        "--cluster",
+        type=_parse_cluster,
+        metavar="ID",
+        help="with --all: only this one of the clusters that share the target",
+    )
+    restore.add_argument(
+        "--dry-run", action="store_true", help="with --all: show the plan, and change nothing"
     )
     verify.add_argument(
         "--boot",
@@ -111,6 +130,14 @@ def _parse_timeout(text: str) -> float:
     raise argparse.ArgumentTypeError(f"invalid duration {text!r}: use 90s or 10m")
 
 
+def _parse_cluster(text: str) -> str:
+    if re.fullmatch(r"[0-9a-f]{4,64}", id := text.strip().lower()):
+        return id
+    raise argparse.ArgumentTypeError(
+        f"invalid cluster id {text!r}: copy it from the output of --dry-run"
+    )
+
+
 def _run_task(
     args: argparse.Namespace,
     route: str,
@@ -126,7 +153,9 @@ def _run_task(
         request = {name: value for name, value in fields.items() if value is not None}
         return runner.run(
             [lambda client: client.post(f"{path}/{route}", request)],
-            lambda task: with_notes(describe(task), task),
+            lambda task: (
+                describe(task) if "notes" in task["result"] else with_notes(describe(task), task)
+            ),
         )
 
 
@@ -137,16 +166,15 @@ def restore_backup(args: argparse.Namespace) -> int:
         )
     if args.all and (args.name or args.replace or args.at_node):
         raise ArgumentError("--all cannot be combined with --name, --replace or --node")
+    if not args.all and (args.skip_deleted or args.cluster or args.dry_run):
+        raise ArgumentError("--skip-deleted, --cluster and --dry-run need --all")
     if args.replace and args.pool:
         raise ArgumentError("--replace keeps the VM's pools", remedy="leave out --pool")
 
     def describe(task: Task) -> str:
         result = task["result"]
         if args.all:
-            restored, existing = (
-                cell(", ".join(result[key]) or "none") for key in ("restored", "existing")
-            )
-            return f"restored, and stopped: {restored}\nskipped, because they exist: {existing}"
+            return format_cluster_restore(result)
         if args.replace:
             return f"replaced the disks of {cell(result['name'])} with {describe_backup(task)}"
         name = cell(result["vm"]["name"])
@@ -154,8 +182,13 @@ def restore_backup(args: argparse.Namespace) -> int:
 
     if args.replace:
         return _run_task(args, "backups/restore", describe, args.name or args.source)
-    route = "restore-all" if args.all else "restore"
-    return _run_task(args, route, describe, name=args.name, pool=args.pool)
+    if args.all:
+        # Only what is given, so that a node of an earlier release accepts the rest.
+        options = {
+            key: getattr(args, key) or None for key in ("skip_deleted", "cluster", "dry_run")
+        }
+        return _run_task(args, "restore-all", describe, "", pool=args.pool, **options)
+    return _run_task(args, "restore", describe, name=args.name, pool=args.pool)
 
 
 def verify_backup(args: argparse.Namespace) -> int:

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from novacron.orchestration.backups import core
+from novacron.orchestration.backups import core, lineage
 from novacron.orchestration.backups.records import (
     SCHEDULES,
     STATUS,
@@ -15,11 +15,13 @@ from novacron.orchestration.backups.records import (
     Schedule,
     Target,
 )
+from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.tasks.queue import TaskContext
 from novacron.vm.backups.index import Backup, Index
+from novacron.vm.backups.manifest import Lineage
 from novacron.vm.backups.reader import BackupReader
 from novacron.vm.backups.repository import Repository
 from novacron.vm.backups.restic import Restic
@@ -35,8 +37,11 @@ class BackupCatalog:
         inventory: Inventory,
         neighbours: Neighbours,
         cache: Path,
+        *,
+        cluster_id: Callable[[], str] = str,
     ) -> None:
         self.cluster = cluster
+        self.cluster_id = cluster_id
         self._inventory = inventory
         self._neighbours = neighbours
         self._cache = cache
@@ -76,33 +81,54 @@ class BackupCatalog:
         repository = self.repository(await self.find_target(name), task)
         return repository, await repository.index(vm_id)
 
-    def matching(self, index: Index, source: str) -> list[Backup]:
-        return core.matching(index.backups, source, self._vm_id(source))
+    def vms(self) -> list[Lineage]:
+        """Return the cluster's VMs, also those of nodes that are down; this node's come first."""
+        records, own_id = self.cluster.view(VMS), self._neighbours.own.id
+        names = {id: one.name for id, one in records.items() if one.node != own_id}
+        names |= {vm["id"]: vm["name"] for one in self._neighbours.cached() for vm in one.vms}
+        local = self._inventory.vms
+        return [
+            lineage.lineage_of(id, vm.name, vm.model_dump(include=lineage.LINEAGE_FIELDS))
+            for id, vm in local.items()
+        ] + [
+            lineage.lineage_of(id, name, records[id].spec if id in records else {})
+            for id, name in names.items()
+            if id not in local
+        ]
 
-    def _vm_id(self, name: str) -> str:
-        """Return the id of the VM that has this name in the cluster, or an empty string."""
-        remote = (vm for one in self._neighbours.cached() for vm in one.vms)
-        ids = [vm.id for vm in self._inventory.vms_named(name)]
-        return next(
-            iter(ids or (vm["id"] for vm in remote if vm["name"].lower() == name.lower())), ""
-        )
+    def match(self, index: Index, source: str | None) -> lineage.Match:
+        """Return the backups that *source* means, or all. Those of namesakes are marked."""
+        if source is None:
+            return lineage.Match(lineage.with_namesakes_marked(index.backups, self.vms()))
+        return lineage.match(index.backups, source, self.vms(), self.cluster_id())
+
+    def choose(
+        self, index: Index, target: str, source: str, at: float | None, *, or_namesake: bool = False
+    ) -> Backup:
+        """Return the last backup of *source* up to *at*. Raises VmNotFoundError.
+
+        The name of an existing VM means only its own backups, unless it has none and *or_namesake*.
+        """
+        own, namesakes = (core.up_to(some, at) for some in self.match(index, source))
+        if found := own or (namesakes if or_namesake else ()):
+            return found[-1]
+        limit = "" if at is None else time.strftime(" up to %F %T %Z", time.localtime(at))
+        what = f"backup target {target} has no backup of {source}{limit}"
+        if namesakes:
+            raise VmNotFoundError(
+                what,
+                why="the backups with that name are of another VM, which was deleted, renamed or is in another cluster",
+                remedy=f"to use the last of those all the same, give its id {namesakes[-1].id[:8]} in place of the name",
+            )
+        raise VmNotFoundError(what, remedy=f"see `novacron backup list --from {target}`")
 
     async def open_backup(
         self, task: TaskContext, target: str, source: str, at: float | None
     ) -> BackupReader:
-        """Open the last backup of *source* up to *at*. Raises VmError."""
+        """Open the backup that :meth:`choose` returns. Raises VmError."""
         repository, index = await self.open(task, target)
-        found = core.up_to(self.matching(index, source), at)
-        if not found:
-            limit = "" if at is None else time.strftime(" up to %F %T %Z", time.localtime(at))
-            raise VmNotFoundError(
-                f"backup target {target} has no backup of {source}{limit}",
-                remedy=f"see `novacron backup list --from {target}`",
-            )
-        # Another VM may have had the name, here or in a cluster that shares the target.
-        vm_id = self._vm_id(source)
-        found = [one for one in found if one.vm_id == vm_id] or found
-        return await BackupReader.open(repository, index, found[-1], byte_progress(task))
+        backup = self.choose(index, target, source, at)
+        return await BackupReader.open(repository, index, backup, byte_progress(task))
 
     def status(self, vm_id: str) -> BackupStatus:
         return self._own_status.get(vm_id) or self.cluster.view(STATUS).get(vm_id) or BackupStatus()

@@ -10,6 +10,7 @@ from novacron.orchestration.images.component import VmImages
 from novacron.orchestration.networks.component import GuestNetworks
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.storage.component import Storage
+from novacron.security import Security
 
 if TYPE_CHECKING:
     from novacron.orchestration.backups.wiring import BackupServices
@@ -17,6 +18,12 @@ if TYPE_CHECKING:
 
 class Backups(Feature["BackupServices"]):
     name: ClassVar[str] = "backups"
+    peer_calls: ClassVar[tuple[str, ...]] = (
+        "restore.begin",
+        "restore.watch",
+        "restore.cancel",
+        "restore.relink",
+    )
 
     def __init__(
         self,
@@ -25,12 +32,14 @@ class Backups(Feature["BackupServices"]):
         storage: Storage,
         images: VmImages,
         networks: GuestNetworks,
+        security: Security | None,
     ) -> None:
         super().__init__(orchestration, nodes, storage, images, networks)
         self._nodes = nodes
         self._storage = storage
         self._images = images
         self._networks = networks
+        self._security = security
 
     def build(self) -> BackupServices:
         from novacron.orchestration.backups.wiring import BackupServices
@@ -42,4 +51,8 @@ class Backups(Feature["BackupServices"]):
             self._storage.services,
             self._images.services,
             self._networks.services,
+            cluster_id=self._cluster_id,
         )
+
+    def _cluster_id(self) -> str:
+        return self._security.certificates.cluster_hashes()[0][:32] if self._security else ""

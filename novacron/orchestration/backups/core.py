@@ -67,15 +67,6 @@ def with_id(backups: Sequence[Backup], prefix: str) -> list[Backup]:
     return [one for one in backups if is_id and one.id.startswith(prefix.lower())]
 
 
-def matching(backups: Sequence[Backup], source: str, vm_id: str = "") -> list[Backup]:
-    """Return the backups that *source* names. *vm_id* is the VM that has this name today."""
-    source = source.lower()
-    named = [
-        one for one in backups if one.vm_name.lower() == source or one.vm_id in (source, vm_id)
-    ]
-    return named or with_id(backups, source)
-
-
 def up_to(backups: Sequence[Backup], at: float | None) -> list[Backup]:
     """Return the backups up to *at*, to the second, as lists show their times."""
     return [one for one in backups if at is None or int(one.created_at) <= at]

@@ -13,6 +13,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.orchestration.backups.catalog import BackupCatalog, byte_progress
+from novacron.orchestration.backups.network_definitions import definition_of
 from novacron.orchestration.backups.records import BackupStatus
 from novacron.orchestration.backups.requests import CreateBackup
 from novacron.orchestration.backups.targets import backup_view
@@ -20,7 +21,6 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.networks.catalog import NetworkCatalog
-from novacron.orchestration.networks.requests import CreateNetwork
 from novacron.orchestration.storage.temporary_snapshots import (
     BACKUP_PREFIX,
     BACKUP_TASK,
@@ -30,6 +30,7 @@ from novacron.orchestration.storage.temporary_snapshots import (
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.vm.backups.index import Backup, plausible
+from novacron.vm.backups.manifest import ClusterOutline
 from novacron.vm.backups.writer import BackupWriter, bitmap_name
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Vm
@@ -116,10 +117,12 @@ class BackupCreation:
             at = max([time.time(), *(one + 0.002 for one in earlier_times)])
             vm, schedule = capture.vm, (arguments.schedule, arguments.due_at)
             backup = Backup(id, vm.id, vm.name, round(at, 3), {}, *schedule, capture.frozen)
+            backup = backup._replace(cluster=self._catalog.cluster_id())
             await writer.store_files(backup, vm, self._inventory.images)
             await self._check_still_owned(vm, snapshot)
         task.progress("storing the manifest")
-        backup = await writer.commit(backup, vm, capture.state, self._network_requests(vm))
+        networks, outline = self._network_requests(vm), self._outline(repository.name)
+        backup = await writer.commit(backup, vm, capture.state, networks, outline)
         task.progress("merging overlays")
         await self._snapshots.wait_deleted(vm, snapshot)
         return backup, {"read_bytes": writer.read_bytes, "full_reads": writer.full_reads}
@@ -137,9 +140,14 @@ class BackupCreation:
 
     def _network_requests(self, vm: Vm) -> list[JsonObject]:
         known = self._networks.networks
-        return [
-            network.model_dump(mode="json", include=set(CreateNetwork.model_fields) - {"default"})
-            | {"nat": network.nat or network.kind == "lan"}
-            | {"encryption": "on" if network.encrypted else "off"}
-            for network in (known[name] for name in sorted(networks_of(vm) & known.keys()))
-        ]
+        # Earlier releases create these as they are, and must not replace a default network.
+        names = sorted(networks_of(vm) & known.keys())
+        return [definition_of(known[name]) | {"default": False} for name in names]
+
+    def _outline(self, target: str) -> ClusterOutline:
+        return ClusterOutline(
+            vms=self._catalog.vms(),
+            networks=[definition_of(one) for _, one in sorted(self._networks.networks.items())],
+            schedules=[one.model_dump(mode="json") for one in self._catalog.schedules.values()],
+            target=target,
+        )

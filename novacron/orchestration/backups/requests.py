@@ -54,13 +54,25 @@ class BackupTime(OfBackupTarget):
     )
 
 
-class RestoreAllBackups(BackupTime):
+class IntoPool(BackupTime):
     pool: Name | None = Field(
         None, description="Pool for all disks. Null: each disk's former pool, or else local."
     )
 
 
-class RestoreBackup(RestoreAllBackups):
+class RestoreAllBackups(IntoPool):
+    skip_deleted: bool = Field(
+        False, description="Leave out the VMs that had been deleted by the cluster's last backup."
+    )
+    cluster: str | None = Field(
+        None,
+        pattern=r"^[0-9a-f]{4,64}$",
+        description="Only the VMs of the cluster whose id begins with this. Null: those of all that share the target.",
+    )
+    dry_run: bool = Field(False, description="Change nothing; the task's result is the plan.")
+
+
+class RestoreBackup(IntoPool):
     source: Reference = Field(description=_SOURCE)
     name: Name | None = Field(None, description="The new VM's name. Null: its former name.")
 
@@ -73,7 +85,7 @@ class AttachBackup(ReplaceFromBackup):
     disk: Name | None = Field(None, description="The backup's disk. Null: its first.")
 
 
-class VerifyBackup(RestoreAllBackups):
+class VerifyBackup(IntoPool):
     source: Reference | None = Field(None, description=f"{_SOURCE} Null: the whole target.")
     boot: bool = Field(
         False, description="Boot the backup without a network until its agent answers."

@@ -86,9 +86,9 @@ class BackupTargets:
         with _responding(target):
             async with self._listings:
                 index = await self._catalog.repository(target).index()
-        found = self._catalog.matching(index, request.source) if request.source else index.backups
+        found, namesakes = self._catalog.match(index, request.source)
         views = (backup_view(target.name, one, whole=not index.missing_files(one)) for one in found)
-        return {"backups": [*views]}
+        return {"backups": [*views], "namesakes": len(namesakes)}
 
     async def delete_backup(self, request: OfBackup, caller: str) -> Task:
         target = await self._catalog.find_target(request.target)
@@ -97,7 +97,7 @@ class BackupTargets:
 
     async def _run_delete(self, task: TaskContext, arguments: DeleteBackupTask) -> None:
         repository, index = await self._catalog.open(task, arguments.target)
-        found = core.with_id(index.backups, arguments.backup)
+        found = core.with_id(self._catalog.match(index, None).backups, arguments.backup)
         if len(found) != 1:
             raise VmNotFoundError(
                 f"backup target {repository.name} has {len(found) or 'no'} backups with the id {arguments.backup}",
@@ -130,6 +130,8 @@ def backup_view(target: str, backup: Backup, *, whole: bool = True) -> JsonObjec
         "target": target,
         "vm": backup.vm_name,
         "vm_id": backup.vm_id,
+        "namesake": backup.namesake,
+        "cluster": backup.cluster or None,
         "created_at": backup.created_at,
         "schedule": backup.schedule or None,
         "incremental": backup.incremental,

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.cluster_restores import ClusterRestores
 from novacron.orchestration.backups.creation import BackupCreation
 from novacron.orchestration.backups.disks import BackupDisks
+from novacron.orchestration.backups.restore_nodes import RestoreNodes
 from novacron.orchestration.backups.restores import BackupRestores
 from novacron.orchestration.backups.runner import ScheduleRunner
 from novacron.orchestration.backups.schedules import BackupSchedules
@@ -32,17 +34,22 @@ class BackupServices(FeatureServices):
         storage: StorageServices,
         images: ImageServices,
         networks: NetworkServices,
+        *,
+        cluster_id: Callable[[], str],
     ) -> None:
         cache = context.data.root / "vm" / "restic-cache"
-        catalog = BackupCatalog(context.cluster, host.inventory, nodes.neighbours, cache)
+        catalog = BackupCatalog(
+            context.cluster, host.inventory, nodes.neighbours, cache, cluster_id=cluster_id
+        )
         self.targets = BackupTargets(catalog, host.tasks)
         self.schedules = BackupSchedules(catalog, host.inventory, nodes.neighbours)
         self.runner = ScheduleRunner(catalog, host.inventory, host.tasks)
         self.creation = BackupCreation(
             host, catalog, storage.temporary_snapshots, Fence(context.hooks), networks.catalog
         )
-        self.restores = BackupRestores(
-            host, catalog, images.imports, networks.catalog, networks.networks.create
+        self.restores = BackupRestores(host, catalog, images.imports, networks.catalog)
+        self.cluster_restores = ClusterRestores(
+            host, catalog, networks, RestoreNodes(host, context.peers, nodes)
         )
         self.disks = BackupDisks(host, catalog, storage.restores, storage.vms.trash_store)
         self.verification = BackupVerification(host, catalog, storage.vms.provisioner)

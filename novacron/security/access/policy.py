@@ -217,6 +217,11 @@ RULES: dict[str, Rule] = {
     "vm.withdraw": Rule(None, node=True, changes=True),
     "vm.room": Rule(None, node=True),
     "vm.return": Rule(None, node=True, changes=True),
+    # `backup restore --all` has other nodes restore VMs, which an operator may do too.
+    "restore.begin": Rule(None, node=True, changes=True),
+    "restore.watch": Rule(None, node=True),
+    "restore.cancel": Rule(None, node=True, changes=True),
+    "restore.relink": Rule(None, node=True, changes=True),
     # Replication of a VM to another node. The stream of each round is audited.
     "replica.begin": Rule(None, node=True),
     "replica.find": Rule(None, node=True),

@@ -30,6 +30,9 @@ class Backup(Record):
     due_at: float = 0.0  # the schedule's time that it was made for
     frozen: bool = False
     stored_bytes: int = 0  # what it added to the repository
+    cluster: str = ""  # the id of the cluster that made it; empty for earlier releases
+    namesake: bool = False
+    """Whether another VM has its name in this cluster. Not stored: set where a backup is chosen."""
 
     @property
     def manifest_file(self) -> str:
@@ -55,6 +58,7 @@ class Backup(Record):
         tags = [*self.file_tags(), MANIFEST_TAG, f"stored={self.stored_bytes}"]
         tags += [f"schedule={self.schedule}", f"due={self.due_at:.0f}"] if self.schedule else []
         tags += ["frozen"] if self.frozen else []
+        tags += [f"cluster={self.cluster}"] if self.cluster else []
         return tags + [f"file={name}:{size}" for name, size in self.files.items()]
 
 
@@ -125,4 +129,5 @@ def _from_tags(tags: Iterable[str]) -> Backup:
         due_at=float(values.get("due", 0)),
         frozen="frozen" in values,
         stored_bytes=int(values.get("stored", 0)),
+        cluster=values.get("cluster", ""),
     )

@@ -16,6 +16,25 @@ class MediaFile(ImageOrigin):
     sha256: str
 
 
+class Lineage(Stored):
+    """What tells a VM from others of its name."""
+
+    id: str
+    name: str
+    ancestors: dict[str, float] = {}  # noqa: RUF012 - as in a VM's record
+
+
+class ClusterOutline(Stored):
+    """The rest of the cluster at the time of a backup. The newest says what had been deleted."""
+
+    vms: list[Lineage]
+    networks: list[dict[str, Any]]
+    """The requests that create all guest networks."""
+    schedules: list[dict[str, Any]]
+    target: str
+    """The name under which the schedules know the backup's target."""
+
+
 class Manifest(Stored):
     format: int = FORMAT
     vm: Vm
@@ -27,3 +46,5 @@ class Manifest(Stored):
     """State files such as the UEFI variables, by name, in base64."""
     networks: list[dict[str, Any]]
     """The requests that create the VM's guest networks."""
+    cluster: ClusterOutline | None = None
+    """None in the backups of earlier releases."""

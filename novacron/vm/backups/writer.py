@@ -14,7 +14,7 @@ import trio
 from novacron.units import MIB
 from novacron.vm import archive
 from novacron.vm.backups.index import Backup, Index
-from novacron.vm.backups.manifest import Manifest, MediaFile
+from novacron.vm.backups.manifest import ClusterOutline, Manifest, MediaFile
 from novacron.vm.backups.qcow2_stream import Qcow2Stream
 from novacron.vm.backups.repository import Repository
 from novacron.vm.backups.restic import Feed, Send
@@ -96,7 +96,12 @@ class BackupWriter:
                 raise nbd.server_error(f"reading disk {disk.name} was interrupted") from exc
 
     async def commit(
-        self, backup: Backup, vm: Vm, state: Mapping[str, bytes], networks: list[dict[str, Any]]
+        self,
+        backup: Backup,
+        vm: Vm,
+        state: Mapping[str, bytes],
+        networks: list[dict[str, Any]],
+        cluster: ClusterOutline | None = None,
     ) -> Backup:
         """Store the manifest, and return the finished backup."""
         backup = backup._replace(files=self._files, stored_bytes=self._stored_bytes)
@@ -106,6 +111,7 @@ class BackupWriter:
             media=self._media,
             state={name: base64.b64encode(content).decode() for name, content in state.items()},
             networks=networks,
+            cluster=cluster,
         )
         text = manifest.model_dump_json(indent=1)
         await self._repository.commit(backup, text.encode(), self._parents)

@@ -71,11 +71,6 @@ def test_retention_counts_periods_with_a_backup_and_spares_those_of_others():
     assert kept(keep_monthly=9) == ["11-30", "12-31", "01-06"]
 
 
-def test_a_name_means_the_backups_that_had_it_and_those_of_the_vm_that_has_it():
-    old = Backup("aaaaaaaa01", "1", "Web", 10.7, {})
-    renamed = Backup("bbbbbbbb02", "1", "shop", 20, {})
-    assert core.matching([old, renamed], "web") == [old]
-    assert core.matching([old, renamed], "shop", "1") == [old, renamed]
-    assert core.matching([old, renamed], "BBBBBBBB") == [renamed]
-    assert core.matching([old, renamed], "bb") == []
-    assert core.up_to([old, renamed], 10) == [old]
+def test_a_time_includes_its_whole_second():
+    old, new = Backup("a", "1", "web", 10.7, {}), Backup("b", "1", "web", 20, {})
+    assert core.up_to([old, new], 10) == [old]

@@ -91,7 +91,7 @@ async def test_everything_is_restored_with_networks_and_relations(members, a, b)
         await delete_vm(members[0], name)
     await members[1].networks.delete("backend")
 
-    result = await do(b, b.backups.restores.restore_all, RestoreAllBackups(**VAULT))
+    result = await do(b, b.backups.cluster_restores.restore_all, RestoreAllBackups(**VAULT))
     assert (result["restored"], result["existing"]) == (["db", "web"], ["kept"])
     new_db, new_web = map(b.inventory.find_vm, ("db", "web"))
     assert (new_db.nics, new_web.nics, new_db.pool) == (db.nics, web.nics, "team")

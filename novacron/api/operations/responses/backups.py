@@ -31,6 +31,12 @@ class VmBackup(Response):
     target: str = Field(description="Name of the target that holds it.")
     vm: str = Field(description="The VM's name at the time.")
     vm_id: str = Field(description="The VM's id.")
+    namesake: bool = Field(
+        False, description="Whether the VM that has this name in this cluster is another one."
+    )
+    cluster: str | None = Field(
+        None, description="The id of the cluster that made it; null for earlier releases."
+    )
     created_at: Timestamp
     schedule: str | None = Field(description="The schedule that made it; null if made by hand.")
     incremental: bool = Field(description="Whether only the changes of some disk were read.")
@@ -43,6 +49,9 @@ class VmBackupList(Response):
     """The backups in a target."""
 
     backups: list[VmBackup] = Field(description="Backups, oldest first.")
+    namesakes: int = Field(
+        0, description="How many backups of other VMs that had the name of `source` are left out."
+    )
 
 
 class BackupSchedule(Response):

@@ -1,0 +1,338 @@
+"""``restore --all``: reads what a target says of the cluster, plans, and carries the plan out."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.errors import NovaCronError
+from novacron.orchestration.backups import core, restore_plan
+from novacron.orchestration.backups.catalog import BackupCatalog, byte_progress
+from novacron.orchestration.backups.network_definitions import create_adapted
+from novacron.orchestration.backups.records import SCHEDULES, Schedule
+from novacron.orchestration.backups.requests import RestoreAllBackups, RestoreBackup
+from novacron.orchestration.backups.restore_nodes import OutcomeUnknownError, RestoreNodes, Survey
+from novacron.orchestration.backups.restore_placement import Place, place
+from novacron.orchestration.backups.restore_plan import Plan, PlannedVm, Present
+from novacron.orchestration.backups.restore_selection import LastSeen, Selection, select
+from novacron.orchestration.backups.restores import PlannedChanges, RestoreTask
+from novacron.orchestration.backups.targets import backup_view
+from novacron.orchestration.host import Host
+from novacron.orchestration.networks.wiring import NetworkServices
+from novacron.orchestration.peers import Node
+from novacron.stored import new_id
+from novacron.tasks.queue import Task, TaskContext
+from novacron.tasks.record import TaskArguments
+from novacron.vm.backups.index import Backup, Index, plausible
+from novacron.vm.backups.manifest import Lineage, Manifest
+from novacron.vm.backups.reader import BackupReader
+from novacron.vm.backups.repository import Repository
+from novacron.vm.errors import VmConflictError, VmNotFoundError
+from novacron.vm.storage.pools import LOCAL
+
+MAX_OUTLINE_ATTEMPTS: Final = 5
+"""How many of a cluster's newest backups are tried, if their manifests are damaged."""
+MAX_PARALLEL_READS: Final = 4  # each restic takes up to 60 MiB to derive its key
+
+
+class RestoreAllTask(TaskArguments):
+    KIND = "backup.restore_all"
+    request: RestoreAllBackups
+
+
+class _Manifests:
+    """Reads each manifest once, and remembers why one is unreadable; both by backup id."""
+
+    def __init__(self, task: TaskContext, repository: Repository, index: Index) -> None:
+        self._open = partial(BackupReader.open, repository, index, progress=byte_progress(task))
+        self._limiter = trio.CapacityLimiter(MAX_PARALLEL_READS)
+        self.read: dict[str, Manifest] = {}
+        self.errors: dict[str, NovaCronError] = {}
+
+    async def load(self, backup: Backup) -> Manifest | None:
+        if backup.id not in self.read and backup.id not in self.errors:
+            try:
+                async with self._limiter:
+                    self.read[backup.id] = (await self._open(backup)).manifest
+            except NovaCronError as exc:
+                self.errors[backup.id] = exc
+        return self.read.get(backup.id)
+
+
+class _Outcome:
+    """What one run has done, or in a dry run would do."""
+
+    def __init__(self, plan: Plan, failures: list[str]) -> None:
+        self.failures = failures
+        self.notes = [*plan.notes]
+        self.vms: list[JsonObject] = []
+        self.new_vms: list[Lineage] = []
+        self.networks: list[str] = []
+        self.schedules: list[str] = []
+
+
+class ClusterRestores:
+    def __init__(
+        self, host: Host, catalog: BackupCatalog, networks: NetworkServices, nodes: RestoreNodes
+    ) -> None:
+        self._catalog = catalog
+        self._pools = host.pools
+        self._tasks = host.tasks
+        self._names = host.admission.names
+        self._networks = networks.catalog
+        self._create_network = networks.networks.create
+        self._nodes = nodes
+        host.tasks.register(RestoreAllTask, self._run, idle=True)
+
+    async def restore_all(self, request: RestoreAllBackups, caller: str) -> Task:
+        target = await self._catalog.find_target(request.target)
+        self._pools.get(request.pool or LOCAL)
+        arguments = RestoreAllTask(request=request)
+        return await self._tasks.enqueue(arguments, target.name, caller=caller)
+
+    async def _run(self, task: TaskContext, arguments: RestoreAllTask) -> None:
+        request = arguments.request
+        repository, index = await self._catalog.open(task, request.target)
+        manifests, target = _Manifests(task, repository, index), repository.name
+        selection = await self._select(request, index, manifests)
+        survey = await self._nodes.survey()
+        present = await self._present(survey)
+        absent = restore_plan.missing(selection, present.vms)
+        wanted = [one for one in absent if not (one.deleted and request.skip_deleted)]
+        task.progress(f"reading the manifests of {len(wanted)} VMs")
+        async with trio.open_nursery() as nursery:
+            for one in wanted:
+                nursery.start_soon(manifests.load, one.backup)
+        plan = restore_plan.plan(
+            selection, manifests.read, present, target, skip_deleted=request.skip_deleted
+        )
+        unreadable = [one for one in wanted if one.backup.id in manifests.errors]
+        failures = [f"{one.vm.name}: {manifests.errors[one.backup.id]}" for one in unreadable]
+        outcome = _Outcome(plan, failures)
+        if survey.older and plan.schedules:
+            plan = plan._replace(schedules=())
+            outcome.notes.append(
+                f"left out the schedules, because {', '.join(survey.older)} would run them although they are paused; upgrade, and run the command again"
+            )
+        if request.dry_run:
+            _predict(plan, request, survey, outcome)
+        else:
+            await self._create_networks(task, plan, outcome)
+            all_readable = all(one.deleted for one in unreadable)
+            await self._restore_vms(task, request, plan, outcome, may_revive=all_readable)
+            new_ids = restore_plan.new_ids(selection, [*present.vms, *outcome.new_vms])
+            await self._relink(survey.nodes, new_ids, outcome)
+            await self._save_schedules(plan.schedules, new_ids, outcome)
+            if outcome.failures:
+                raise _incomplete(outcome)
+        await task.commit(result=_result(request, plan, outcome))
+
+    async def _select(
+        self, request: RestoreAllBackups, index: Index, manifests: _Manifests
+    ) -> Selection:
+        backups = core.up_to(index.backups, request.at)
+        by_cluster: dict[str, list[Backup]] = {}
+        for backup in reversed(plausible(backups, time.time())):
+            by_cluster.setdefault(backup.cluster, []).append(backup)
+        clusters = []
+        for cluster, newest_first in by_cluster.items():
+            for backup in newest_first[:MAX_OUTLINE_ATTEMPTS]:
+                if (manifest := await manifests.load(backup)) is not None:
+                    if manifest.cluster is not None:
+                        clusters.append(LastSeen(cluster, backup.created_at, manifest.cluster))
+                    break
+        selection = select(backups, clusters, self._catalog.cluster_id(), request.cluster or "")
+        if not selection.choices:
+            known = ", ".join(sorted(one[:8] for one in by_cluster if one))
+            raise VmNotFoundError(
+                f"backup target {request.target} has no backups to restore",
+                why=f"it has backups of these clusters: {known}"
+                if request.cluster and known
+                else "",
+                remedy=f"see `novacron backup list --from {request.target}`",
+            )
+        return selection
+
+    async def _present(self, survey: Survey) -> Present:
+        await self._catalog.cluster.load()
+        answered = {name for host in survey.hosts for name in host.vms}
+        # The records of a lost node's VMs may outlast their claim to their names.
+        vms = [
+            vm for vm in self._catalog.vms() if vm.name in answered or await self._is_taken(vm.name)
+        ]
+        return Present(
+            vms,
+            dict(self._networks.networks),
+            [*self._networks.nics.values()],
+            {*self._catalog.schedules},
+            {*self._catalog.targets},
+        )
+
+    async def _is_taken(self, name: str) -> bool:
+        try:
+            await self._names.check(name)
+        except VmConflictError:
+            return True
+        return False
+
+    async def _create_networks(self, task: TaskContext, plan: Plan, outcome: _Outcome) -> None:
+        for request in plan.networks:
+            task.progress(f"creating network {request.name}")
+            try:
+                is_created, notes = await create_adapted(self._create_network, request)
+            except NovaCronError as exc:
+                outcome.failures.append(f"network {request.name}: {exc}")
+            else:
+                outcome.networks += [request.name] if is_created else []
+                outcome.notes += notes
+
+    async def _restore_vms(
+        self,
+        task: TaskContext,
+        request: RestoreAllBackups,
+        plan: Plan,
+        outcome: _Outcome,
+        *,
+        may_revive: bool,
+    ) -> None:
+        """One at a time, so that the order also decides on MACs, image names and pool space."""
+        places = place(plan.vms, (await self._nodes.survey()).hosts, request.pool, ())
+        for number, one in enumerate(plan.vms):
+            name, where = one.vm.name, places[one.vm.name]
+            if one.choice.deleted and not may_revive:
+                outcome.notes.append(
+                    f"{name}: it was deleted, and waits until all living VMs are restored"
+                )
+                continue
+            task.progress(f"restoring {name} on {where.node_name}", number, len(plan.vms), "VMs")
+            try:
+                where, result = await self._restore(task, request, one, where, outcome.notes)
+            except NovaCronError as exc:
+                outcome.failures.append(f"{name}: {exc}")
+                may_revive &= one.choice.deleted
+                continue
+            ancestors = {one.choice.backup.vm_id: one.choice.backup.created_at}
+            outcome.new_vms.append(Lineage(id=result["vm"]["id"], name=name, ancestors=ancestors))
+            outcome.vms.append(_vm_view(request, one, where, result["before_start"]))
+            outcome.notes += [f"{name}: {result['warning']}"] if result.get("warning") else []
+
+    async def _restore(
+        self,
+        task: TaskContext,
+        request: RestoreAllBackups,
+        one: PlannedVm,
+        where: Place,
+        notes: list[str],
+    ) -> tuple[Place, Mapping[str, Any]]:
+        """Restore a VM in its place, or else here: another node may not reach the target."""
+        vm, own = one.vm, self._nodes.own
+        single = RestoreBackup(
+            target=request.target, pool=request.pool, source=one.choice.backup.id
+        )
+        changes = PlannedChanges(name=vm.name, nics=vm.nics, autostart=vm.autostart)
+
+        async def restore_on(node: Node) -> Mapping[str, Any]:
+            arguments = RestoreTask(id=new_id(), request=single, changes=changes)
+            return await self._nodes.restore(task, node, arguments, vm.name)
+
+        try:
+            return where, await restore_on(Node(where.node_id, where.node_name))
+        except NovaCronError as exc:
+            if where.node_id == own.id or isinstance(exc, OutcomeUnknownError):
+                raise
+            result = await restore_on(own)
+            notes.append(f"{vm.name} is on {own.name}, because {where.node_name} failed: {exc}")
+            return Place(own.id, own.name, ""), result
+
+    async def _relink(
+        self, nodes: Sequence[Node], new_ids: Mapping[str, str], outcome: _Outcome
+    ) -> None:
+        for node in nodes if new_ids else ():
+            try:
+                await self._nodes.relink(node, new_ids)
+            except NovaCronError as exc:
+                outcome.failures.append(f"firewall rules and start order on {node.name}: {exc}")
+
+    async def _save_schedules(
+        self, schedules: Sequence[Schedule], new_ids: Mapping[str, str], outcome: _Outcome
+    ) -> None:
+        """Add *schedules*; those and the ones of an earlier run then name the restored VMs."""
+
+        def relinked(new: Schedule | None, old: Schedule | None) -> Schedule | None:
+            schedule = old or (new and new.model_copy(update={"since": time.time()}))
+            if schedule is None or schedule.vms is None:
+                return schedule
+            vms = {new_ids.get(id, id): name for id, name in schedule.vms.items()}
+            return schedule.model_copy(update={"vms": vms})
+
+        stale = [
+            one for one in self._catalog.schedules.values() if new_ids.keys() & (one.vms or {})
+        ]
+        due = dict.fromkeys(one.name for one in stale) | {one.name: one for one in schedules}
+        for name, new in due.items():
+            try:
+                collections = await self._catalog.cluster.start()
+                await collections.update(SCHEDULES, name, partial(relinked, new))
+            except NovaCronError as exc:
+                outcome.failures.append(f"schedule {name}: {exc}")
+            else:
+                outcome.schedules += [name] if new else []
+
+
+def _predict(plan: Plan, request: RestoreAllBackups, survey: Survey, outcome: _Outcome) -> None:
+    outcome.networks = [one.name for one in plan.networks]
+    outcome.schedules = [one.name for one in plan.schedules]
+    outcome.notes += [f"cannot restore {one}" for one in outcome.failures]
+    places = place(plan.vms, survey.hosts, request.pool, outcome.networks)
+    for one in plan.vms:
+        where = places[one.vm.name]
+        outcome.vms.append(_vm_view(request, one, where, [*filter(None, [where.obstacle])]))
+
+
+def _vm_view(
+    request: RestoreAllBackups, one: PlannedVm, where: Place, before_start: Sequence[str]
+) -> JsonObject:
+    return {
+        "name": one.vm.name,
+        "node": where.node_name,
+        "backup": backup_view(request.target, one.choice.backup),
+        "cluster": one.choice.cluster or None,
+        "deleted": one.choice.deleted,
+        "before_start": [*before_start],
+    }
+
+
+def _result(request: RestoreAllBackups, plan: Plan, outcome: _Outcome) -> JsonObject:
+    vms = sorted(outcome.vms, key=lambda one: (one["deleted"], one["name"].lower()))
+    return {
+        "dry_run": request.dry_run,
+        "vms": vms,
+        "restored": [] if request.dry_run else sorted(one["name"] for one in vms),
+        "existing": sorted(plan.existing),
+        "left_out": sorted(plan.left_out),
+        "networks": outcome.networks,
+        "schedules": outcome.schedules,
+        "notes": outcome.notes,
+        "warning": "; ".join(outcome.notes),
+    }
+
+
+def _incomplete(outcome: _Outcome) -> VmConflictError:
+    """A failed task has no result, and the next run will not repeat what this one has to say."""
+    done = [
+        f"restored {one['name']} on {one['node']}"
+        + (", which had been deleted" if one["deleted"] else "")
+        + "".join(f"; before a start: {need}" for need in one["before_start"])
+        for one in outcome.vms
+    ]
+    done += [f"restored schedule {name}, paused" for name in outcome.schedules]
+    return VmConflictError(
+        "cannot restore everything",
+        why="\n".join([*outcome.failures, *done, *outcome.notes]),
+        remedy="fix the cause and run the command again; it skips the VMs that exist",
+    )

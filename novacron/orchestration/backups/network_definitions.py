@@ -1,0 +1,75 @@
+"""Guest networks as backups record them, and their creation on hosts unlike the former ones."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from ipaddress import ip_network
+from typing import Any
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.orchestration.networks.host_fit import host_addresses
+from novacron.orchestration.networks.records import GuestNetwork
+from novacron.orchestration.networks.requests import CreateNetwork
+from novacron.vm.errors import VmError
+
+
+def definition_of(network: GuestNetwork) -> JsonObject:
+    """Return the request that creates *network*."""
+    return (
+        network.model_dump(mode="json", include=set(CreateNetwork.model_fields))
+        | {"nat": network.nat or network.kind == "lan"}
+        | {"encryption": "on" if network.encrypted else "off"}
+    )
+
+
+def create_command(definition: Mapping[str, Any]) -> str:
+    """Return the command that creates a network, without what depends on the former hosts."""
+    words = [f"novacron network create {definition['name']}"]
+    words += [f"--{key} {definition[key]}" for key in ("bridge", "vlan") if definition.get(key)]
+    for key, option in (("subnets", "subnet"), ("gateways", "gateway"), ("dns", "dns")):
+        words += [f"--{option} {one}" for one in definition.get(key, ())]
+    return " ".join(words if definition.get("nat", True) else [*words, "--no-nat"])
+
+
+async def create_adapted(
+    create: Callable[[CreateNetwork], Awaitable[object]], request: CreateNetwork
+) -> tuple[bool, list[str]]:
+    """Create a network, if necessary without its outside addresses or its MTU.
+
+    Returns whether it was created, and what the operator must know. It never gives up encryption.
+    """
+    name = request.name
+    no_outside: dict[str, object] = {"outside_addresses": ()} if request.outside_addresses else {}
+    attempts: list[dict[str, object]] = [{}, no_outside, {"mtu": None}, no_outside | {"mtu": None}]
+    refusals: list[VmError] = []
+    for changes in (one for index, one in enumerate(attempts) if one not in attempts[:index]):
+        try:
+            await create(request.model_copy(update=changes))
+        except VmError as exc:
+            refusals.append(exc)
+            continue
+        notes = await _notes_on_lan(request)
+        if "outside_addresses" in changes:
+            notes.append(
+                f"network {name} has no outside address: {refusals[0].why}; set one with `novacron network edit {name} --outside-address ADDRESS`"
+            )
+        if "mtu" in changes:
+            notes.append(f"network {name} has a lower MTU than its former {request.mtu}")
+        return True, notes
+    why, command = refusals[-1].why or refusals[-1].what, create_command(request.model_dump())
+    return False, [f"cannot create network {name}: {why}; adapt and run `{command}`"]
+
+
+async def _notes_on_lan(request: CreateNetwork) -> list[str]:
+    """A lan can be created with any subnet, also with that of a LAN which is gone."""
+    if request.bridge is None or request.vlan is not None or not request.subnets:
+        return []
+    own = await trio.to_thread.run_sync(host_addresses)
+    if any(address in ip_network(one) for address, _ in own for one in request.subnets):
+        return []
+    return [
+        f"network {request.name} has its former subnet {' and '.join(request.subnets)}, in which this host has no address; "
+        f"on another LAN, remove its NICs with `novacron vm nic remove`, and delete and create the network"
+    ]

@@ -1,0 +1,211 @@
+"""The nodes' shares of ``restore --all``: each reads its VMs from the target by itself."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from novacron.errors import NetworkError, NovaCronError
+from novacron.orchestration.backups.restores import RestoreTask, run_subtask
+from novacron.orchestration.host import Host
+from novacron.orchestration.nodes.wiring import NodeServices
+from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
+from novacron.orchestration.peers import Node, Peers, UnknownRequestError
+from novacron.orchestration.scheduler.candidates import host_of, host_of_neighbour
+from novacron.placement import hosts
+from novacron.record import Record
+from novacron.tasks.queue import ENDED, TaskContext
+from novacron.tasks.record import Task, check_done
+from novacron.vm.errors import VmNotFoundError, VmUnresponsiveError
+from novacron.vm.spec import Vm
+
+POLL_SECONDS: Final = 2.0
+SILENCE_SECONDS: Final = 60.0
+"""How long a node may not answer, as while it restarts, before its restore counts as failed."""
+CANCEL_SECONDS: Final = 10.0
+
+
+class Begin(PeerMessage):
+    arguments: RestoreTask
+    name: str
+    caller: str
+
+
+class OfRestore(PeerMessage):
+    task: str = ""
+    """Empty only asks whether the node's release takes part."""
+    version: int = 0
+
+
+class RestoreView(PeerMessage):
+    task: dict[str, Any] = {}  # noqa: RUF012
+
+
+class Relink(PeerMessage):
+    new_ids: dict[str, str]
+
+
+BEGIN: Final = PeerCall("restore.begin", Begin, RestoreView)
+WATCH: Final = PeerCall("restore.watch", OfRestore, RestoreView)
+CANCEL: Final = PeerCall("restore.cancel", OfRestore, Empty)
+RELINK: Final = PeerCall("restore.relink", Relink, Empty)
+
+
+class Survey(Record):
+    hosts: list[hosts.Host]  # this one first
+    nodes: list[Node]  # those that take part, also if they accept no new VMs
+    older: list[str]  # the names of the nodes whose release does not take part
+
+
+class RestoreNodes:
+    def __init__(self, host: Host, peers: Peers, nodes: NodeServices) -> None:
+        self._tasks = host.tasks
+        self._inventory = host.inventory
+        self._peers = peers
+        self._own = nodes.own
+        self._neighbours = nodes.neighbours
+        self.own = nodes.neighbours.own
+        BEGIN.serve(peers, self._begin)
+        WATCH.serve(peers, self._watch)
+        CANCEL.serve(peers, self._cancel)
+        RELINK.serve(peers, self._relink)
+
+    async def survey(self) -> Survey:
+        """Return the hosts as if all their VMs ran: an earlier run has left its VMs stopped."""
+        neighbours = await self._neighbours.query_all()
+        own = host_of(await self._own.status(), self._own.vms())
+        found, older = [_with_stopped(own, [*self._own.vms()])], []
+        nodes = [self.own]
+        for one in (one for one in neighbours if one.state != "silent"):
+            try:
+                await WATCH.call(self._peers, one.node.id, OfRestore())
+            except UnknownRequestError:
+                older.append(one.node.name)
+            except NovaCronError:
+                continue  # It has no backups component running, and gets no VM.
+            else:
+                found.append(_with_stopped(host_of_neighbour(one), [*one.vms]))
+                nodes.append(one.node)
+        return Survey(found, nodes, older)
+
+    async def restore(
+        self, parent: TaskContext, node: Node, arguments: RestoreTask, name: str
+    ) -> Mapping[str, Any]:
+        """Restore a VM on *node*, and return the task's result.
+
+        Raises its error, or OutcomeUnknownError if the node may still be at work.
+        """
+        if node.id == self.own.id:
+            return (await run_subtask(self._tasks, parent, arguments, name, arguments.id)).result
+        request = Begin(arguments=arguments, name=name, caller=parent.task.caller)
+        try:
+            view = (await BEGIN.call(self._peers, node.id, request)).task
+        except NetworkError as exc:
+            raise _lost_track(node, exc) from exc
+        try:
+            while view["state"] not in ENDED:
+                view = await self._next_view(node, view)
+        except trio.Cancelled:
+            if parent.cancelled:
+                with (
+                    trio.move_on_after(CANCEL_SECONDS, shield=True),
+                    contextlib.suppress(NovaCronError),
+                ):
+                    await CANCEL.call(self._peers, node.id, OfRestore(task=view["id"]))
+            raise
+        done = Task.model_validate(view)
+        check_done(done)
+        return done.result
+
+    async def _next_view(self, node: Node, view: dict[str, Any]) -> dict[str, Any]:
+        request = OfRestore(task=view["id"], version=view["version"])
+        deadline = trio.current_time() + SILENCE_SECONDS
+        while True:
+            try:
+                return (await WATCH.call(self._peers, node.id, request)).task
+            except NovaCronError as exc:
+                if trio.current_time() > deadline:
+                    raise _lost_track(node, exc) from exc
+            await trio.sleep(POLL_SECONDS)
+
+    async def relink(self, node: Node, new_ids: Mapping[str, str]) -> None:
+        """Make the restored VMs on *node* refer to each other, also those of an earlier run."""
+        request = Relink(new_ids=dict(new_ids))
+        if node.id == self.own.id:
+            await self._relink(node.id, request)
+        else:
+            await RELINK.call(self._peers, node.id, request)
+
+    async def _begin(self, node: str, request: Begin) -> RestoreView:
+        arguments = request.arguments
+        task = await self._tasks.enqueue(
+            arguments, request.name, caller=request.caller, holds=[arguments.id]
+        )
+        return RestoreView(task=self._tasks.view(task.id))
+
+    async def _watch(self, node: str, request: OfRestore) -> RestoreView:
+        if not request.task:
+            return RestoreView()
+        self._check_is_restore(request.task)
+        return RestoreView(
+            task=await self._tasks.watch(request.task, request.version, POLL_SECONDS)
+        )
+
+    async def _cancel(self, node: str, request: OfRestore) -> Empty:
+        self._check_is_restore(request.task)
+        await self._tasks.cancel(request.task)
+        return Empty()
+
+    def _check_is_restore(self, task: str) -> None:
+        if self._tasks.view(task)["kind"] != RestoreTask.KIND:
+            raise VmNotFoundError(f"task {task} is not a restore")
+
+    async def _relink(self, node: str, request: Relink) -> Empty:
+        for id in set(request.new_ids.values()):
+            vm = self._inventory.vms.get(id)
+            if vm is not None and _relinked(vm, request.new_ids) != vm:
+                await self._inventory.modify(id, partial(_relinked, new_ids=request.new_ids))
+        return Empty()
+
+
+class OutcomeUnknownError(VmUnresponsiveError):
+    """A node may or may not have restored a VM."""
+
+
+def _lost_track(node: Node, exc: NovaCronError) -> OutcomeUnknownError:
+    return OutcomeUnknownError(
+        f"lost track of the restore on {node.name}",
+        why=exc.why or exc.what,
+        remedy="see `novacron task list` on that node",
+    )
+
+
+def _with_stopped(host: hosts.Host, vms: list[dict[str, Any]]) -> hosts.Host:
+    stopped = [vm for vm in vms if vm["state"] == "stopped"]
+    cpus, memory = (sum(vm.get(key, 0) for vm in stopped) for key in (hosts.CPUS, hosts.MEMORY))
+    free = {
+        hosts.CPUS: host.free[hosts.CPUS] - cpus,
+        hosts.MEMORY: host.free[hosts.MEMORY] - memory,
+    }
+    return host._replace(
+        free={**host.free, **free},
+        used_cpus=host.used_cpus + cpus,
+        used_memory=host.used_memory + memory,
+    )
+
+
+def _relinked(vm: Vm, new_ids: Mapping[str, str]) -> Vm:
+    """Return *vm* with its start order, affinities and firewall referring to the restored VMs."""
+    related = {name: new_ids.get(id, id) for name, id in vm.related_ids.items()}
+    firewall = vm.firewall
+    if firewall is not None:
+        rules = tuple(
+            rule.model_copy(update={"peer_vm": new_ids.get(rule.peer_vm or "", rule.peer_vm)})
+            for rule in firewall.rules
+        )
+        firewall = firewall.model_copy(update={"rules": rules})
+    return vm.model_copy(update={"related_ids": related, "firewall": firewall})
