@@ -135,6 +135,9 @@ def test_a_site_is_created_changed_and_printed(prepared):
     assert_marked_lines(INVALID, apply(node, INVALID, fails=1))
     assert (node.ask("vms/web")["cpus"], len(node.ask("networks")["networks"])) == (1, 1)
 
+    assert node.run("backup", "schedule", "pause", "nightly").endswith("paused\n")
+    assert apply(node, SITE).endswith("schedule resume nightly`)\nnothing to change\n")
+
     shown = converge(
         node,
         """
@@ -157,7 +160,8 @@ backup_schedules: {nightly: {all: true, at: 3am}}
         ["private", "user"],
         ["deny"],
     )
-    assert node.ask("backup-schedules")["schedules"][0]["keep_daily"] == 7
+    [schedule] = node.ask("backup-schedules")["schedules"]
+    assert (schedule["at"], schedule["keep_daily"], schedule["paused"]) == ("03:00", 7, True)
 
     impossible = """
 networks: {backend: {subnets: 10.40.0.0/24}}

@@ -105,8 +105,28 @@ class BackupAdministration(Group):
 
     @operation("backup.schedule.set", "POST /backup-schedules", answer="BackupSchedule")
     async def set_schedule(self, caller: Caller, request: requests.SetBackupSchedule) -> JsonObject:
-        """Create or replace a backup schedule with its retention."""
+        """Create or replace a backup schedule with its retention. A paused one stays paused."""
         return await (await self._use(Backups)).schedules.set(request)
+
+    @operation(
+        "backup.schedule.pause", "POST /backup-schedules/{schedule}/pause", answer="BackupSchedule"
+    )
+    async def pause_schedule(
+        self, caller: Caller, request: requests.OfBackupSchedule
+    ) -> JsonObject:
+        """Pause a backup schedule: it starts no backup, deletes none, and raises no alert."""
+        return await (await self._use(Backups)).schedules.set_paused(request.schedule, True)
+
+    @operation(
+        "backup.schedule.resume",
+        "POST /backup-schedules/{schedule}/resume",
+        answer="BackupSchedule",
+    )
+    async def resume_schedule(
+        self, caller: Caller, request: requests.OfBackupSchedule
+    ) -> JsonObject:
+        """Resume a paused backup schedule. One backup makes up for the runs that it has missed."""
+        return await (await self._use(Backups)).schedules.set_paused(request.schedule, False)
 
     @operation("backup.schedule.delete", "DELETE /backup-schedules/{schedule}", answer="Deleted")
     async def delete_schedule(

@@ -1,4 +1,4 @@
-"""``novacron backup schedule``: list, save and delete schedules."""
+"""``novacron backup schedule``: list, save, pause and delete schedules."""
 
 from __future__ import annotations
 
@@ -28,6 +28,7 @@ _SETTINGS = (
     "target",
     *(f"keep_{one}" for one in _PERIODS),
 )
+_VERBS = ("pause", "resume")
 _WEEKDAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 
 
@@ -36,19 +37,28 @@ def register(actions: Subparsers) -> None:
         actions,
         "schedule",
         run,
-        "List, save and delete backup schedules",
-        "Without options, list the schedules. Otherwise create the schedule NAME, or replace all its\nsettings. A backup stays if any --keep option selects it; without one, all stay.",
+        "List, save, pause and delete backup schedules",
+        "Without options, list the schedules. Otherwise create the schedule NAME, or replace all its\nsettings. A backup stays if any --keep option selects it; without one, all stay.\n`pause NAME` stops its backups, deletions and alerts until `resume NAME`.",
         [
             (
                 "novacron backup schedule nightly --all --at 02:00 --keep-daily 7 --keep-weekly 4",
                 "",
             ),
             ("novacron backup schedule weekend --vm db --at 23:00 --days sat,sun --to vault", ""),
+            ("novacron backup schedule pause nightly", ""),
+            ("novacron backup schedule resume nightly", "makes up for missed runs"),
             ("novacron backup schedule nightly --delete", "its backups stay"),
         ],
     )
     parser.add_argument(
-        "name", nargs="?", type=parse_name, metavar="NAME", help="the schedule's name"
+        "name",
+        nargs="?",
+        type=parse_name,
+        metavar="NAME",
+        help="the schedule's name, or the word pause or resume",
+    )
+    parser.add_argument(
+        "subject", nargs="?", type=parse_name, metavar="SCHEDULE", help="what to pause or resume"
     )
     parser.add_argument("--all", action="store_true", help="all VMs, also those created later")
     parser.add_argument(
@@ -110,6 +120,8 @@ def parse_weekdays(text: str) -> list[str]:
 
 def run(args: argparse.Namespace) -> int:
     settings = {name: value for name in _SETTINGS if (value := getattr(args, name))}
+    if args.subject:
+        return _pause_or_resume(args, has_options=bool(settings or args.delete))
     if args.delete and (settings or not args.name):
         raise ArgumentError("--delete takes the schedule's name and no settings")
     if settings and not (args.name and args.at):
@@ -130,12 +142,28 @@ def run(args: argparse.Namespace) -> int:
     schedules = client.get("backup-schedules")["schedules"]
     if args.name not in (None, "list"):
         schedules = [one for one in schedules if one["name"] == args.name.lower()]
+        if not schedules and args.name in _VERBS:
+            raise ArgumentError(
+                f"{args.name} needs the schedule's name",
+                remedy=f"for example: novacron backup schedule {args.name} nightly",
+            )
         if not schedules:
             raise ArgumentError(
                 f"backup schedule {args.name} does not exist",
                 remedy="create it with --at and --all",
             )
     return print_result(args, {"schedules": schedules}, _as_text(schedules))
+
+
+def _pause_or_resume(args: argparse.Namespace, *, has_options: bool) -> int:
+    if args.name not in _VERBS or has_options:
+        raise ArgumentError(
+            "two words must be `pause NAME` or `resume NAME`, without settings",
+            remedy="for example: novacron backup schedule pause nightly",
+        )
+    path = f"backup-schedules/{quote_segment(args.subject)}/{args.name}"
+    response = client_for(args).post(path, {})
+    return print_result(args, response, _as_text([response]))
 
 
 def _as_text(schedules: Sequence[Mapping[str, Any]]) -> str:
@@ -146,7 +174,7 @@ def _as_text(schedules: Sequence[Mapping[str, Any]]) -> str:
             one["target"],
             f"{','.join(one['days']) or 'daily'} {one['at']} {one['time_zone']}",
             ", ".join(f"{n} {rule}" for rule in _PERIODS if (n := one[f"keep_{rule}"])) or "all",
-            format_time(one["next_run_at"]),
+            "paused" if one.get("paused") else format_time(one["next_run_at"]),
         ]
         for one in schedules
     ]

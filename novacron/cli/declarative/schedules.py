@@ -32,6 +32,8 @@ def plan_schedules(site: Site, cluster: Cluster) -> list[Change]:
             )
             site.report(wanted.line_of("target"), f"{name} needs an existing target; {hint}")
         changes.append(change := Change("backup schedule", name, is_new=not current))
+        if existing.get(name, {}).get("paused"):
+            change.notes.append(f"stays paused until `novacron backup schedule resume {name}`")
         if Comparison(change, SCHEDULE, fields, current).take(*fields):
             change.calls.append(Call("POST", "backup-schedules", {"name": name, **fields}))
     return changes

@@ -82,8 +82,7 @@ class BackupCreation:
             async with lock, self._slots[target]:
                 backup, details = await self._back_up(task, arguments)
         except Exception as exc:
-            error = {target: str(exc)}
-            self._catalog.update_status(arguments.vm, lambda status: status.errors.update(error))
+            self._catalog.update_status(arguments.vm, partial(_record_failure, arguments, str(exc)))
             raise
 
         def record_success(status: BackupStatus) -> None:
@@ -143,3 +142,8 @@ class BackupCreation:
             | {"encryption": "on" if network.encrypted else "off"}
             for network in (known[name] for name in sorted(networks_of(vm) & known.keys()))
         ]
+
+
+def _record_failure(arguments: BackupTask, error: str, status: BackupStatus) -> None:
+    status.errors[arguments.target] = error
+    status.failed_schedules[arguments.target] = arguments.schedule

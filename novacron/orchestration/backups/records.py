@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 from pydantic import Field
 
 from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection, SharedRecord
+from novacron.cluster.state.store import Put
 from novacron.vm.backups.location import Location
 
 
@@ -32,9 +34,38 @@ class Schedule(SharedRecord):
     keep_daily: int = 0
     keep_weekly: int = 0
     keep_monthly: int = 0
+    paused: bool = False
+    """It then neither backs up nor deletes anything, and raises no alert."""
+    resumed_at: float = 0.0
+    """A run that it missed while paused is overdue only from this time on."""
 
     def covers(self, vm_id: str, tags: Iterable[str]) -> bool:
         return self.vms is None or vm_id in self.vms or any(tag in self.tags for tag in tags)
+
+
+_INERT: Final[dict[str, object]] = {
+    "vms": {},
+    "tags": (),
+    **dict.fromkeys(("keep_last", "keep_daily", "keep_weekly", "keep_monthly"), 0),
+}
+
+
+class _Schedules(Collection[Schedule]):
+    """Stores a paused schedule as one without VMs that keeps every backup.
+
+    Release 3012f1f5 ignores ``paused``, and would otherwise go on. The real values are set aside.
+    """
+
+    def put(self, key: str, record: Schedule) -> Put:
+        if record.paused:
+            aside = record.model_dump(mode="json", include=set(_INERT))
+            record = record.model_copy(update=_INERT | {"when_resumed": aside})
+        return super().put(key, record)
+
+    def decode(self, value: bytes) -> Schedule:
+        fields = super().decode(value).model_dump()
+        aside = fields.pop("when_resumed", {})
+        return Schedule.model_validate(fields | aside)
 
 
 class BackupStatus(SharedRecord):
@@ -46,8 +77,10 @@ class BackupStatus(SharedRecord):
     """By target, when the latest backup was made."""
     errors: dict[str, str] = Field(default_factory=dict)
     """By target, why the last attempt failed."""
+    failed_schedules: dict[str, str] = Field(default_factory=dict)
+    """By target, the schedule that made that attempt; empty if it was made by hand."""
 
 
 TARGETS = Collection(f"backup-targets{SECRET_SUFFIX}", Target)
-SCHEDULES = Collection("backup-schedules", Schedule)
+SCHEDULES = _Schedules("backup-schedules", Schedule)
 STATUS = Collection("backup-status", BackupStatus)

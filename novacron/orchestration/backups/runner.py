@@ -5,6 +5,7 @@ No node leads: a VM is backed up wherever it is, so a schedule follows migration
 
 from __future__ import annotations
 
+import contextlib
 import random
 import time
 from collections.abc import Iterator
@@ -23,7 +24,7 @@ from novacron.orchestration.host.inventory import Inventory
 from novacron.tasks.queue import TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
 from novacron.vm.backups.index import plausible
-from novacron.vm.errors import VmCapacityError
+from novacron.vm.errors import VmCapacityError, VmConflictError
 from novacron.vm.spec import Vm
 
 POLL_INTERVAL_SECONDS = 5.0
@@ -82,6 +83,9 @@ class ScheduleRunner:
         return POLL_INTERVAL_SECONDS
 
     async def _start_due_work(self, schedule: Schedule) -> None:
+        if schedule.paused:
+            await self._stop_work(schedule.name)
+            return
         name, blocked = schedule.name, {*self._running.values(), *self._retry_at}
         due = [one for one in self._overdue(schedule) if (name, one[0].id) not in blocked]
         free = MAX_PARALLEL_BACKUPS - sum(running == name for running, _ in self._running.values())
@@ -93,19 +97,30 @@ class ScheduleRunner:
             retention = RetentionTask(schedule=name, target_is_full=self._retention_due.pop(name))
             await self._tasks.enqueue(retention, name, caller=f"schedule:{name}", resumes=True)
 
+    async def _stop_work(self, name: str) -> None:
+        """Let a running backup finish, but cancel a retention, which may wait hours for a lock."""
+        self._retention_due.pop(name, None)
+        self._retention_failed.discard(name)
+        self._retry_at = {key: at for key, at in self._retry_at.items() if key[0] != name}
+        for task in self._tasks.unfinished():
+            if task.caller == f"schedule:{name}" and task.kind != BackupTask.KIND:
+                with contextlib.suppress(VmConflictError):  # It has just ended.
+                    await self._tasks.cancel(task.id)
+
     def _overdue(self, schedule: Schedule) -> Iterator[tuple[Vm, float]]:
         """Yield each local VM that lacks its backup, and since when. One run makes up for all."""
         now = time.time()
         latest = core.latest_run(schedule, now)
         for vm in self._inventory.vms.values():
             is_here = vm.move is None or vm.move.state == "arrived"
-            if is_here and schedule.covers(vm.id, vm.tags):
+            if is_here and not schedule.paused and schedule.covers(vm.id, vm.tags):
                 done = self._catalog.status(vm.id).done.get(schedule.name, 0.0)
                 # A clock that was once far ahead must not suspend the schedule.
                 known = (at for at in (done, schedule.since, vm.created_at) if at < now + 86400)
                 if (covered := max(known, default=0.0)) < latest:
                     # The schedule may have covered the VM only since today.
                     noticed = done or self._first_due.setdefault((schedule.name, vm.id), now)
+                    noticed = max(noticed, schedule.resumed_at)
                     yield vm, max(core.next_run(schedule, covered), min(noticed, now))
 
     async def _start_backup(self, schedule: Schedule, vm: Vm) -> None:
@@ -138,7 +153,8 @@ class ScheduleRunner:
     async def _delete_expired(self, task: TaskContext, arguments: RetentionTask) -> None:
         await self._catalog.cluster.load()
         expired = []
-        if schedule := self._catalog.schedules.get(arguments.schedule):
+        schedule = self._catalog.schedules.get(arguments.schedule)
+        if schedule and not schedule.paused:
             try:
                 repository, index = await self._catalog.open(task, schedule.target)
                 # A damaged backup must not displace a whole one.
@@ -160,15 +176,16 @@ class ScheduleRunner:
     def _update_gauges(self) -> None:
         for gauge in (_latest, _failed, _overdue, _not_expired):
             gauge.values.clear()
+        paused = {name for name, one in self._catalog.schedules.items() if one.paused}
         for target in self._catalog.targets:
             for vm in self._inventory.vms.values():
                 status = self._catalog.status(vm.id)
                 if target in status.latest:
                     _latest.set(status.latest[target], vm.name, target)
-                if target in status.errors:
+                if target in status.errors and status.failed_schedules.get(target) not in paused:
                     _failed.set(1, vm.name, target)
         for name, schedule in self._catalog.schedules.items():
-            if name in self._retention_failed:
+            if name in self._retention_failed and not schedule.paused:
                 _not_expired.set(1, name)
             for vm, since in self._overdue(schedule):
                 _overdue.set(round(time.time() - since), vm.name, name)

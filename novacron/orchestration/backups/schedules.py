@@ -1,4 +1,4 @@
-"""Creating, listing and deleting backup schedules."""
+"""Creating, listing, pausing and deleting backup schedules."""
 
 from __future__ import annotations
 
@@ -58,18 +58,28 @@ class BackupSchedules:
             **request.model_dump(include=_RETENTION),
         )
         collections = await self._catalog.cluster.start()
-        await collections.update(SCHEDULES, new.name, partial(_replacing, new))
-        return self._view(new)
+        saved = await collections.update(SCHEDULES, new.name, partial(_replacing, new))
+        return self._view(saved or new)
+
+    async def set_paused(self, name: str, paused: bool) -> JsonObject:
+        """Pause or resume a schedule. Raises VmNotFoundError, or StateError without a quorum."""
+
+        def change(old: Schedule | None) -> Schedule:
+            if old is None:
+                raise _not_found(name)
+            resumed_at = time.time() if old.paused and not paused else old.resumed_at
+            return old.model_copy(update={"paused": paused, "resumed_at": resumed_at})
+
+        saved = await (await self._catalog.cluster.start()).update(SCHEDULES, name.lower(), change)
+        assert saved is not None
+        return self._view(saved)
 
     async def delete(self, name: str) -> JsonObject:
         """Delete a schedule. Its backups stay, and no longer expire."""
 
         def remove(old: Schedule | None) -> None:
             if old is None:
-                raise VmNotFoundError(
-                    f"backup schedule {name} does not exist",
-                    remedy="see `novacron backup schedule`",
-                )
+                raise _not_found(name)
 
         await (await self._catalog.cluster.start()).update(SCHEDULES, name.lower(), remove)
         return {"deleted": name.lower()}
@@ -89,10 +99,9 @@ class BackupSchedules:
         """From the shared status, so that it also covers a node that is down or too old."""
         status = self._catalog.status(vm_id)
         done = status.done.get(schedule.name)
-        if (
-            done
-            and core.next_run(schedule, max(done, schedule.since)) < time.time() - OVERDUE_SECONDS
-        ):
+        if schedule.paused:
+            return ""
+        if done and is_overdue(schedule, done, time.time()):
             return status.errors.get(schedule.target, "its backup is overdue")
         return status.errors.get(schedule.target, "")
 
@@ -104,7 +113,7 @@ class BackupSchedules:
         covered |= schedule.vms or {}
         unused = [tag for tag in schedule.tags if not any(tag in some for some in tags.values())]
         errors = {names[id]: self._problem(schedule, id) for id in covered.keys() & names.keys()}
-        shown = {"name", "target", "tags", "at", "days", "time_zone", *_RETENTION}
+        shown = {"name", "target", "tags", "at", "days", "time_zone", "paused", *_RETENTION}
         return schedule.model_dump(mode="json", include=shown) | {
             "all": schedule.vms is None,
             "vms": sorted(names[id] for id in schedule.vms or () if id in names),
@@ -115,11 +124,27 @@ class BackupSchedules:
         }
 
 
+def is_overdue(schedule: Schedule, covered_at: float, now: float) -> bool:
+    """Return whether a VM that needed no backup at *covered_at* has waited too long for one."""
+    due_at = core.next_run(schedule, max(covered_at, schedule.since))
+    return max(due_at, schedule.resumed_at) < now - OVERDUE_SECONDS
+
+
+def _not_found(name: str) -> VmNotFoundError:
+    return VmNotFoundError(
+        f"backup schedule {name} does not exist", remedy="see `novacron backup schedule`"
+    )
+
+
 def _replacing(new: Schedule, old: Schedule | None) -> Schedule:
-    """An edit that leaves the times alone must not drop a run that is overdue."""
-    if old is not None and (old.at, old.days, old.time_zone) == (new.at, new.days, new.time_zone):
-        return new.model_copy(update={"since": old.since})
-    return new
+    """An edit never resumes. One that leaves the times alone must not drop an overdue run."""
+    if old is None:
+        return new
+    same_times = (old.at, old.days, old.time_zone) == (new.at, new.days, new.time_zone)
+    since = old.since if same_times else new.since
+    return new.model_copy(
+        update={"since": since, "paused": old.paused, "resumed_at": old.resumed_at}
+    )
 
 
 def _find_time_zone(name: str | None) -> str:

@@ -120,6 +120,8 @@ RULES: dict[str, Rule] = {
         f"backup.{verb}": Rule(Role.ADMIN, changes=True)
         for verb in ("delete", "target.add", "target.remove", "schedule.set", "schedule.delete")
     },
+    "backup.schedule.pause": Rule(Role.ADMIN, changes=True),
+    "backup.schedule.resume": Rule(Role.ADMIN, changes=True),
     "backup.restore_all": Rule(Role.ADMIN, changes=True),  # creates networks
     "replica.clone": Rule(Role.OPERATOR, changes=True),
     "replica.delete": Rule(Role.OPERATOR, changes=True),

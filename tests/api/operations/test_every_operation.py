@@ -377,6 +377,8 @@ async def test_every_backup_operation_answers_as_declared(
         await call.fails("backup.attach", "vm.conflict", **on_web)
         await call.task("backup.detach", vm="web")
         await call.task("backup.delete", target="vault", backup=backup["id"])
+        assert (await call("backup.schedule.pause", schedule="nightly"))["paused"]
+        assert not (await call("backup.schedule.resume", schedule="nightly"))["paused"]
         await call("backup.schedule.delete", schedule="nightly")
         await call("backup.target.remove", target="vault")
     call.assert_covered(BACKUPS)

@@ -7,8 +7,8 @@ import pytest
 import trio
 
 from novacron.api.operations import responses
-from novacron.orchestration.backups import creation, runner
-from novacron.orchestration.backups.records import SCHEDULES, STATUS
+from novacron.orchestration.backups import core, creation, runner
+from novacron.orchestration.backups.records import SCHEDULES, STATUS, Schedule
 from novacron.orchestration.backups.requests import SetBackupSchedule
 from novacron.orchestration.drains.requests import DrainNode
 from novacron.vm.backups.repository import Repository
@@ -109,6 +109,43 @@ async def test_a_failed_backup_is_shown_and_retried(a, calendar, tmp_path, nurse
     )
     assert b"backup.create" in stored
     assert PASSWORD[:13].encode() not in stored + caplog.text.encode()
+
+
+async def test_a_paused_schedule_does_nothing_until_it_is_resumed(a, calendar, tmp_path, nursery):
+    await create(a, "db", start=False)
+    await set_schedule(a, all=True)
+    (tmp_path / "vault").rename(tmp_path / "unmounted")
+    calendar.days = 2
+    nursery.start_soon(a.backups.runner.controller.run)
+    await until(lambda: runner._failed.values and runner._overdue.values)
+    assert (await a.backups.schedules.set_paused("Nightly", True))["problems"] == []
+    await until(
+        lambda: not (runner._failed.values or runner._overdue.values or a.tasks.unfinished())
+    )
+    edited = await set_schedule(a, all=True, keep_last=1)
+    assert (edited["paused"], edited["all"], edited["keep_last"]) == (True, True, 1)
+
+    # As after a restart, which resumes a retention.
+    task = await a.tasks.enqueue(runner.RetentionTask(schedule="nightly"), "nightly")
+    assert (await a.tasks.wait_ended(task.id)).result == {"deleted": []}
+    (tmp_path / "unmounted").rename(tmp_path / "vault")
+    tasks, runs = len(a.tasks.list()), a.backups.runner.controller.status()["runs"]
+    await until(lambda: a.backups.runner.controller.status()["runs"] > runs + 2)
+    assert len(a.tasks.list()) == tasks
+
+    await a.backups.schedules.set_paused("nightly", False)
+    await until(lambda: count(a, "backup.create") == 1)
+
+
+def test_an_older_node_reads_a_paused_schedule_as_one_without_vms_and_retention():
+    times = {"at": "02:00", "time_zone": "UTC", "since": 1.0}
+    for selection in ({"vms": None}, {"vms": {"1": "db"}, "tags": ("prod",)}):
+        paused = Schedule(name="n", target="t", keep_daily=7, paused=True, **times | selection)
+        stored = SCHEDULES.put("n", paused).value
+        as_read_before = Schedule.model_validate_json(stored)
+        assert not as_read_before.covers("1", ["prod"])
+        assert core.retention_rules(as_read_before) == []
+        assert SCHEDULES.decode(stored) == paused
 
 
 async def test_a_slow_vm_holds_up_no_other_and_a_drain_cancels_its_backup(

@@ -60,6 +60,7 @@ class BackupSchedule(Response):
     keep_daily: int = Field(description="Days of which the last backup is kept.")
     keep_weekly: int = Field(description="Weeks of which the last backup is kept.")
     keep_monthly: int = Field(description="Months of which the last backup is kept.")
+    paused: bool = Field(False, description="If so, nothing happens at `next_run_at`.")
     next_run_at: Timestamp
     problems: list[str] = Field(
         description="VMs that are missing, or whose backup failed or is overdue."

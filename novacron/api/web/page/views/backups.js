@@ -7,7 +7,7 @@ import { dateTime, parseList } from "../parts/format.js";
 import { confirm, field, nameField, openForm, pair, select, tagsField } from "../parts/forms.js";
 import { adminButton } from "../parts/network-forms.js";
 import { table } from "../parts/table.js";
-import { link, note, warning } from "../parts/widgets.js";
+import { badge, link, note, warning } from "../parts/widgets.js";
 
 const RULES = ["last", "daily", "weekly", "monthly"];
 const SECRET = { type: "password", autocomplete: "new-password" };
@@ -60,6 +60,16 @@ const removeTarget = ({ name }) =>
 const deleteSchedule = ({ name }) =>
   confirm(`Delete ${name}`, "Delete", "Its backups stay, and no longer expire.", () => call("DELETE", path`/backup-schedules/${name}`));
 
+function pause({ name }) {
+  const consequence = h("p", {}, "It makes no backups, deletes none and raises no alert until it is resumed.");
+  openForm(`Pause ${name}`, "Pause", consequence, () => post(path`/backup-schedules/${name}/pause`, {}));
+}
+
+function resume({ name, target }) {
+  const consequence = h("p", {}, `It makes up for missed runs at once, and then deletes its expired backups in ${target}.`);
+  openForm(`Resume ${name}`, "Resume", consequence, () => post(path`/backup-schedules/${name}/resume`, {}));
+}
+
 const retention = (one) => RULES.filter((rule) => one[`keep_${rule}`]).map((rule) => `${one[`keep_${rule}`]} ${rule}`);
 
 const TARGET_COLUMNS = [
@@ -69,12 +79,19 @@ const TARGET_COLUMNS = [
 ];
 
 const scheduleColumns = (targets) => [
-  { title: "Schedule", cell: (one) => [one.name, note(`to ${one.target}`)] },
+  { title: "Schedule", cell: (one) => [one.name, " ", one.paused && badge("paused"), note(`to ${one.target}`)] },
   { title: "VMs", long: true, value: (one) => (one.all ? "All" : [...one.vms, ...one.tags.map((tag) => `tag ${tag}`)].join(", ")) },
   { title: "When", cell: (one) => [`${one.days.join(", ") || "Daily"} ${one.at}`, note(one.time_zone)] },
   { title: "Keeps", minor: true, value: (one) => retention(one).join(", ") || "All" },
-  { title: "Next run", minor: true, cell: (one) => dateTime(one.next_run_at) },
-  { end: true, cell: (one) => [adminButton("Edit", () => editSchedule(targets, one)), adminButton("Delete", () => deleteSchedule(one))] },
+  { title: "Next run", minor: true, cell: (one) => dateTime(one.paused ? null : one.next_run_at) },
+  {
+    end: true,
+    cell: (one) => [
+      adminButton("Edit", () => editSchedule(targets, one)),
+      one.paused ? adminButton("Resume", () => resume(one)) : adminButton("Pause", () => pause(one)),
+      adminButton("Delete", () => deleteSchedule(one)),
+    ],
+  },
 ];
 
 export default () => ({
