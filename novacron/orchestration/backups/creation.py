@@ -83,8 +83,7 @@ class BackupCreation:
             async with lock, self._slots[target]:
                 backup, details = await self._back_up(task, arguments)
         except Exception as exc:
-            error = {target: str(exc)}
-            self._catalog.update_status(arguments.vm, lambda status: status.errors.update(error))
+            self._catalog.update_status(arguments.vm, partial(_record_failure, arguments, str(exc)))
             raise
 
         def record_success(status: BackupStatus) -> None:
@@ -151,3 +150,8 @@ class BackupCreation:
             schedules=[one.model_dump(mode="json") for one in self._catalog.schedules.values()],
             target=target,
         )
+
+
+def _record_failure(arguments: BackupTask, error: str, status: BackupStatus) -> None:
+    status.errors[arguments.target] = error
+    status.failed_schedules[arguments.target] = arguments.schedule
