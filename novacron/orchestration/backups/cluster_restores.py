@@ -114,11 +114,6 @@ class ClusterRestores:
         unreadable = [one for one in wanted if one.backup.id in manifests.errors]
         failures = [f"{one.vm.name}: {manifests.errors[one.backup.id]}" for one in unreadable]
         outcome = _Outcome(plan, failures)
-        if survey.older and plan.schedules:
-            plan = plan._replace(schedules=())
-            outcome.notes.append(
-                f"left out the schedules, because {', '.join(survey.older)} would run them although they are paused; upgrade, and run the command again"
-            )
         if request.dry_run:
             _predict(plan, request, survey, outcome)
         else:

@@ -14,7 +14,7 @@ from novacron.orchestration.backups.restores import RestoreTask, run_subtask
 from novacron.orchestration.host import Host
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
-from novacron.orchestration.peers import Node, Peers, UnknownRequestError
+from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.scheduler.candidates import host_of, host_of_neighbour
 from novacron.placement import hosts
 from novacron.record import Record
@@ -58,7 +58,6 @@ RELINK: Final = PeerCall("restore.relink", Relink, Empty)
 class Survey(Record):
     hosts: list[hosts.Host]  # this one first
     nodes: list[Node]  # those that take part, also if they accept no new VMs
-    older: list[str]  # the names of the nodes whose release does not take part
 
 
 class RestoreNodes:
@@ -78,19 +77,16 @@ class RestoreNodes:
         """Return the hosts as if all their VMs ran: an earlier run has left its VMs stopped."""
         neighbours = await self._neighbours.query_all()
         own = host_of(await self._own.status(), self._own.vms())
-        found, older = [_with_stopped(own, [*self._own.vms()])], []
-        nodes = [self.own]
+        found, nodes = [_with_stopped(own, [*self._own.vms()])], [self.own]
         for one in (one for one in neighbours if one.state != "silent"):
             try:
                 await WATCH.call(self._peers, one.node.id, OfRestore())
-            except UnknownRequestError:
-                older.append(one.node.name)
             except NovaCronError:
-                continue  # It has no backups component running, and gets no VM.
+                continue  # Its release is older, or its component backups is down.
             else:
                 found.append(_with_stopped(host_of_neighbour(one), [*one.vms]))
                 nodes.append(one.node)
-        return Survey(found, nodes, older)
+        return Survey(found, nodes)
 
     async def restore(
         self, parent: TaskContext, node: Node, arguments: RestoreTask, name: str
