@@ -85,7 +85,7 @@ class ClusterRestores:
         self._tasks = host.tasks
         self._names = host.admission.names
         self._networks = networks.catalog
-        self._create_network = networks.networks.create
+        self._administration = networks.networks
         self._nodes = nodes
         host.tasks.register(RestoreAllTask, self._run, idle=True)
 
@@ -114,10 +114,10 @@ class ClusterRestores:
         unreadable = [one for one in wanted if one.backup.id in manifests.errors]
         failures = [f"{one.vm.name}: {manifests.errors[one.backup.id]}" for one in unreadable]
         outcome = _Outcome(plan, failures)
+        await self._create_networks(task, plan, outcome, dry_run=request.dry_run)
         if request.dry_run:
             _predict(plan, request, survey, outcome)
         else:
-            await self._create_networks(task, plan, outcome)
             all_readable = all(one.deleted for one in unreadable)
             await self._restore_vms(task, request, plan, outcome, may_revive=all_readable)
             new_ids = restore_plan.new_ids(selection, [*present.vms, *outcome.new_vms])
@@ -175,11 +175,14 @@ class ClusterRestores:
             return True
         return False
 
-    async def _create_networks(self, task: TaskContext, plan: Plan, outcome: _Outcome) -> None:
+    async def _create_networks(
+        self, task: TaskContext, plan: Plan, outcome: _Outcome, *, dry_run: bool
+    ) -> None:
+        create = self._administration.check_new if dry_run else self._administration.create
         for request in plan.networks:
-            task.progress(f"creating network {request.name}")
+            task.progress(f"{'checking' if dry_run else 'creating'} network {request.name}")
             try:
-                is_created, notes = await create_adapted(self._create_network, request)
+                is_created, notes = await create_adapted(create, request)
             except NovaCronError as exc:
                 outcome.failures.append(f"network {request.name}: {exc}")
             else:
@@ -196,7 +199,8 @@ class ClusterRestores:
         may_revive: bool,
     ) -> None:
         """One at a time, so that the order also decides on MACs, image names and pool space."""
-        places = place(plan.vms, (await self._nodes.survey()).hosts, request.pool, ())
+        survey = await self._nodes.survey()  # It now shows which nodes have the networks.
+        places = place(plan.vms, survey.hosts, survey.bridges, request.pool, ())
         for number, one in enumerate(plan.vms):
             name, where = one.vm.name, places[one.vm.name]
             if one.choice.deleted and not may_revive:
@@ -213,7 +217,9 @@ class ClusterRestores:
                 continue
             ancestors = {one.choice.backup.vm_id: one.choice.backup.created_at}
             outcome.new_vms.append(Lineage(id=result["vm"]["id"], name=name, ancestors=ancestors))
-            outcome.vms.append(_vm_view(request, one, where, result["before_start"]))
+            # The node has checked the VM alone; only the plan knows of the other stopped VMs.
+            needs = result["before_start"] or where.obstacles
+            outcome.vms.append(_vm_view(request, one, where, needs))
             outcome.notes += [f"{name}: {result['warning']}"] if result.get("warning") else []
 
     async def _restore(
@@ -242,7 +248,7 @@ class ClusterRestores:
                 raise
             result = await restore_on(own)
             notes.append(f"{vm.name} is on {own.name}, because {where.node_name} failed: {exc}")
-            return Place(own.id, own.name, ""), result
+            return Place(own.id, own.name), result
 
     async def _relink(
         self, nodes: Sequence[Node], new_ids: Mapping[str, str], outcome: _Outcome
@@ -280,13 +286,12 @@ class ClusterRestores:
 
 
 def _predict(plan: Plan, request: RestoreAllBackups, survey: Survey, outcome: _Outcome) -> None:
-    outcome.networks = [one.name for one in plan.networks]
     outcome.schedules = [one.name for one in plan.schedules]
     outcome.notes += [f"cannot restore {one}" for one in outcome.failures]
-    places = place(plan.vms, survey.hosts, request.pool, outcome.networks)
+    places = place(plan.vms, survey.hosts, survey.bridges, request.pool, outcome.networks)
     for one in plan.vms:
         where = places[one.vm.name]
-        outcome.vms.append(_vm_view(request, one, where, [*filter(None, [where.obstacle])]))
+        outcome.vms.append(_vm_view(request, one, where, where.obstacles))
 
 
 def _vm_view(

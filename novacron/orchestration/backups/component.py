@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 class Backups(Feature["BackupServices"]):
     name: ClassVar[str] = "backups"
     peer_calls: ClassVar[tuple[str, ...]] = (
+        "restore.survey",
         "restore.begin",
         "restore.watch",
         "restore.cancel",

@@ -26,7 +26,10 @@ def lineage_of(id: str, name: str, spec: Mapping[str, Any]) -> Lineage:
 
 
 def is_own(backup: Backup, vm: Lineage) -> bool:
-    return backup.vm_id == vm.id or backup.created_at <= vm.ancestors.get(backup.vm_id, -math.inf)
+    until = vm.ancestors.get(backup.vm_id, -math.inf)
+    if until == FOREVER and backup.cluster:
+        return False  # The older release's VM was restored before its original was upgraded.
+    return backup.vm_id == vm.id or backup.created_at <= until
 
 
 def own_backups(backups: Iterable[Backup], vm: Lineage) -> list[Backup]:

@@ -38,7 +38,8 @@ async def create_adapted(
 ) -> tuple[bool, list[str]]:
     """Create a network, if necessary without its outside addresses or its MTU.
 
-    Returns whether it was created, and what the operator must know. It never gives up encryption.
+    Returns whether *create*, which in a dry run only checks, has accepted it, and what the operator
+    must know. It never gives up encryption.
     """
     name = request.name
     no_outside: dict[str, object] = {"outside_addresses": ()} if request.outside_addresses else {}
@@ -53,10 +54,10 @@ async def create_adapted(
         notes = await _notes_on_lan(request)
         if "outside_addresses" in changes:
             notes.append(
-                f"network {name} has no outside address: {refusals[0].why}; set one with `novacron network edit {name} --outside-address ADDRESS`"
+                f"network {name} gets no outside address: {refusals[0].why}; set one with `novacron network edit {name} --outside-address ADDRESS`"
             )
         if "mtu" in changes:
-            notes.append(f"network {name} has a lower MTU than its former {request.mtu}")
+            notes.append(f"network {name} gets a lower MTU than its former {request.mtu}")
         return True, notes
     why, command = refusals[-1].why or refusals[-1].what, create_command(request.model_dump())
     return False, [f"cannot create network {name}: {why}; adapt and run `{command}`"]
@@ -70,6 +71,6 @@ async def _notes_on_lan(request: CreateNetwork) -> list[str]:
     if any(address in ip_network(one) for address, _ in own for one in request.subnets):
         return []
     return [
-        f"network {request.name} has its former subnet {' and '.join(request.subnets)}, in which this host has no address; "
-        f"on another LAN, remove its NICs with `novacron vm nic remove`, and delete and create the network"
+        f"network {request.name} keeps its subnet {' and '.join(request.subnets)}, in which this host has no address; "
+        "on another LAN, create it yourself before the restore, or afterwards remove its NICs and replace it"
     ]

@@ -36,8 +36,7 @@ class Begin(PeerMessage):
 
 
 class OfRestore(PeerMessage):
-    task: str = ""
-    """Empty only asks whether the node's release takes part."""
+    task: str
     version: int = 0
 
 
@@ -49,6 +48,12 @@ class Relink(PeerMessage):
     new_ids: dict[str, str]
 
 
+class Offer(PeerMessage):
+    bridges: list[str] = []  # noqa: RUF012
+    """Those to which the node can connect a NIC."""
+
+
+SURVEY: Final = PeerCall("restore.survey", Empty, Offer)
 BEGIN: Final = PeerCall("restore.begin", Begin, RestoreView)
 WATCH: Final = PeerCall("restore.watch", OfRestore, RestoreView)
 CANCEL: Final = PeerCall("restore.cancel", OfRestore, Empty)
@@ -57,6 +62,7 @@ RELINK: Final = PeerCall("restore.relink", Relink, Empty)
 
 class Survey(Record):
     hosts: list[hosts.Host]  # this one first
+    bridges: dict[str, list[str]]  # by node id
     nodes: list[Node]  # those that take part, also if they accept no new VMs
 
 
@@ -64,10 +70,12 @@ class RestoreNodes:
     def __init__(self, host: Host, peers: Peers, nodes: NodeServices) -> None:
         self._tasks = host.tasks
         self._inventory = host.inventory
+        self._admission = host.admission
         self._peers = peers
         self._own = nodes.own
         self._neighbours = nodes.neighbours
         self.own = nodes.neighbours.own
+        SURVEY.serve(peers, self._offer)
         BEGIN.serve(peers, self._begin)
         WATCH.serve(peers, self._watch)
         CANCEL.serve(peers, self._cancel)
@@ -78,15 +86,18 @@ class RestoreNodes:
         neighbours = await self._neighbours.query_all()
         own = host_of(await self._own.status(), self._own.vms())
         found, nodes = [_with_stopped(own, [*self._own.vms()])], [self.own]
+        bridges = {self.own.id: self._admission.usable_bridges()}
         for one in (one for one in neighbours if one.state != "silent"):
             try:
-                await WATCH.call(self._peers, one.node.id, OfRestore())
+                bridges[one.node.id] = (
+                    await SURVEY.call(self._peers, one.node.id, Empty())
+                ).bridges
             except NovaCronError:
                 continue  # Its release is older, or its component backups is down.
             else:
                 found.append(_with_stopped(host_of_neighbour(one), [*one.vms]))
                 nodes.append(one.node)
-        return Survey(found, nodes)
+        return Survey(found, bridges, nodes)
 
     async def restore(
         self, parent: TaskContext, node: Node, arguments: RestoreTask, name: str
@@ -136,6 +147,9 @@ class RestoreNodes:
         else:
             await RELINK.call(self._peers, node.id, request)
 
+    async def _offer(self, node: str, request: Empty) -> Offer:
+        return Offer(bridges=self._admission.usable_bridges())
+
     async def _begin(self, node: str, request: Begin) -> RestoreView:
         arguments = request.arguments
         task = await self._tasks.enqueue(
@@ -144,8 +158,6 @@ class RestoreNodes:
         return RestoreView(task=self._tasks.view(task.id))
 
     async def _watch(self, node: str, request: OfRestore) -> RestoreView:
-        if not request.task:
-            return RestoreView()
         self._check_is_restore(request.task)
         return RestoreView(
             task=await self._tasks.watch(request.task, request.version, POLL_SECONDS)

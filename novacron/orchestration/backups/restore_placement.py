@@ -6,7 +6,7 @@ Unlike the scheduler, it refuses no VM: each goes where the least stands between
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from novacron.orchestration.backups.restore_plan import PlannedVm
 from novacron.orchestration.host.guest_networks import networks_of
@@ -24,14 +24,15 @@ from novacron.vm.versions import required_version
 class Place(Record):
     node_id: str
     node_name: str
-    obstacle: str  # why the VM could not run there beside the earlier ones; empty if it could
+    obstacles: Sequence[str] = ()  # why the VM could not run there beside the earlier ones
 
 
 class _Node:
     """A host with the VMs that were placed on it, which all count as running."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, bridges: Collection[str]) -> None:
         self.host = host
+        self.bridges = bridges
         self.free = dict(host.free)
         self.used = {CPUS: host.used_cpus, MEMORY: host.used_memory}
         self.names = set(host.vms)
@@ -49,6 +50,17 @@ class _Node:
                 needed[disk(pool) if pool else next(pools, disk(LOCAL))] += size_bytes
         return needed
 
+    def lacks(self, vm: Vm) -> list[str]:
+        """Return what keeps *vm* from starting here, whatever else runs."""
+        bridges = sorted({nic.bridge for nic in vm.nics if nic.bridge} - {*self.bridges})
+        found = [f"the node lacks bridge {', '.join(bridges)}"] if bridges else []
+        return [*found, *filter(None, [why_unfit(self.host, _demands(vm))])]
+
+    def shortage(self, vm: Vm) -> list[str]:
+        if not (shortage := find_shortage(self.free, _amounts([vm]))):
+            return []
+        return [f"{shortage} once the other VMs run" if self.used[MEMORY] else shortage]
+
     def add(self, one: PlannedVm, pool: str | None) -> None:
         amounts = _amounts([one.vm])
         for name, amount in (*amounts.items(), *self.space_needed([one], pool).items()):
@@ -61,20 +73,26 @@ class _Node:
 
 
 def place(
-    vms: Sequence[PlannedVm], hosts: Sequence[Host], pool: str | None, new_networks: Collection[str]
+    vms: Sequence[PlannedVm],
+    hosts: Sequence[Host],
+    bridges: Mapping[str, Collection[str]],
+    pool: str | None,
+    new_networks: Collection[str],
 ) -> dict[str, Place]:
     """Return a place for each VM, by name. Earlier VMs and earlier *hosts* are preferred.
 
-    *new_networks* are taken to be on every host.
+    *bridges* are by host id. *new_networks* are taken to be on every host.
     """
-    nodes = [_Node(host._replace(networks={*host.networks, *new_networks})) for host in hosts]
+    nodes = [
+        _Node(host._replace(networks={*host.networks, *new_networks}), bridges.get(host.id, ()))
+        for host in hosts
+    ]
     places = {}
     for group in _start_order_groups(vms):
         node = min(nodes, key=lambda node: _costs(node, group, pool))
         for one in group:
-            unfit = why_unfit(node.host, _demands(one.vm))
-            obstacle = unfit or find_shortage(node.free, _amounts([one.vm]))
-            places[one.vm.name] = Place(node.host.id, node.host.name, obstacle)
+            obstacles = node.lacks(one.vm) + node.shortage(one.vm)
+            places[one.vm.name] = Place(node.host.id, node.host.name, obstacles)
             node.add(one, pool)
     return places
 
@@ -100,7 +118,8 @@ def _costs(node: _Node, group: Sequence[PlannedVm], pool: str | None) -> tuple[f
     return (
         bool(host.barred),
         bool(find_shortage(node.free, node.space_needed(group, pool))),
-        sum(bool(why_unfit(host, _demands(vm))) for vm in vms),
+        sum(len(node.lacks(vm)) for vm in vms),
+        sum(not vm.where.items() <= host.labels.items() for vm in vms),
         sum(vm.memory_bytes > limits[MEMORY] or vm.cpus > limits[CPUS] for vm in vms),
         0 if pool else sum(disk(name) not in node.free for name in pools),
         -sum(name in node.names for vm in vms for name in vm.after),
@@ -124,7 +143,6 @@ def _amounts(vms: Sequence[Vm]) -> dict[str, float]:
 def _demands(vm: Vm) -> Demands:
     return Demands(
         features=features(vm.cpu_model),
-        labels=frozenset(vm.where.items()),
         packages=required_packages(tpm=vm.tpm, secure_boot=vm.secure_boot),
         spec_version=required_version(vm),
         networks=networks_of(vm),

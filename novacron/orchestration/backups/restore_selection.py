@@ -51,7 +51,7 @@ def select(
     living: list[Choice] = []
     holders: dict[str, Lineage] = {}
     for seen in ranked:
-        found, without_backup = _living(seen, by_vm)
+        found, without_backup = _living(seen, by_vm, _moved_on(seen, by_vm, clusters))
         living += sorted(found, key=lambda one: -one.backup.created_at)
         holders |= {vm.name.lower(): vm for vm in without_backup}
         notes += [f"{vm.name} was in the cluster, but has no backup here" for vm in without_backup]
@@ -61,9 +61,9 @@ def select(
     # An older node may have backed up a VM that was created after the last outline.
     winners = _winners([*unknown, *living], {}, notes)
     holders |= {one.vm.name.lower(): one.vm for one in winners}
-    if not clusters and len(winners) > 1:
+    if unjudged := sorted(one.vm.name for one in winners if not one.cluster):
         notes.append(
-            "these backups are from an older release, and do not say which VMs were deleted"
+            f"an older release made the backups of {', '.join(unjudged)}; they do not say whether a VM was deleted, and have no schedules and no names of images"
         )
     if len(ranked) > 1:
         ids = ", ".join(one.cluster[:8] for one in ranked)
@@ -71,11 +71,25 @@ def select(
     return Selection([*winners, *_winners(deleted, holders, notes)], ranked, notes)
 
 
-def _living(seen: LastSeen, by_vm: dict[str, list[Backup]]) -> tuple[list[Choice], list[Lineage]]:
+def _moved_on(
+    seen: LastSeen, by_vm: dict[str, list[Backup]], clusters: Sequence[LastSeen]
+) -> set[str]:
+    """Return the ids of VMs that another cluster had later, as after their node joined it."""
+    listed = {vm.id for one in clusters if one.at > seen.at for vm in one.outline.vms}
+    return listed | {
+        id
+        for id, (*_, last) in by_vm.items()
+        if last.created_at > seen.at and last.cluster not in ("", seen.cluster)
+    }
+
+
+def _living(
+    seen: LastSeen, by_vm: dict[str, list[Backup]], moved_on: set[str]
+) -> tuple[list[Choice], list[Lineage]]:
     """Return a cluster's VMs with their backups, and those that have none."""
     listed = {vm.id for vm in seen.outline.vms}
     found, without_backup = [], []
-    for vm in seen.outline.vms:
+    for vm in (vm for vm in seen.outline.vms if vm.id not in moved_on):
         # The backups of an original that lives beside its copy stand for the original alone.
         ids = [vm.id, *(id for id in vm.ancestors if id not in listed)]
         if own := own_backups((one for id in ids for one in by_vm.get(id, ())), vm):
@@ -93,13 +107,16 @@ def _unlisted(
     for choice in living:
         for id in (choice.vm.id, *choice.vm.ancestors):
             heirs[id].append(choice.vm)
+    # The backups of older releases name no cluster. One that has such a VM is taken for theirs.
+    untagged = {id for id, backups in by_vm.items() if not backups[0].cluster}
+    upgraded = [one for one in clusters if any(vm.id in untagged for vm in one.outline.vms)]
     for id, (*_, last) in by_vm.items():
         if not any(is_own(last, vm) for vm in heirs.get(id, ())):
-            # The backups of older releases name no cluster.
-            later = (
-                one.at >= last.created_at for one in clusters if last.cluster in ("", one.cluster)
+            own = [one for one in clusters if one.cluster == last.cluster] or upgraded
+            is_deleted = any(
+                one.at >= last.created_at for one in own if last.cluster in ("", one.cluster)
             )
-            yield Choice(Lineage(id=id, name=last.vm_name), last, last.cluster, any(later))
+            yield Choice(Lineage(id=id, name=last.vm_name), last, last.cluster, is_deleted)
 
 
 def _winners(

@@ -34,6 +34,7 @@ from novacron.vm.errors import (
     VmUnavailableError,
 )
 from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.networks import tap
 from novacron.vm.qemu.allowances import guest_capacity_bytes
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.cpu_probe import CpuProbeError
@@ -210,6 +211,10 @@ class VmAdmission:
         with noting():
             await self._check_published_ports(request)
         return [str(one).removeprefix(f"{request.error_summary}: ") for one in found]
+
+    def usable_bridges(self) -> list[str]:
+        """Return the bridges that VMs may use, and that exist."""
+        return [bridge for bridge in self._settings.bridges if tap.exists(bridge)]
 
     @contextlib.contextmanager
     def reserving(self, vm: Vm) -> Iterator[None]:

@@ -12,6 +12,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.images.local import ImageNames
 from novacron.orchestration.vms.blueprint import new_mac
+from novacron.orchestration.vms.cpu_model import checked_cpu_model
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import
 from novacron.orchestration.vms.views import summary
 from novacron.stored import new_id
@@ -20,8 +21,15 @@ from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm import archive
 from novacron.vm.cloud_init.seed import instance_id
 from novacron.vm.devices.registry import with_image
-from novacron.vm.errors import VmCapacityError, VmConflictError, VmNotFoundError, VmUnavailableError
+from novacron.vm.errors import (
+    VmCapacityError,
+    VmConflictError,
+    VmInvalidError,
+    VmNotFoundError,
+    VmUnavailableError,
+)
 from novacron.vm.pool_layout import PoolChoice
+from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.spec import Image, Publish, Vm
 from novacron.vm.storage.images import store
 from novacron.vm.storage.images.file_streams import FileSource
@@ -56,6 +64,7 @@ class VmImports:
         self._pools = host.pools
         self._power = host.power
         self._admission = host.admission
+        self._hypervisor = host.hypervisor
         self._tasks = host.tasks
         self._names = names
         host.tasks.register(Import, self._create_vm_from_archive)
@@ -126,7 +135,7 @@ class VmImports:
         # Unpacking is slow: the name may have been taken meanwhile.
         await self._admission.admit_stopped(vm)
         notes += pool.notes if isinstance(pool, PoolChoice) else ()
-        result = result | {"before_start": await self._admission.before_start(vm)}
+        result = result | {"before_start": await self._before_start(vm)}
         new_images: list[Image] = []
         duplicates = {}
         for image in unpacked_images:
@@ -165,6 +174,18 @@ class VmImports:
             for image in named:
                 self._inventory.cache_image(image)
             self._inventory.cache(vm)
+
+    async def _before_start(self, vm: Vm) -> list[str]:
+        needs = await self._admission.before_start(vm)
+        try:
+            # Admission leaves this to QEMU, and to a guest that does not boot without its level.
+            await checked_cpu_model(self._hypervisor, vm.cpu_model or CPU_MODEL)
+        except VmInvalidError as exc:
+            exc.remedy = f"choose another with `novacron vm edit {vm.name} --cpu-model auto`"
+            needs.append(str(exc))
+        except VmUnavailableError as exc:
+            needs.append(str(exc))
+        return needs
 
     async def _assign_identity(self, name: str, notes: list[str], vm: Vm) -> Vm:
         """Give an imported VM its name, unique addresses and, if it is a copy, a new instance id.

@@ -67,12 +67,8 @@ class NetworkAdministration:
 
     async def create(self, request: CreateNetwork) -> JsonObject:
         """Create a network on all nodes that can have it. A refusal changes nothing."""
-        draft = definition.define(request)
-        what = f"cannot create network {draft.name}"
-        # First, because the hosts would report another network's subnet as a mere route.
-        definition.check_new(draft, await self._current_networks(), what)
-        await self._check_outside_addresses(draft.outside_addresses, what)
-        network = host_fit.fitted(draft, request, await self._hosts.survey(draft))
+        network = await self.check_new(request)
+        what = f"cannot create network {network.name}"
 
         def add(networks: Mapping[str, GuestNetwork], nics: Sequence[NicRecord]) -> GuestNetwork:
             definition.check_new(network, networks.values(), what)
@@ -81,6 +77,15 @@ class NetworkAdministration:
         await change_network(self._catalog, network.name, add)
         await self._hosts.wait_applied(network.name)
         return await self.view(network.name)
+
+    async def check_new(self, request: CreateNetwork) -> GuestNetwork:
+        """Return the network that :meth:`create` would make, or raise its refusal."""
+        draft = definition.define(request)
+        what = f"cannot create network {draft.name}"
+        # First, because the hosts would report another network's subnet as a mere route.
+        definition.check_new(draft, await self._current_networks(), what)
+        await self._check_outside_addresses(draft.outside_addresses, what)
+        return host_fit.fitted(draft, request, await self._hosts.survey(draft))
 
     async def edit(self, request: EditNetwork) -> JsonObject:
         """Change a network's settings, and then its gateway node."""

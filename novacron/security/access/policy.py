@@ -220,6 +220,7 @@ RULES: dict[str, Rule] = {
     "vm.room": Rule(None, node=True),
     "vm.return": Rule(None, node=True, changes=True),
     # `backup restore --all` has other nodes restore VMs, which an operator may do too.
+    "restore.survey": Rule(None, node=True),
     "restore.begin": Rule(None, node=True, changes=True),
     "restore.watch": Rule(None, node=True),
     "restore.cancel": Rule(None, node=True, changes=True),
