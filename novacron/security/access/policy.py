@@ -122,6 +122,8 @@ RULES: dict[str, Rule] = {
     },
     "backup.target.prune": Rule(Role.ADMIN, changes=True),
     "backup.target.unlock": Rule(Role.ADMIN, changes=True),
+    "backup.schedule.pause": Rule(Role.ADMIN, changes=True),
+    "backup.schedule.resume": Rule(Role.ADMIN, changes=True),
     "backup.restore_all": Rule(Role.ADMIN, changes=True),  # creates networks
     "replica.clone": Rule(Role.OPERATOR, changes=True),
     "replica.delete": Rule(Role.OPERATOR, changes=True),
@@ -219,6 +221,12 @@ RULES: dict[str, Rule] = {
     "vm.withdraw": Rule(None, node=True, changes=True),
     "vm.room": Rule(None, node=True),
     "vm.return": Rule(None, node=True, changes=True),
+    # `backup restore --all` has other nodes restore VMs, which an operator may do too.
+    "restore.survey": Rule(None, node=True),
+    "restore.begin": Rule(None, node=True, changes=True),
+    "restore.watch": Rule(None, node=True),
+    "restore.cancel": Rule(None, node=True, changes=True),
+    "restore.relink": Rule(None, node=True, changes=True),
     # Replication of a VM to another node. The stream of each round is audited.
     "replica.begin": Rule(None, node=True),
     "replica.find": Rule(None, node=True),
