@@ -198,7 +198,7 @@ class Restic:
                     env=self._environment(),
                     start_new_session=True,
                 )
-                lower_priority(process.pid)
+                _lower_priority(process.pid)
                 run, feed = _Run(process, futile), None if isinstance(stdin, bytes) else stdin
                 if "--no-lock" in arguments:
                     return await run.finish(feed)
@@ -244,7 +244,7 @@ class Restic:
         return ["--cacert", key_file(location.s3_ca, stack)] if location.s3_ca else []
 
 
-def lower_priority(pid: int) -> None:
+def _lower_priority(pid: int) -> None:
     """Make restic and its ssh yield the CPU to guests, and die first when memory runs out."""
     with contextlib.suppress(OSError):
         os.setpriority(os.PRIO_PGRP, pid, NICE)

@@ -10,7 +10,12 @@ from novacron.units import KIB, MIB
 from novacron.vm.backups import reserve
 from novacron.vm.errors import VmCapacityError, VmUnavailableError
 from tests.vm.backups.repositories import quick_repository
-from tests.vm.backups.vaults import back_up, begin
+from tests.vm.backups.vaults import back_up, begin, opened
+
+OPENSSH_DF = """config
+        Size         Used        Avail       (root)    %Capacity
+   264212084     42426008     63964904    221786076          16%
+"""
 
 
 @pytest.fixture
@@ -78,3 +83,11 @@ async def test_a_deletion_that_restic_only_claims_is_an_error(vault, tmp_path):
     with pytest.raises(VmUnavailableError, match="still listed"):
         await vault.delete(await vault.index(), [first])
     assert (await vault.index()).backups == [first]
+
+
+async def test_the_free_space_on_an_openssh_server_is_what_its_user_may_fill(vault, tmp_path):
+    (tmp_path / "bin/sftp").write_text(f"#!/bin/sh\ncat >/dev/null; echo '{OPENSSH_DF}'\n")
+    (tmp_path / "bin/sftp").chmod(0o755)
+    keys = {"ssh_key": "key", "ssh_known_hosts": "host"}
+    server = opened(tmp_path, url="sftp:backup@127.0.0.1:/vault", **keys)
+    assert await server.free_bytes() == 63964904 * KIB

@@ -171,7 +171,7 @@ async def test_a_server_holds_backups(namespace, tmp_path, start, secret, cause)
     index = await vault.index()
     assert index.backups == [first]
     assert await vault.read(index, "first.raw") == data
-    assert (await vault.free_bytes() is None) == (start is start_s3)
+    assert await vault.free_bytes() is None  # Neither S3 nor rclone's server can tell.
     files = vault._restic.files
     assert await files.sizes(reserve.FOLDER) == {f"{reserve.FOLDER}/0": MIB}
     await reserve.release(files)
