@@ -84,6 +84,7 @@ async def test_everything_is_restored_with_networks_and_relations(members, a, b)
     db = await add_vm(members[0], "db", "10.20.0.5", after=["web"], pool="team")
     await a.inventory.update(db.id, firewall=Firewall(rules=[FirewallRule(peer_vm=web.id)]))
     await create(b, "kept", start=False)
+    await b.neighbours.query_all()
     for node, name in ((a, "db"), (a, "web"), (b, "kept")):
         await back_up(node, name)
     responses.VmBackupList.model_validate({"backups": await listed(b)})
@@ -93,7 +94,8 @@ async def test_everything_is_restored_with_networks_and_relations(members, a, b)
 
     result = await do(b, b.backups.cluster_restores.restore_all, RestoreAllBackups(**VAULT))
     assert (result["restored"], result["existing"]) == (["db", "web"], ["kept"])
-    new_db, new_web = map(b.inventory.find_vm, ("db", "web"))
+    # Their start order keeps them together, on the emptier node.
+    new_db, new_web = map(a.inventory.find_vm, ("db", "web"))
     assert (new_db.nics, new_web.nics, new_db.pool) == (db.nics, web.nics, "team")
     assert new_db.firewall.rules[0].peer_vm == new_db.related_ids["web"] == new_web.id != web.id
     assert new_db.instance_id == db.id

@@ -19,6 +19,7 @@ from novacron.orchestration.requests import EditVm, OfVm
 from novacron.orchestration.storage.requests import AddDisk
 from novacron.vm.devices import firmware
 from novacron.vm.errors import VmCapacityError, VmError, VmInvalidError, VmUnavailableError
+from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.spec import Firewall, FirewallRule, Nic, Publish
 from tests.orchestration.backups.nodes import assert_no_leftovers, back_up, disks, do, listed
 from tests.orchestration.networks.reserving import add_network, add_vm, delete_vm, until_reserved
@@ -128,7 +129,7 @@ async def test_a_vm_arrives_on_an_unlike_host_and_starts_once_it_has_been_adapte
     with pytest.raises(VmInvalidError, match="nic remove db"):
         await b.power.start(b.inventory.find_vm("db"))
     await b.vms.edit(EditVm(vm="db", memory_bytes=128 * MIB))
-    await b.vms.edit(EditVm(vm="db", publish=(), cpu_model="auto"))
+    await b.vms.edit(EditVm(vm="db", publish=(), cpu_model=CPU_MODEL))
     await do(b, b.nics.remove, OfNic(vm="db", nic="br9"))
     await add_network(members[1])
     await until_reserved(members[1], {"db": ["10.20.0.5"]})
@@ -136,7 +137,9 @@ async def test_a_vm_arrives_on_an_unlike_host_and_starts_once_it_has_been_adapte
     with pytest.raises(VmCapacityError, match="db --cpus"):
         await b.power.start(b.inventory.find_vm("db"))
     await b.vms.edit(EditVm(vm="db", cpus=1))
-    await do(b, b.nics.remove, OfNic(vm="db", nic="backend"))
+    # These nodes have no network service that could connect the private NIC.
+    vm = b.inventory.find_vm("db")
+    await b.inventory.update(vm.id, nics=vm.nics[1:])
     await do(b, b.commands.start, OfVm(vm="db"))
 
 
