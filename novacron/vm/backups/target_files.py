@@ -108,9 +108,11 @@ class DirectoryFiles(TargetFiles):
     async def _sizes(self, folder: str) -> dict[str, int]:
         def read() -> dict[str, int]:
             found = {}
-            for path in self._root().glob(f"{folder}/*"):
-                with contextlib.suppress(FileNotFoundError):
-                    found[path.name] = path.stat().st_size
+            # Not a glob, to which a folder that cannot be read is empty.
+            with contextlib.suppress(FileNotFoundError), os.scandir(self._root() / folder) as files:
+                for file in files:
+                    with contextlib.suppress(FileNotFoundError):
+                        found[file.name] = file.stat().st_size
             return found
 
         return await self._in_thread(read)
@@ -146,7 +148,13 @@ class SftpFiles(TargetFiles):
         return int(found[1]) * KIB if found else None
 
     async def _sizes(self, folder: str) -> dict[str, int]:
-        rows = (line.split() for line in (await self._run(f"-ls -ln {folder}")).splitlines())
+        try:
+            listing = await self._run(f"ls -ln {folder}")
+        except OSError as exc:
+            if re.search("Can't ls: .* not found", str(exc)):
+                return {}
+            raise
+        rows = (line.split() for line in listing.splitlines())
         return {row[-1].rpartition("/")[2]: int(row[4]) for row in rows if len(row) == 9}
 
     async def _write(self, path: str, content: bytes) -> None:

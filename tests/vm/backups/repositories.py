@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.poly1305 import Poly1305
 
 from novacron.vm.backups.s3_files import S3Files
 from novacron.vm.errors import VmError
+from tests.listing import matching
 from tests.orchestration.qemu_host import until
 from tests.prerequisites import unavailable
 
@@ -122,7 +123,7 @@ def zero_trees(repository: Path) -> None:
 
 
 def lock_files(repository: Path) -> list[Path]:
-    return list(repository.glob("locks/" + "?" * 64))
+    return matching(repository, "locks/" + "?" * 64)
 
 
 @asynccontextmanager

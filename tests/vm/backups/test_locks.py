@@ -10,7 +10,7 @@ import trio
 
 from novacron.vm.backups import locks
 from novacron.vm.backups.processes import Processes
-from novacron.vm.errors import VmConflictError
+from novacron.vm.errors import VmConflictError, VmUnavailableError
 from tests.orchestration.qemu_host import until
 from tests.vm.backups.repositories import damage_largest_pack, leave_lock, lock_files, locked
 from tests.vm.backups.vaults import back_up, opened
@@ -84,3 +84,11 @@ async def test_an_unreadable_lock_stops_no_restore_and_can_be_removed(vault, tmp
     assert (holder.state, holder.lock.host) == ("unknown", locks.UNKNOWN_HOST)
     await vault.locks.remove([holder])
     assert await vault.locks.holders() == []
+
+
+async def test_a_folder_that_cannot_be_listed_does_not_pass_for_empty(vault, tmp_path):
+    files = vault._restic.files
+    assert await files.sizes("absent") == {}
+    (tmp_path / "vault/loop").symlink_to("loop")  # Permissions would not stop root.
+    with pytest.raises(VmUnavailableError):
+        await files.sizes("loop")

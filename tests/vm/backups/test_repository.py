@@ -27,6 +27,7 @@ from tests.vm.backups.repositories import (
     damage_largest_pack,
     isolate_restic,
     leave_lock,
+    lock_files,
     quick_repository,
     shell,
 )
@@ -117,7 +118,7 @@ async def test_a_lock_is_waited_for_until_its_process_is_killed(vault, tmp_path)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(store)
-        await until(lambda: list(tmp_path.glob("vault/locks/" + "?" * 64)))
+        await until(lambda: lock_files(tmp_path / "vault"))
         [process] = [one for one in psutil.Process().children() if one.name() == "restic"]
         assert PASSWORD not in " ".join(process.cmdline())
         assert Path(f"/proc/{process.pid}/oom_score_adj").read_text() == "1000\n"
