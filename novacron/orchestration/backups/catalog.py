@@ -15,7 +15,7 @@ from novacron.orchestration.backups.records import (
     Schedule,
     Target,
 )
-from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.catalog.records import VMS, VmRecord
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.nodes.neighbours import Neighbours
@@ -81,9 +81,10 @@ class BackupCatalog:
         repository = self.repository(await self.find_target(name), task)
         return repository, await repository.index(vm_id)
 
-    def vms(self) -> list[Lineage]:
+    def vms(self, fresh: Mapping[str, VmRecord] | None = None) -> list[Lineage]:
         """Return the cluster's VMs, also those of nodes that are down; this node's come first."""
-        records, own_id = self.cluster.view(VMS), self._neighbours.own.id
+        records = self.cluster.view(VMS) if fresh is None else fresh
+        own_id = self._neighbours.own.id
         names = {id: one.name for id, one in records.items() if one.node != own_id}
         names |= {vm["id"]: vm["name"] for one in self._neighbours.cached() for vm in one.vms}
         local = self._inventory.vms

@@ -35,8 +35,8 @@ from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.storage.pools import LOCAL
 
-MAX_OUTLINE_ATTEMPTS: Final = 5
-"""How many of a cluster's newest backups are tried, if their manifests are damaged."""
+MAX_OUTLINE_ATTEMPTS: Final = 50
+"""How many of a cluster's newest backups are tried: one may be damaged or made without a quorum."""
 MAX_PARALLEL_READS: Final = 4  # each restic takes up to 60 MiB to derive its key
 
 
@@ -137,10 +137,12 @@ class ClusterRestores:
         clusters = []
         for cluster, newest_first in by_cluster.items():
             for backup in newest_first[:MAX_OUTLINE_ATTEMPTS]:
-                if (manifest := await manifests.load(backup)) is not None:
-                    if manifest.cluster is not None:
-                        clusters.append(LastSeen(cluster, backup.created_at, manifest.cluster))
+                manifest = await manifests.load(backup)
+                if manifest is not None and manifest.cluster is not None:
+                    clusters.append(LastSeen(cluster, backup.created_at, manifest.cluster))
                     break
+                if manifest is not None and not cluster:
+                    break  # An earlier release names no cluster, and stores no outlines.
         selection = select(backups, clusters, self._catalog.cluster_id(), request.cluster or "")
         if not selection.choices:
             known = ", ".join(sorted(one[:8] for one in by_cluster if one))

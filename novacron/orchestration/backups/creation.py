@@ -12,15 +12,18 @@ from weakref import WeakValueDictionary
 import trio
 
 from novacron.component import JsonObject
+from novacron.errors import NovaCronError
 from novacron.orchestration.backups.catalog import BackupCatalog, byte_progress
 from novacron.orchestration.backups.network_definitions import definition_of
-from novacron.orchestration.backups.records import BackupStatus
+from novacron.orchestration.backups.records import SCHEDULES, BackupStatus
 from novacron.orchestration.backups.requests import CreateBackup
 from novacron.orchestration.backups.targets import backup_view
+from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.networks.catalog import NetworkCatalog
+from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.storage.temporary_snapshots import (
     BACKUP_PREFIX,
     BACKUP_TASK,
@@ -36,6 +39,7 @@ from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Vm
 
 MAX_PARALLEL_BACKUPS: Final = 2  # per target, so that a dead one holds up no other
+OUTLINE_SECONDS: Final = 5.0
 
 
 class BackupTask(TaskArguments):
@@ -120,7 +124,7 @@ class BackupCreation:
             await writer.store_files(backup, vm, self._inventory.images)
             await self._check_still_owned(vm, snapshot)
         task.progress("storing the manifest")
-        networks, outline = self._network_requests(vm), self._outline(repository.name)
+        networks, outline = self._network_requests(vm), await self._outline(repository.name)
         backup = await writer.commit(backup, vm, capture.state, networks, outline)
         task.progress("merging overlays")
         await self._snapshots.wait_deleted(vm, snapshot)
@@ -143,11 +147,19 @@ class BackupCreation:
         names = sorted(networks_of(vm) & known.keys())
         return [definition_of(known[name]) | {"default": False} for name in names]
 
-    def _outline(self, target: str) -> ClusterOutline:
+    async def _outline(self, target: str) -> ClusterOutline | None:
+        """None without a quorum: a restore takes a VM that an outline lacks for deleted."""
+        try:
+            collections = await self._catalog.cluster.start()
+            vms = await collections.read_all(VMS, within=OUTLINE_SECONDS)
+            networks = await collections.read_all(NETWORKS, within=OUTLINE_SECONDS)
+            schedules = await collections.read_all(SCHEDULES, within=OUTLINE_SECONDS)
+        except NovaCronError:
+            return None
         return ClusterOutline(
-            vms=self._catalog.vms(),
-            networks=[definition_of(one) for _, one in sorted(self._networks.networks.items())],
-            schedules=[one.model_dump(mode="json") for one in self._catalog.schedules.values()],
+            vms=self._catalog.vms(vms),
+            networks=[definition_of(one) for _, one in sorted(networks.items())],
+            schedules=[one.model_dump(mode="json") for one in schedules.values()],
             target=target,
         )
 

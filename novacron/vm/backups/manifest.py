@@ -47,4 +47,4 @@ class Manifest(Stored):
     networks: list[dict[str, Any]]
     """The requests that create the VM's guest networks."""
     cluster: ClusterOutline | None = None
-    """None in the backups of earlier releases."""
+    """None in the backups of earlier releases, and of a node that had no quorum."""

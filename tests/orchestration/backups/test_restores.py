@@ -21,6 +21,7 @@ from novacron.orchestration.storage.requests import (
 from novacron.vm.devices import state_files
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Firewall, FirewallRule
+from tests.listing import matching
 from tests.orchestration.backups.nodes import (
     assert_no_leftovers,
     back_up,
@@ -152,7 +153,7 @@ async def test_a_frozen_guest_is_booted_from_its_backup_and_reads_a_file_from_it
     )
     assert result["boot_seconds"] > 0
     await assert_no_leftovers(b)
-    assert [path for path in b.pools.get("local").path.glob("*/**/*") if path.is_file()] == []
+    assert [path for path in matching(b.pools.get("local").path, "*/**/*") if path.is_file()] == []
 
     await do(a, a.backups.disks.attach, AttachBackup(vm="db", **VAULT))
     await assert_no_leftovers(a)

@@ -3,6 +3,7 @@
 import pytest
 
 from novacron.cli.backups.cluster_restores import format_cluster_restore
+from novacron.orchestration.backups import creation
 from novacron.orchestration.backups.requests import (
     AttachBackup,
     ListBackups,
@@ -250,3 +251,23 @@ async def test_a_deleted_vm_waits_for_a_living_one_that_another_node_cannot_rest
     result = await restore_all(a, skip_deleted=True)
     assert [(vm["name"], vm["node"]) for vm in result["vms"]] == [("db", "a")]
     assert "because b failed" in result["warning"]
+
+
+async def test_a_node_without_a_quorum_calls_no_vm_deleted(members, a, b, monkeypatch):
+    for parts in (a, b):
+        parts.backups.creation._catalog.cluster_id = lambda: "c0ffee"
+    await create(a, "trial", start=False)
+    await back_up(a, "trial")
+    await delete(members, "trial")
+    await members[0].is_indexed(await create(b, "kept", start=False))
+    await create(a, "db", start=False)
+    await back_up(a)
+    with monkeypatch.context() as patch:
+        patch.setattr(members[1], "has_quorum", False)
+        patch.setattr(creation, "OUTLINE_SECONDS", 0.1)
+        patch.setattr(b.backups.creation._catalog, "vms", lambda *_: [])  # Its views are stale.
+        await back_up(b, "kept")
+    await delete(members, "db")
+
+    plan = await restore_all(a, dry_run=True)
+    assert [(vm["name"], vm["deleted"]) for vm in plan["vms"]] == [("db", False), ("trial", True)]
