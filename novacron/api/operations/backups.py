@@ -52,7 +52,8 @@ class BackupOperations(Group):
 
     @operation("backup.restore", f"POST {_TARGET}/restore")
     async def restore(self, caller: Caller, request: requests.RestoreBackup) -> JsonObject:
-        """Create a new, stopped VM from a backup. Refused if a VM has its name."""
+        """Create a new, stopped VM from a backup. Refused if a VM has its name. The task's result
+        says in `before_start` what the VM lacks on this host."""
         return self._task_response(
             await (await self._use(Backups)).restores.restore(request, str(caller))
         )
@@ -103,10 +104,46 @@ class BackupAdministration(Group):
         """Remove a backup target from the cluster. Its backups stay in the repository."""
         return await (await self._use(Backups)).targets.remove(request.target)
 
+    @operation("backup.target.prune", f"POST {_TARGET}/prune")
+    async def prune_target(self, caller: Caller, request: requests.OfBackupTarget) -> JsonObject:
+        """Free the data that no backup needs, also on a full target. The task's result has
+        `free_bytes`, which is null if the target cannot tell."""
+        targets = (await self._use(Backups)).targets
+        return self._task_response(await targets.prune(request.target, str(caller)))
+
+    @operation("backup.target.unlock", f"POST {_TARGET}/unlock")
+    async def unlock_target(
+        self, caller: Caller, request: requests.UnlockBackupTarget
+    ) -> JsonObject:
+        """Remove the locks of restic processes that have ended, and those of `host`. The task's
+        result lists the locks that were `removed` and `kept`."""
+        locks = (await self._use(Backups)).locks
+        return self._task_response(await locks.unlock(request, str(caller)))
+
     @operation("backup.schedule.set", "POST /backup-schedules", answer="BackupSchedule")
     async def set_schedule(self, caller: Caller, request: requests.SetBackupSchedule) -> JsonObject:
-        """Create or replace a backup schedule with its retention."""
+        """Create or replace a backup schedule with its retention. A paused one stays paused."""
         return await (await self._use(Backups)).schedules.set(request)
+
+    @operation(
+        "backup.schedule.pause", "POST /backup-schedules/{schedule}/pause", answer="BackupSchedule"
+    )
+    async def pause_schedule(
+        self, caller: Caller, request: requests.OfBackupSchedule
+    ) -> JsonObject:
+        """Pause a backup schedule: it starts no backup, deletes none, and raises no alert."""
+        return await (await self._use(Backups)).schedules.set_paused(request.schedule, True)
+
+    @operation(
+        "backup.schedule.resume",
+        "POST /backup-schedules/{schedule}/resume",
+        answer="BackupSchedule",
+    )
+    async def resume_schedule(
+        self, caller: Caller, request: requests.OfBackupSchedule
+    ) -> JsonObject:
+        """Resume a paused backup schedule. One backup makes up for the runs that it has missed."""
+        return await (await self._use(Backups)).schedules.set_paused(request.schedule, False)
 
     @operation("backup.schedule.delete", "DELETE /backup-schedules/{schedule}", answer="Deleted")
     async def delete_schedule(
@@ -121,8 +158,10 @@ class BackupAdministration(Group):
         targets = (await self._use(Backups)).targets
         return self._task_response(await targets.delete_backup(request, str(caller)))
 
-    @operation("backup.restore_all", f"POST {_TARGET}/restore-all")
+    @operation("backup.restore_all", f"POST {_TARGET}/restore-all", dry_run="on request")
     async def restore_all(self, caller: Caller, request: requests.RestoreAllBackups) -> JsonObject:
-        """Restore each VM of a target whose name is free, and create missing guest networks."""
-        restores = (await self._use(Backups)).restores
+        """Restore a cluster as its last backup saw it: each VM whose name is free, spread over the
+        nodes, its guest networks, and its schedules, paused. The task's result has `vms`, `networks`,
+        `schedules`, `existing`, `left_out` and `notes`."""
+        restores = (await self._use(Backups)).cluster_restores
         return self._task_response(await restores.restore_all(request, str(caller)))

@@ -120,6 +120,10 @@ RULES: dict[str, Rule] = {
         f"backup.{verb}": Rule(Role.ADMIN, changes=True)
         for verb in ("delete", "target.add", "target.remove", "schedule.set", "schedule.delete")
     },
+    "backup.target.prune": Rule(Role.ADMIN, changes=True),
+    "backup.target.unlock": Rule(Role.ADMIN, changes=True),
+    "backup.schedule.pause": Rule(Role.ADMIN, changes=True),
+    "backup.schedule.resume": Rule(Role.ADMIN, changes=True),
     "backup.restore_all": Rule(Role.ADMIN, changes=True),  # creates networks
     "replica.clone": Rule(Role.OPERATOR, changes=True),
     "replica.delete": Rule(Role.OPERATOR, changes=True),
@@ -217,6 +221,12 @@ RULES: dict[str, Rule] = {
     "vm.withdraw": Rule(None, node=True, changes=True),
     "vm.room": Rule(None, node=True),
     "vm.return": Rule(None, node=True, changes=True),
+    # `backup restore --all` has other nodes restore VMs, which an operator may do too.
+    "restore.survey": Rule(None, node=True),
+    "restore.begin": Rule(None, node=True, changes=True),
+    "restore.watch": Rule(None, node=True),
+    "restore.cancel": Rule(None, node=True, changes=True),
+    "restore.relink": Rule(None, node=True, changes=True),
     # Replication of a VM to another node. The stream of each round is audited.
     "replica.begin": Rule(None, node=True),
     "replica.find": Rule(None, node=True),
@@ -227,6 +237,9 @@ RULES: dict[str, Rule] = {
     # Whether a pool is mounted, and whether two nodes share its storage.
     "pool.identity": Rule(None, node=True),
     "pool.probe": Rule(None, node=True),
+    # Whether a node can use a backup target, and whether a restic of its own holds a lock there.
+    "backup.probe": Rule(None, node=True),
+    "backup.lock_holders": Rule(None, node=True),
     # Send an image for a VM that the requesting node creates.
     "image.send": Rule(None, node=True),
     # Two-phase image deletion; the node that received the request writes the audit record.

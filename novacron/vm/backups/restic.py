@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
-import json
 import os
 import random
 import re
 import shutil
 import signal
+import socket
 import subprocess
-import tempfile
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Final
@@ -22,14 +21,18 @@ from novacron.errors import NovaCronError
 from novacron.system_calls import memfd_create
 from novacron.units import KIB, MIB
 from novacron.vm.backups.location import Location
-from novacron.vm.errors import (
-    VmCapacityError,
-    VmConflictError,
-    VmError,
-    VmInvalidError,
-    VmNotFoundError,
-    VmUnavailableError,
+from novacron.vm.backups.locks import Holder, Locks, ResticNode, describe_holders, unlock_advice
+from novacron.vm.backups.messages import FULL, LOCKED, UNWRITABLE, error_from_output
+from novacron.vm.backups.processes import Processes
+from novacron.vm.backups.s3_files import S3Files
+from novacron.vm.backups.target_files import (
+    DirectoryFiles,
+    SftpFiles,
+    TargetFiles,
+    key_file,
+    ssh_options,
 )
+from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
 
 STALL_SECONDS = 600.0
 MIN_PROGRESS_BYTES: Final = 256 * KIB  # in that time; retries against a dead server move less
@@ -37,21 +40,17 @@ LOCK_WAIT_SECONDS = 6 * 3600.0  # a prune waits for all nodes' backups, and they
 MAX_LOCK_DELAY_SECONDS: Final = 30.0
 EXIT_SECONDS: Final = 5.0
 NICE: Final = 10
+OOM_SCORE_ADJUST: Final = 1000  # the highest; guests have 0, and the node's own is inherited
+EXCLUSIVE_COMMANDS: Final = ("forget", "prune", "check")
 MAX_STDERR_BYTES: Final = 16 * KIB
 INHERITED_VARIABLES: Final = ("PATH", "TMPDIR", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY")
 
-_FULL: Final = "no space left|quota exceeded|QuotaExceeded|storage ?full|free drive threshold"
-_UNWRITABLE: Final = "permission denied|read-only file"
-_LOCKED: Final = "already locked"
-_MISSING: Final = "config.*(no such file|does not exist)|repository does not exist"
-_DAMAGED: Final = (
-    "verification failed|contains errors|not found in (repository|index)|invalid data|damaged"
-    "|does not match|<data/.*(no such file|does not exist|EOF|too short)"
-)
 _FUTILE_RETRY: Final = re.compile(
-    rf"(?i)(retrying.*({_FULL}|{_UNWRITABLE})|Stat\(<config.*retrying).*\n".encode()
+    rf"(?i)(retrying.*({FULL}|{UNWRITABLE})|Remove\(<(?!lock).*retrying.*(not permitted|denied)"
+    r"|Stat\(<config.*retrying).*\n".encode()
 )
 """restic would retry these for 15 minutes. The last is its first request, as with a wrong key."""
+_ANY_RETRY: Final = re.compile(rb"retrying.*\n")
 
 Send = Callable[[bytes | memoryview], Awaitable[None]]
 Feed = Callable[[Send], Awaitable[None]]
@@ -67,12 +66,18 @@ class Restic:
         location: Location,
         cache: Path,
         notify: Callable[[str], None] = lambda text: None,
+        node: ResticNode | None = None,
     ) -> None:
         self.name = name
         self._location = location
         self._cache = cache
         self._notify = notify
+        self.node = node or ResticNode(socket.gethostname(), Processes(cache / "processes"))
+        self.files = _files_of(name, location, self.node.name)
+        self.locks = Locks(self._query, self.files, self.node)
+        self.uses_cache = True
         self.warnings = ""  # the error output of the last successful call
+        self._ignored: Sequence[Holder] = ()  # whose locks a read has not waited for
 
     async def run(
         self,
@@ -81,33 +86,95 @@ class Restic:
         stdin: bytes | Feed = b"",
         stdout: int = subprocess.PIPE,
         reads_only: bool = False,
+        waits: bool = True,
     ) -> bytes:
         """Return restic's output. *action* completes "cannot … backup target". Raises VmError.
 
-        With *reads_only* it also works on a target where it cannot create a lock.
+        With *reads_only* it also works on a target where it cannot create a lock, and waits only
+        for a restic that is known to run. Unless it *waits*, a lock is a VmConflictError.
         """
-        what = f"cannot {action} backup target {self.name}"
-        self._location.check(what)
+        what = self._describe(action)
         deadline, delay_seconds = trio.current_time() + LOCK_WAIT_SECONDS, 0.25
         while True:
             code, output, errors = await self._run_once(arguments, stdin, stdout, what)
             if code == 0:
                 self.warnings = errors
                 return output
-            if _LOCKED in errors and trio.current_time() < deadline:
-                self._notify(f"waiting for a lock on {self.name}")
-                # This removes only the locks of processes that have died.
-                await self._run_once(["unlock"], b"", subprocess.DEVNULL, what)
-                await trio.sleep(random.uniform(delay_seconds / 2, delay_seconds))
-                delay_seconds = min(2 * delay_seconds, MAX_LOCK_DELAY_SECONDS)
-            elif reads_only and re.search(r"Save\(<lock/|unable to create lock", errors):
-                arguments, reads_only = ("--no-lock", *arguments), False
-            else:
-                raise error_from_output(what, code, errors)
+            if LOCKED not in errors or not waits:
+                if not (reads_only and re.search(r"<lock/|unable to create lock", errors)):
+                    raise self._error(what, code, errors)
+                return await self.run("--no-lock", *arguments, action=action, stdout=stdout)
+            # restic names the lock. Asking a dead node again would delay every file of a restore.
+            is_known = reads_only and any(one.lock.id[:8] in errors for one in self._ignored)
+            holders = self._ignored if is_known else await self._blocking(arguments[0], reads_only)
+            if reads_only and holders and all(one.state != "running" for one in holders):
+                self._ignored = holders
+                return await self._read_past_locks(arguments, action, stdout)
+            abandoned = any(one.state == "unknown" and one.lock.is_expired for one in holders)
+            if (abandoned and not reads_only) or trio.current_time() > deadline:
+                raise self._locked_error(what, holders)
+            parts = describe_holders(holders), unlock_advice(self.name, holders)
+            held = "; ".join(filter(None, parts))
+            self._notify(f"waiting for a lock on {self.name}{held and f', held by {held}'}")
+            await trio.sleep(random.uniform(delay_seconds / 2, delay_seconds))
+            delay_seconds = min(2 * delay_seconds, MAX_LOCK_DELAY_SECONDS)
+
+    async def _blocking(self, command: str, reads_only: bool) -> Sequence[Holder]:
+        """Remove the locks of ended processes, and return the others that *command* must await."""
+        holders = await self.locks.holders()
+        try:
+            await self.locks.remove(one for one in holders if one.state == "ended")
+            holders = [one for one in holders if one.state != "ended"]
+        except VmError:
+            if not reads_only:
+                raise
+        return [one for one in holders if one.lock.exclusive or command in EXCLUSIVE_COMMANDS]
+
+    async def _read_past_locks(self, arguments: Sequence[str], action: str, stdout: int) -> bytes:
+        """Read without a lock. Every chunk is verified, so a prune can only make this fail."""
+        try:
+            return await self.run("--no-lock", *arguments, action=action, stdout=stdout)
+        except VmInvalidError as exc:
+            if all(one.state == "ended" for one in self._ignored):
+                raise
+            raise VmConflictError(
+                exc.what,
+                why=f"{describe_holders(self._ignored)} has locked it and may be changing it, or else {exc.why}",
+                remedy=f"try again later; {unlock_advice(self.name, self._ignored)}",
+            ) from exc
+
+    def _locked_error(self, what: str, holders: Sequence[Holder]) -> VmError:
+        return VmConflictError(
+            what,
+            why=f"it is locked by {describe_holders(holders) or 'another restic process'}",
+            remedy=unlock_advice(self.name, holders) or "wait for that process, or end it",
+        )
+
+    async def _query(self, *arguments: str) -> bytes:
+        """Read the locks. One may vanish at any time, which restic would retry for minutes."""
+        what = self._describe("read the locks of")
+        code, output, errors = await self._run_once(
+            ["--no-lock", *arguments], b"", subprocess.PIPE, what, _ANY_RETRY
+        )
+        if code:
+            raise self._error(what, code, errors)
+        return output
+
+    def _describe(self, action: str) -> str:
+        return f"cannot {action} backup target {self.name} on {self.node.name}"
+
+    def _error(self, what: str, code: int, errors: str) -> VmError:
+        return error_from_output(what, code, errors, self.name, self.node.name)
 
     async def _run_once(
-        self, arguments: Sequence[str], stdin: bytes | Feed, stdout: int, what: str
+        self,
+        arguments: Sequence[str],
+        stdin: bytes | Feed,
+        stdout: int,
+        what: str,
+        futile: re.Pattern[bytes] = _FUTILE_RETRY,
     ) -> tuple[int, bytes, str]:
+        self._location.check(what)
         program = shutil.which("restic")
         if program is None:
             raise VmUnavailableError(
@@ -116,6 +183,7 @@ class Restic:
         try:
             with contextlib.ExitStack() as stack:
                 options = await trio.to_thread.run_sync(self._prepare_options, stack)
+                options += [] if self.uses_cache else ["--no-cache"]
                 source = subprocess.PIPE
                 if isinstance(stdin, bytes):
                     # Not a pipe: if the node died, restic would store a truncated input.
@@ -130,9 +198,26 @@ class Restic:
                     env=self._environment(),
                     start_new_session=True,
                 )
-                return await _Run(process).finish(None if isinstance(stdin, bytes) else stdin)
+                _lower_priority(process.pid)
+                run, feed = _Run(process, futile), None if isinstance(stdin, bytes) else stdin
+                if "--no-lock" in arguments:
+                    return await run.finish(feed)
+                return await self._finish_recorded(run, process.pid, feed)
         except OSError as exc:
             raise VmUnavailableError(what, why=f"cannot run restic: {exc}") from exc
+
+    async def _finish_recorded(
+        self, run: _Run, pid: int, feed: Feed | None
+    ) -> tuple[int, bytes, str]:
+        """Keep a record of the process for as long as a lock of it may exist."""
+        processes = self.node.processes
+        # Only finish() ends the process.
+        with trio.CancelScope(shield=True):
+            record = await trio.to_thread.run_sync(processes.add, self.name, pid)
+        code, output, errors = await run.finish(feed)
+        if (code == 0 or LOCKED in errors) and not re.search("<lock/|unlocking", errors):
+            await trio.to_thread.run_sync(processes.discard, record)
+        return code, output, errors
 
     def _environment(self) -> dict[str, str]:
         location = self._location
@@ -151,32 +236,34 @@ class Restic:
 
     def _prepare_options(self, stack: contextlib.ExitStack) -> list[str]:
         """Return the options for keys and certificates, whose files last as long as *stack*."""
-
-        def write_file(text: str) -> str:
-            descriptor, path = tempfile.mkstemp(prefix="novacron-")
-            stack.callback(os.unlink, path)
-            with open(descriptor, "w", encoding="utf-8") as file:
-                file.write(f"{text.strip()}\n")
-            return path
-
         location = self._location
         if destination := location.ssh_destination():
-            settings = (
-                f"IdentityFile={write_file(location.ssh_key)}",
-                f"UserKnownHostsFile={write_file(location.ssh_known_hosts)}",
-                *("BatchMode=yes", "IdentitiesOnly=yes", "StrictHostKeyChecking=yes"),
-                *("UpdateHostKeys=no", "ConnectTimeout=15", "ServerAliveInterval=30"),
-            )
-            words = ["ssh -F none", *(f"'-o{one}'" for one in settings), *destination, "-s sftp"]
+            options = (f"'{one}'" for one in ssh_options(location, stack))
+            words = ["ssh -F none", *options, *destination, "-s sftp"]
             return ["--option", f"sftp.command={' '.join(words)}"]
-        return ["--cacert", write_file(location.s3_ca)] if location.s3_ca else []
+        return ["--cacert", key_file(location.s3_ca, stack)] if location.s3_ca else []
+
+
+def _lower_priority(pid: int) -> None:
+    """Make restic and its ssh yield the CPU to guests, and die first when memory runs out."""
+    with contextlib.suppress(OSError):
+        os.setpriority(os.PRIO_PGRP, pid, NICE)
+    with contextlib.suppress(OSError):
+        Path(f"/proc/{pid}/oom_score_adj").write_text(str(OOM_SCORE_ADJUST))
+
+
+def _files_of(name: str, location: Location, node: str) -> TargetFiles:
+    if location.url.startswith("s3:"):
+        return S3Files(name, location, node)
+    return (SftpFiles if location.sftp_server() else DirectoryFiles)(name, location, node)
 
 
 class _Run:
     """One restic process."""
 
-    def __init__(self, process: trio.Process) -> None:
+    def __init__(self, process: trio.Process, futile: re.Pattern[bytes]) -> None:
         self._process = process
+        self._futile = futile
         self._output = bytearray()
         self._errors = b""
         self._input_error: Exception | None = None
@@ -186,8 +273,6 @@ class _Run:
         """Return the exit status, the output and the end of the error output."""
         code = 1
         try:
-            with contextlib.suppress(OSError):
-                os.setpriority(os.PRIO_PGRP, self._process.pid, NICE)
             with self._scope:
                 async with trio.open_nursery() as watching:
                     watching.start_soon(self._abort_if_stalled)
@@ -234,7 +319,7 @@ class _Run:
         assert self._process.stderr is not None
         async for chunk in self._process.stderr:
             self._errors = (self._errors + chunk)[-MAX_STDERR_BYTES:]
-            if _FUTILE_RETRY.search(self._errors):
+            if self._futile.search(self._errors):
                 self._scope.cancel()
 
     async def _abort_if_stalled(self) -> None:
@@ -260,58 +345,3 @@ class _Run:
         for pipe in (process.stdin, process.stdout, process.stderr):
             if pipe is not None:
                 await pipe.aclose()
-
-
-def error_from_output(what: str, code: int, errors: str) -> VmError:
-    """Translate restic's exit status and error output. Pure."""
-    lines = [_plain(line) for line in errors.splitlines()]
-    text = "\n".join(lines).partition("Is there a repository")[0]
-    # Go's stack traces follow some errors.
-    lines = [line for line in text.splitlines() if " " in line.strip()]
-    why = "; ".join(list(dict.fromkeys(lines))[-3:])[-600:]
-    if "wrong password" in text:
-        return VmInvalidError(
-            what, why="wrong password", remedy="add the target again with the repository's password"
-        )
-    if re.search(_FULL, text, re.IGNORECASE):
-        return VmCapacityError(
-            what,
-            why=f"no space is left: {why}",
-            remedy="enlarge the storage, or free space with `novacron backup delete`",
-        )
-    if _LOCKED in text:
-        return VmConflictError(what, why=why, remedy="wait for the other restic process, or end it")
-    if re.search(_MISSING, text):
-        return VmNotFoundError(
-            what,
-            why="the location holds no restic repository",
-            remedy="check that the target is mounted on this node",
-        )
-    if re.search(_DAMAGED, text):
-        return damaged_error(what, why)
-    if re.search(_UNWRITABLE, text):
-        return VmUnavailableError(
-            what,
-            why=why,
-            remedy="give the directory to the node's user; under systemd it must be below /mnt, /srv or /media",
-        )
-    return VmUnavailableError(
-        what,
-        why=f"restic was killed by signal {-code}" if code < 0 else why or f"exit status {code}",
-        remedy="check that this node reaches the target, and that its keys are valid",
-    )
-
-
-def damaged_error(what: str, why: str) -> VmError:
-    return VmInvalidError(
-        what,
-        why=f"the repository is damaged: {why}",
-        remedy="try another backup, and see docs/guide/backups.md#damage",
-    )
-
-
-def _plain(line: str) -> str:
-    """Return an error line's text; newer releases of restic wrap it in JSON."""
-    with contextlib.suppress(ValueError, KeyError, TypeError):
-        line = str(json.loads(line)["message"])
-    return line.strip().removeprefix("Fatal: ")

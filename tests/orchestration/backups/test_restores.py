@@ -21,6 +21,7 @@ from novacron.orchestration.storage.requests import (
 from novacron.vm.devices import state_files
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Firewall, FirewallRule
+from tests.listing import matching
 from tests.orchestration.backups.nodes import (
     assert_no_leftovers,
     back_up,
@@ -84,6 +85,7 @@ async def test_everything_is_restored_with_networks_and_relations(members, a, b)
     db = await add_vm(members[0], "db", "10.20.0.5", after=["web"], pool="team")
     await a.inventory.update(db.id, firewall=Firewall(rules=[FirewallRule(peer_vm=web.id)]))
     await create(b, "kept", start=False)
+    await b.neighbours.query_all()
     for node, name in ((a, "db"), (a, "web"), (b, "kept")):
         await back_up(node, name)
     responses.VmBackupList.model_validate({"backups": await listed(b)})
@@ -91,9 +93,10 @@ async def test_everything_is_restored_with_networks_and_relations(members, a, b)
         await delete_vm(members[0], name)
     await members[1].networks.delete("backend")
 
-    result = await do(b, b.backups.restores.restore_all, RestoreAllBackups(**VAULT))
+    result = await do(b, b.backups.cluster_restores.restore_all, RestoreAllBackups(**VAULT))
     assert (result["restored"], result["existing"]) == (["db", "web"], ["kept"])
-    new_db, new_web = map(b.inventory.find_vm, ("db", "web"))
+    # Their start order keeps them together, on the emptier node.
+    new_db, new_web = map(a.inventory.find_vm, ("db", "web"))
     assert (new_db.nics, new_web.nics, new_db.pool) == (db.nics, web.nics, "team")
     assert new_db.firewall.rules[0].peer_vm == new_db.related_ids["web"] == new_web.id != web.id
     assert new_db.instance_id == db.id
@@ -150,7 +153,7 @@ async def test_a_frozen_guest_is_booted_from_its_backup_and_reads_a_file_from_it
     )
     assert result["boot_seconds"] > 0
     await assert_no_leftovers(b)
-    assert [path for path in b.pools.get("local").path.glob("*/**/*") if path.is_file()] == []
+    assert [path for path in matching(b.pools.get("local").path, "*/**/*") if path.is_file()] == []
 
     await do(a, a.backups.disks.attach, AttachBackup(vm="db", **VAULT))
     await assert_no_leftovers(a)
