@@ -87,13 +87,18 @@ class Ceph:
     def new_pool(self):
         """Go on with an empty pool."""
         self.pool = f"vms-{uuid.uuid4().hex[:8]}"
-        caps = "mon", "profile rbd", "osd", f"profile rbd pool={self.pool}"
-        self.ceph("osd", "pool", "create", self.pool, "1")
-        self.ceph("auth", "caps", f"client.{USER}", *caps)
+        self.allow(self.pool)
+        self.create_pool(self.pool)
+
+    def allow(self, *pools):
+        caps = ", ".join(f"profile rbd pool={pool}" for pool in pools)
+        self.ceph("auth", "caps", f"client.{USER}", "mon", "profile rbd", "osd", caps)
+
+    def create_pool(self, name):
+        self.ceph("osd", "pool", "create", name, "1")
         deadline = time.monotonic() + 120
         while not any(
-            one["name"] == self.pool and one["stats"]["max_avail"]
-            for one in self.ceph("df")["pools"]
+            one["name"] == name and one["stats"]["max_avail"] for one in self.ceph("df")["pools"]
         ):
             assert time.monotonic() < deadline, "the manager reports no free space"
             time.sleep(0.3)
@@ -120,11 +125,12 @@ class Ceph:
             for daemon in self.daemons:
                 daemon.send_signal(signal.SIGCONT)
 
-    def set_full(self, full):
-        self.ceph("osd", "pool", "set-quota", self.pool, "max_objects", int(full))
+    def set_full(self, full, pool=None):
+        pool = pool or self.pool
+        self.ceph("osd", "pool", "set-quota", pool, "max_objects", int(full))
         deadline = time.monotonic() + 120
         while full != any(
-            one["pool_name"] == self.pool and "full" in one["flags_names"].split(",")
+            one["pool_name"] == pool and "full" in one["flags_names"].split(",")
             for one in self.ceph("osd", "pool", "ls", "detail")
         ):
             assert time.monotonic() < deadline, "the monitor does not apply the quota"

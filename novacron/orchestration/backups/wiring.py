@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from novacron.orchestration.backups.catalog import BackupCatalog
 from novacron.orchestration.backups.creation import BackupCreation
 from novacron.orchestration.backups.disks import BackupDisks
+from novacron.orchestration.backups.removed_targets import RemovedTargets
 from novacron.orchestration.backups.restores import BackupRestores
 from novacron.orchestration.backups.runner import ScheduleRunner
 from novacron.orchestration.backups.schedules import BackupSchedules
@@ -36,6 +37,7 @@ class BackupServices(FeatureServices):
         cache = context.data.root / "vm" / "restic-cache"
         catalog = BackupCatalog(context.cluster, host.inventory, nodes.neighbours, cache)
         self.targets = BackupTargets(catalog, host.tasks)
+        self.removed_targets = RemovedTargets(host, context.cluster)
         self.schedules = BackupSchedules(catalog, host.inventory, nodes.neighbours)
         self.runner = ScheduleRunner(catalog, host.inventory, host.tasks)
         self.creation = BackupCreation(
@@ -48,4 +50,8 @@ class BackupServices(FeatureServices):
         self.verification = BackupVerification(host, catalog, storage.vms.provisioner)
 
     def background_work(self) -> Sequence[BackgroundWork]:
-        return self.runner.controller, self.runner.result_controller
+        return (
+            self.runner.controller,
+            self.runner.result_controller,
+            self.removed_targets.controller,
+        )

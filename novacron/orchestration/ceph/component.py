@@ -28,5 +28,9 @@ class Ceph(Feature["CephServices"]):
         from novacron.orchestration.ceph.wiring import CephServices
 
         return CephServices(
-            self.context, self.orchestration.rbd_pools, self._nodes.services, self._storage.services
+            self.host,
+            self.context,
+            self.orchestration.rbd_pools,
+            self._nodes.services,
+            self._storage.services,
         )

@@ -25,11 +25,12 @@ from novacron.orchestration.doctor.findings import (
 )
 from novacron.orchestration.doctor.launcher import is_reachable, probe, vm_user
 from novacron.text import format_size
-from novacron.vm.errors import VmError
+from novacron.vm.errors import VmCapacityError, VmError
 from novacron.vm.qemu.launcher import Launcher
 from novacron.vm.storage.pool import Pool, Space
 from novacron.vm.storage.pool_identity import PoolMismatchError
 from novacron.vm.storage.pools import Pools
+from novacron.vm.storage.rbd.blocklist import SHORT_ENTRY_HINT, Blocklist
 from novacron.vm.storage.rbd.server import server_of
 
 LOW_SPACE_RATIO: Final = 0.05
@@ -94,10 +95,21 @@ async def _check_ceph_pool(pools: Pools, pool: Pool, reserved_bytes: int) -> Fin
     try:
         space = await pools.space(pool)
         await server.initialize()
+        short_entries = await Blocklist(server).short_entries()
+    except VmCapacityError as exc:
+        return failed("pool.full", exc.why, exc.remedy)
     except VmError as exc:
         return failed("pool.absent", exc.why, exc.remedy or "run `ceph status`")
     shown = pool._replace(path=Path(server.location))
-    return check_pool_free_space(shown, space, reserved_bytes) or ok(
+    lack_of_space = check_pool_free_space(shown, space, reserved_bytes)
+    if short_entries and space.free_bytes > reserved_bytes:
+        return warning(
+            "pool.short_blocklist_entry",
+            "; ".join(one.summary() for one in short_entries),
+            SHORT_ENTRY_HINT,
+            *(one.replace_command() for one in short_entries),
+        )
+    return lack_of_space or ok(
         f"{server.location} is writable, {format_size(space.free_bytes)} free"
     )
 

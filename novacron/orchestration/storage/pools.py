@@ -186,7 +186,7 @@ class PoolService:
         """Repair a pool: move orphaned files to the trash, and merge leftover overlays."""
         if orphans := [one.file for one in findings if one.kind == "orphan"]:
             await self._trash.add_orphans(pool.name, orphans)
-        unmerged = [one.owner for one in findings if one.kind == "unmerged"]
+        unmerged = {one.owner for one in findings if one.kind in ("unmerged", "stale")}
         for id in unmerged:
             if vm := self._inventory.vms.get(id):
                 await self._overlays.merge_later(vm, ())

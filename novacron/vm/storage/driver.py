@@ -29,6 +29,7 @@ class Capabilities(Record):
     thin_clones: bool  # whether a clone of an image in the same pool initially takes no space
     max_chain_length: int  # the most volumes in one backing chain
     switches_in_qemu: bool = True  # whether a live snapshot joins a QMP transaction
+    bitmaps_keep_blocks: bool = False  # whether a dirty bitmap keeps what the guest overwrites
 
 
 class VolumeInfo(Record):
@@ -280,6 +281,10 @@ class PoolDriver(ABC):
     @abstractmethod
     async def bitmaps(self, name: str, guest: RunningVm | None = None) -> set[str]:
         """Return the usable dirty bitmaps of a volume that is idle, or that *guest* writes to."""
+
+    async def list_vm_bitmaps(self, vm_id: str) -> dict[str, set[str]]:
+        """Return the bitmaps that keep blocks, by volume; see ``bitmaps_keep_blocks``."""
+        return {}
 
     @abstractmethod
     async def add_bitmap(self, name: str, bitmap: str, guest: RunningVm | None = None) -> None:

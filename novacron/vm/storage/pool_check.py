@@ -22,7 +22,7 @@ TRASH_HINT = "`novacron pool check --repair` moves it to the trash"
 
 class Finding(Record):
     pool: str
-    kind: Literal["absent", "missing", "broken", "orphan", "unmerged"]
+    kind: Literal["absent", "missing", "broken", "orphan", "unmerged", "stale"]
     file: str  # relative to the pool
     owner: str  # the id of the file's VM or image, if known
     summary: str

@@ -1,7 +1,9 @@
 """VMs in a real Ceph, on two nodes."""
 
+import json
 import os
 import signal
+import time
 
 import pytest
 import trio
@@ -12,7 +14,9 @@ from novacron.orchestration.backups.requests import (
     ReplaceFromBackup,
     RestoreBackup,
 )
+from novacron.orchestration.ceph import blocklist_renewal
 from novacron.orchestration.ceph.requests import AddPool, RemovePool
+from novacron.orchestration.doctor.pools import check_pool
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.requests import DeleteVm, OfVm, StopVm
 from novacron.orchestration.storage.requests import (
@@ -26,12 +30,13 @@ from novacron.orchestration.storage.requests import (
     RestoreTrashEntry,
     TakeSnapshot,
 )
-from novacron.vm.errors import VmConflictError, VmError
+from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmNotFoundError
 from novacron.vm.live import disk_move
 from novacron.vm.storage.directory import block_jobs
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import PoolUnavailableError
 from novacron.vm.storage.rbd import server
+from novacron.vm.storage.rbd.blocklist import Blocklist
 from tests.orchestration.backups.nodes import back_up, do, migrate
 from tests.orchestration.disk_contents import assert_clean, limits, mebibytes, move
 from tests.orchestration.networks.reserving import nodes
@@ -147,6 +152,104 @@ async def test_backups_stay_incremental_even_after_a_kill(pair, ceph, tmp_path, 
     for parts in pair:
         await delete_all(parts)
     assert ceph.images() == set()
+
+
+async def test_removed_rbd_snapshots_cost_one_full_read_and_no_data(
+    pair, ceph, tmp_path, monkeypatch
+):
+    a, _ = pair
+
+    async def findings(**more):
+        found = (await a.pool_service.check("fast", **more))["findings"]
+        return sorted((one["kind"], one["repaired"]) for one in found)
+
+    def rbd_snapshots():
+        return json.loads(ceph.rbd("snap", "ls", "--format=json", image))
+
+    isolate_restic(tmp_path, monkeypatch)
+    vault = str(quick_repository(tmp_path / "vault"))
+    await a.backups.targets.add(AddBackupTarget(name="vault", location=vault, password=PASSWORD))
+    await filled(a)
+    await write(a, "write -P 1 0 3M")
+    await back_up(a)
+    await snapshot(a, "lost", memory=False)
+    await write(a, "write -P 2 1M 1M")
+    [image] = ceph.images()
+    driver = driver_for(a.pools, "fast")
+    [sealed] = a.inventory.find_vm("db").visible_snapshots()[0].disks.values()
+    with pytest.raises(VmNotFoundError):
+        async with driver.open_export(sealed):
+            await trio.to_thread.run_sync(ceph.rbd, "snap", "purge", image)
+    assert await findings() == [("missing", False), ("stale", False)]
+    await failure(a, await a.snapshots.restore(RestoreSnapshot(vm="db", snapshot="lost"), "test"))
+    assert (await mebibytes(a), state(a, "db")["state"]) == ([1, 2, 1], "running")
+
+    read = [(await back_up(a))["read_bytes"]]
+    await write(a, "write -P 3 2M 1M")
+    read.append((await back_up(a))["read_bytes"])
+    assert read == [3 * MIB, MIB]
+    request = RestoreBackup(target="vault", source="db", name="copy", pool="local")
+    await do(a, a.backups.restores.restore, request)
+    assert await mebibytes(a, "copy") == [1, 2, 3]
+    await do(a, a.snapshots.delete, DeleteSnapshot(vm="db", snapshot="lost"))
+    await assert_clean(a)
+
+    ceph.rbd("snap", "rm", f"{image}@{rbd_snapshots()[0]['name']}")
+    assert await findings(repair=True) == [("stale", True)]
+    assert rbd_snapshots()
+    await a.backups.targets.remove("vault")
+    await until(lambda: any(one["kind"] == "backup.release" for one in a.tasks.list("all")))
+    await assert_clean(a)
+    assert rbd_snapshots() == []
+
+
+async def test_the_data_pool_counts_for_space(pair, ceph, tmp_path):
+    a, _ = pair
+    data, request = f"{ceph.pool}-data", ceph.request()
+    request["ceph_config"] += f"[client]\nrbd default data pool = {data}\n"
+    with pytest.raises(PoolUnavailableError, match=f"no pool {data}"):
+        await a.ceph.add(AddPool(**request))
+    ceph.create_pool(data)
+    with pytest.raises(PoolUnavailableError, match=f"profile rbd pool={data}"):
+        await a.ceph.add(AddPool(**request))
+    ceph.allow(ceph.pool, data)
+    ceph.ceph("osd", "pool", "set-quota", data, "max_bytes", 64 * MIB)
+    await a.ceph.add(AddPool(**request))
+    pool = a.pools.get("fast")
+    with trio.fail_after(90):  # The worker reads the new settings once it is idle.
+        while (await a.pools.space(pool)).size_bytes != 64 * MIB:
+            await trio.sleep(0.1)
+    await filled(a)
+    await write(a, "write -P 2 0 3M")
+    await do(a, a.commands.stop, STOP)
+    await snapshot(a, "first")
+    await trio.to_thread.run_sync(ceph.set_full, True, data)
+    assert data in str(await failure(a, await a.commands.start(OfVm(vm="db"), "test")))
+    with pytest.raises(VmCapacityError):
+        await create(a, "refused", pool="fast")
+    assert (await check_pool(a.pools, pool, None, 0, None)).code == "pool.full"
+    await delete_all(a)
+    assert ceph.images() == set()
+
+
+async def test_another_node_renews_a_short_blocklist_entry(pair, ceph, monkeypatch):
+    a, b = pair
+    address = "127.0.0.1:0/4711"
+
+    def is_long():
+        return int(ceph.blocklist().get(address, "0")[:4]) > time.gmtime().tm_year + 1
+
+    a.stop_work(a.blocklist_renewal.controller.name)
+    ceph.ceph("osd", "blocklist", "add", address)  # for an hour, as librbd does
+    await Blocklist(a.rbd_pools.servers["fast"]).add([address], "db")
+    if not is_long():  # A release of Ceph that replaces the entry needs no renewal.
+        finding = await check_pool(a.pools, a.pools.get("fast"), None, 0, None)
+        assert finding.code == "pool.short_blocklist_entry"
+        monkeypatch.setattr(blocklist_renewal, "POLL_INTERVAL_SECONDS", 0.1)
+        b.blocklist_renewal.controller.enqueue_all()
+        ceph.ceph("osd", "blocklist", "rm", address)
+        await until(is_long, "the renewal")
+    assert await Blocklist(a.rbd_pools.servers["fast"]).short_entries() == []
 
 
 async def test_a_running_vm_moves_into_ceph_migrates_and_moves_out(pair, ceph):

@@ -11,7 +11,7 @@ class PoolFinding(Response):
     """One difference between a pool and the node's records."""
 
     pool: str
-    kind: Literal["absent", "missing", "broken", "orphan", "unmerged"]
+    kind: Literal["absent", "missing", "broken", "orphan", "unmerged", "stale"]
     file: str = Field(description="File path within the pool; empty if the whole pool is absent.")
     vm: str | None = Field(description="Name of the VM that the file belongs to.")
     summary: str

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import Final
 
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.spec import Image, Vm
@@ -10,29 +11,69 @@ from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pool_check import RESTORE_HINT, TRASH_HINT, Finding, other_files
 from novacron.vm.storage.rbd import snapshots
+from novacron.vm.storage.rbd.index import Entry
 from novacron.vm.storage.rbd.server import RbdServer, base_of, server_of
 from novacron.vm.storage.volumes import device_state_files, directory_of, volumes_of
+
+_IMAGE_HINT: Final = "import the image again under another name; disks made from it are unharmed"
 
 
 async def compare_rbd(vms: Sequence[Vm], images: Sequence[Image], pool: Pool) -> list[Finding]:
     server, found = server_of(pool), []
     for image in (one for one in images if one.pool == pool.name):
         files = {image_file(image), base_of(image_file(image))}
-        found += await _find_missing(server, files, image.id, f"image {image.name}")
+        for file, what in (await _find_missing(server, files)).items():
+            summary = f"{what} of image {image.name} is missing"
+            found.append(Finding(pool.name, "missing", file, image.id, summary, _IMAGE_HINT))
     for vm in vms:
         found += await _check_vm(server, vm)
     return found
 
 
-async def _find_missing(server: RbdServer, files: set[str], id: str, owner: str) -> list[Finding]:
-    found = []
+async def _find_missing(server: RbdServer, files: set[str]) -> dict[str, str]:
+    """Return what is missing, by volume."""
+    found = {}
     for file in sorted(files):
+        if (entry := await server.index.find(file)) is None:
+            found[file] = "the index entry for a volume"
+            continue
         try:
-            entry = await server.index.get(file)
-            await server.call("size", entry.image, entry.snapshot)
+            existing = await server.call("snapshots", entry.image)
         except VmNotFoundError:
-            summary = f"an RBD image or snapshot of {owner} is missing"
-            found.append(Finding(server.pool.name, "missing", file, id, summary, RESTORE_HINT))
+            found[file] = f"RBD image {entry.image}"
+            continue
+        if entry.snapshot and entry.snapshot not in existing:
+            found[file] = f"RBD snapshot {entry.image}@{entry.snapshot}"
+    return found
+
+
+def _missing_volume(pool: str, vm: Vm, file: str, what: str) -> Finding:
+    if all(disk.file != file for disk in vm.disks):
+        for one in vm.visible_snapshots():
+            if file in (*one.disks.values(), *one.saved_files()):
+                summary = f"snapshot {one.name} of {vm.name} cannot be restored: {what} is missing"
+                remedy = f"delete it: novacron vm snapshots {vm.name} --delete {one.name}"
+                return Finding(pool, "missing", file, vm.id, summary, remedy)
+    return Finding(pool, "missing", file, vm.id, f"{what} of {vm.name} is missing", RESTORE_HINT)
+
+
+async def _find_lost_bitmaps(
+    server: RbdServer, vm: Vm, entries: Mapping[str, Entry]
+) -> list[Finding]:
+    """Compare the snapshots from which backups read the changes."""
+    lost = await snapshots.RbdSnapshots(server).lost_bitmaps(entries)
+    volumes = {
+        f"{entries[name].image}@{entries[name].bitmaps[bitmap]}": name
+        for name, bitmaps in lost.items()
+        for bitmap in bitmaps
+    }
+    remedy = (
+        "the next backup may read the whole disk; `novacron pool check --repair` updates the index"
+    )
+    found = []
+    for snapshot, name in sorted(volumes.items()):
+        summary = f"RBD snapshot {snapshot}, which marks a backup of {vm.name}, was removed in Ceph"
+        found.append(Finding(server.pool.name, "stale", name, vm.id, summary, remedy))
     return found
 
 
@@ -40,9 +81,12 @@ async def _check_vm(server: RbdServer, vm: Vm) -> list[Finding]:
     pool = server.pool.name
     needed = {one.name for one in volumes_of(vm) if one.pool == pool}
     others = other_files(vm, server.pool) - {disk.file for disk in vm.disks}
-    if found := await _find_missing(server, needed | others, vm.id, vm.name):
-        return found
+    missing = await _find_missing(server, needed | others)
     entries = await server.index.list(f"{directory_of(vm.id)}/")
+    found = [_missing_volume(pool, vm, file, what) for file, what in missing.items()]
+    found += await _find_lost_bitmaps(server, vm, entries)
+    if missing:
+        return found
     obsolete = snapshots.obsolete_snapshots(snapshots.tree_of(entries), needed)
     used = needed | others | obsolete | device_state_files(vm.id)
     # A second name for a disk's image has no content of its own.

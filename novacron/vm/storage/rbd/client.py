@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
+from weakref import WeakSet
 
 import trio
 
@@ -36,22 +37,24 @@ def unreachable_error(pool: str, why: str = "Ceph is not responding") -> PoolUna
     )
 
 
-def full_error(pool: str) -> VmCapacityError:
+def full_error(pool: str, data_pool: str = "") -> VmCapacityError:
     return VmCapacityError(
         f"cannot use pool {pool}",
-        why="the Ceph pool is full",
+        why=f"its data pool {data_pool} in Ceph is full" if data_pool else "the Ceph pool is full",
         remedy="see `ceph df detail`; raise the quota, add OSDs, or purge the trash",
     )
 
 
 class CephClient:
-    """Starts the worker on demand, and again after it has exited."""
+    """Starts the worker on demand, and again after it has exited or the settings have changed."""
 
     def __init__(self, pool: str, settings: CephSettings, config: Path) -> None:
         self.pool = pool
         self.settings = settings
         self.config = config
         self._worker: tuple[trio.Process, socket.socket] | None = None
+        self._worker_settings = settings
+        self._wires: WeakSet[socket.socket] = WeakSet()
         self._starting = trio.Lock()
         # Calls that wait for Ceph must not use up the threads of other pools.
         self.threads = trio.CapacityLimiter(math.inf)
@@ -62,14 +65,21 @@ class CephClient:
             on_error.callback(ours.close)
             try:
                 async with self._starting:
-                    if self._worker is None or self._worker[0].poll() is not None:
+                    if self._worker is None or self._worker[0].poll() is not None or self._is_old():
                         await self.close()
+                        self._worker_settings = self.settings
                         self._worker = await self._start_worker()
                     socket.send_fds(self._worker[1], [b"."], [theirs.fileno()])
+                    self._wires.add(ours)
             except OSError as exc:
                 raise unreachable_error(self.pool, f"the Ceph client failed: {exc}") from exc
             on_error.pop_all()
         return Connection(self, ours)
+
+    def _is_old(self) -> bool:
+        """Return whether the worker has read earlier settings, and can end without failing a call."""
+        changed = self._worker_settings != self.settings
+        return changed and all(wire.fileno() < 0 for wire in self._wires)
 
     async def _start_worker(self) -> tuple[trio.Process, socket.socket]:
         python = SYSTEM_PYTHON if os.access(SYSTEM_PYTHON, os.X_OK) else sys.executable
@@ -108,19 +118,28 @@ class CephClient:
     def error_from(self, reply: dict[str, Any]) -> VmError:
         what, number, why = f"cannot use pool {self.pool}", reply["errno"], reply["error"]
         user, rbd_pool = f"client.{self.settings.user}", self.settings.rbd_pool
+        data_pool = reply["data_pool"] or self.settings.options.get(worker.DATA_POOL_OPTION)
         if number == errno.ENOPKG:
             return PoolUnavailableError(
                 what, why="Ceph's Python bindings are not installed", remedy=INSTALL_HINT
             )
         if number in (errno.EPERM, errno.EACCES):
+            names = dict.fromkeys((rbd_pool, data_pool or rbd_pool))
+            caps = ", ".join(f"profile rbd pool={name}" for name in names)
             return PoolUnavailableError(
                 what,
                 why=f"Ceph denies access to {user}: {why}",
-                remedy=f"check the keyring, and run: ceph auth caps {user} mon 'profile rbd' osd 'profile rbd pool={rbd_pool}'",
+                remedy=f"check the keyring, and run: ceph auth caps {user} mon 'profile rbd' osd '{caps}'",
             )
         if number == errno.ENOENT and not reply["connected"]:
             return PoolUnavailableError(
                 what, why=f"Ceph has no pool {rbd_pool}", remedy="see `ceph osd pool ls`"
+            )
+        if number == errno.ENXIO and data_pool:
+            return PoolUnavailableError(
+                what,
+                why=f"Ceph has no pool {data_pool}, which rbd_default_data_pool names",
+                remedy="see `ceph osd pool ls`",
             )
         if number == errno.ENOENT:
             return VmNotFoundError(what, why=why, remedy="run `novacron pool check`")

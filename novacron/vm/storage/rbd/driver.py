@@ -12,7 +12,7 @@ from typing import Any, BinaryIO, Final, cast
 
 import trio
 
-from novacron.vm.errors import VmConflictError, VmError
+from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.spec import Image
 from novacron.vm.storage import block_nodes, qemu_img
 from novacron.vm.storage.bitmaps import Action
@@ -56,7 +56,9 @@ def _is_seed(name: str) -> bool:
 
 
 class RbdDriver(PoolDriver):
-    capabilities = Capabilities(thin_clones=True, max_chain_length=1000, switches_in_qemu=False)
+    capabilities = Capabilities(
+        thin_clones=True, max_chain_length=1000, switches_in_qemu=False, bitmaps_keep_blocks=True
+    )
 
     def __init__(self, pools: Pools, pool: Pool) -> None:
         super().__init__(pools, pool)
@@ -174,6 +176,7 @@ class RbdDriver(PoolDriver):
         await self._require_present()
         await self._snapshots.prune(f"{directory_of(vm_id)}/", owner.needed(), discarded)
         if not delete_only:
+            await self._snapshots.forget_lost_bitmaps(f"{directory_of(vm_id)}/")
             await self._snapshots.flatten(f"{directory_of(vm_id)}/")
 
     async def reconcile(self, vm_id: str, owner: VolumeOwner, written: Collection[str]) -> None:
@@ -203,9 +206,19 @@ class RbdDriver(PoolDriver):
         backing = snapshots.backing_of(name, entry)
         lower = await self._index.find(backing) if backing else None
         since = lower.snapshot if lower and lower.image == entry.image else ""
+        if since and since not in await self._call("snapshots", entry.image):
+            since = ""
         size = await self._call("size", entry.image, entry.snapshot)
         used = await self._call("used", entry.image, entry.snapshot, since)
         return VolumeInfo(used, size, size, backing)
+
+    async def chain_bytes(self, name: str) -> int:
+        try:
+            return await super().chain_bytes(name)
+        except VmNotFoundError:
+            # A snapshot below it was removed in Ceph, which keeps the blocks that this one needs.
+            entry = await self._get(name)
+            return int(await self._call("used", entry.image, entry.snapshot, "", True))
 
     async def used_bytes(self, names: Iterable[str]) -> int:
         total = 0
@@ -312,7 +325,10 @@ class RbdDriver(PoolDriver):
         return []
 
     async def bitmaps(self, name: str, guest: RunningVm | None = None) -> set[str]:
-        return {bitmap for bitmap, since in (await self._get(name)).bitmaps.items() if since}
+        return await self._snapshots.usable_bitmaps(await self._get(name))
+
+    async def list_vm_bitmaps(self, vm_id: str) -> dict[str, set[str]]:
+        return {name: set(one.bitmaps) for name, one in (await self._entries_of(vm_id)).items()}
 
     async def add_bitmap(self, name: str, bitmap: str, guest: RunningVm | None = None) -> None:
         await self._snapshots.add_bitmap(name, bitmap)
@@ -328,8 +344,11 @@ class RbdDriver(PoolDriver):
         entry = await self._get(name)
         if bitmap and not entry.bitmaps.get(bitmap):
             raise VmConflictError(f"cannot read the changes of {name}", why=f"{bitmap} was removed")
+        since = entry.bitmaps.get(bitmap, "")
         async with self._server.client.connected() as connection:
-            yield RbdReader(connection, entry, entry.bitmaps.get(bitmap, ""))
+            yield RbdReader(connection, entry, since)
+        # The reader has no watch, so a snapshot that is removed under it reads as zeros.
+        await self._snapshots.require_existing(entry.image, entry.snapshot, since)
 
     async def stage(
         self,

@@ -15,12 +15,12 @@ from typing import Final
 
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Vm
+from novacron.vm.storage.rbd.blocklist import Blocklist
 from novacron.vm.storage.rbd.server import RbdServer
 from novacron.vm.storage.volumes import directory_of
 
 log = logging.getLogger("novacron.vm")
 
-BLOCKLIST_SECONDS: Final = 5 * 365 * 86400.0  # Ceph's default of an hour is less than a night
 EXITED_BLOCKLIST_SECONDS: Final = 3600.0
 _GENERATION: Final = "generation."
 
@@ -66,7 +66,7 @@ class RbdWriters:
         found = await self._read_as_owner(vm)
         former = {key for key in found - {generation} if not key.startswith(self._own)}
         if addresses := sorted(_addresses(former)):
-            await self._call("blocklist", addresses, BLOCKLIST_SECONDS)
+            await Blocklist(self._server).add(addresses, vm.name)
             text = "blocklisted the VM's former Ceph clients: %s"
             log.warning(text, ", ".join(addresses), extra={"vm": vm.name})
         await self._update(former, None)

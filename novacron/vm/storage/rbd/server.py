@@ -82,8 +82,8 @@ class RbdServer:
                 if await self._identity() == self.id:
                     await self.call("keys", "format/")
                     self._down_since = math.inf
-                    if self._copies and await self.call("is_full"):
-                        self._fail_copies(full_error)
+                    if self._copies and (full := await self.call("full_pool")):
+                        self._fail_copies(partial(self._full_error, full))
                     return
                 error = PoolUnavailableError(
                     f"cannot use pool {self.pool.name}",
@@ -109,16 +109,19 @@ class RbdServer:
         return Space(stored + free, free)
 
     async def require_not_full(self) -> None:
-        if await self.call_briefly("is_full"):
-            raise full_error(self.pool.name)
+        if full := await self.call_briefly("full_pool"):
+            raise self._full_error(full)
 
-    def _fail_copies(self, error: Callable[[str], VmError]) -> None:
+    def _full_error(self, full: str) -> VmError:
+        return full_error(self.pool.name, "" if full == self.client.settings.rbd_pool else full)
+
+    def _fail_copies(self, error: Callable[[], VmError]) -> None:
         for scope in self._copies:
-            self._copies[scope] = error(self.pool.name)
+            self._copies[scope] = error()
             scope.cancel()
 
     async def close(self) -> None:
-        self._fail_copies(unreachable_error)
+        self._fail_copies(partial(unreachable_error, self.pool.name))
         await self.client.close()
 
     async def clean_up(self) -> None:

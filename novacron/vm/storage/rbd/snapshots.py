@@ -3,15 +3,19 @@
 An overlay of a writable volume is at first a second name for the same image, so no write is lost
 whichever of the two the VM's record names. *Sealing* then turns the lower one into a snapshot. An
 overlay of a sealed volume, as after a restore, is a clone.
+
+Ceph's administrator can remove any RBD snapshot without the index knowing. That costs the volume or
+the dirty bitmap that it was, and must cost nothing else: an image's head needs no snapshot.
 """
 
 from __future__ import annotations
 
+import contextlib
 import posixpath
 import secrets
 from collections.abc import Collection, Mapping
 
-from novacron.vm.errors import VmConflictError
+from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.storage.directory.merging import plan_deletions
 from novacron.vm.storage.rbd.index import Entry, new_image_name
 from novacron.vm.storage.rbd.server import RbdServer
@@ -57,7 +61,17 @@ class RbdSnapshots:
     async def siblings(self, name: str) -> dict[str, Entry]:
         return await self._index.list(posixpath.dirname(name) + "/")
 
+    async def require_existing(self, image: str, *names: str) -> None:
+        """Raise VmNotFoundError unless Ceph has these snapshots. An empty name is the head."""
+        if missing := set(names) - {"", *await self._call("snapshots", image)}:
+            raise VmNotFoundError(
+                f"RBD snapshot {image}@{min(missing)} is missing",
+                why="it was removed in Ceph",
+                remedy="run `novacron pool check` to see which snapshots and images are affected",
+            )
+
     async def clone(self, name: str, source: Entry, size_bytes: int = 0, **fields: object) -> None:
+        await self.require_existing(source.image, source.snapshot)
         entry = Entry(image=new_image_name(name)).changed(**fields)
         async with self._index.creating(entry):
             await self._call("clone", source.image, source.snapshot, entry.image)
@@ -119,6 +133,28 @@ class RbdSnapshots:
         if not (entry := await self._index.get(name)).opened:
             await self._index.commit({name: entry.changed(opened=True)})
         return entry
+
+    async def usable_bitmaps(self, entry: Entry) -> set[str]:
+        existing = await self._call("snapshots", entry.image) if entry.bitmaps else ()
+        return {bitmap for bitmap, since in entry.bitmaps.items() if since in existing}
+
+    async def lost_bitmaps(self, entries: Mapping[str, Entry]) -> dict[str, set[str]]:
+        """Return, by volume, the bitmaps whose RBD snapshot Ceph no longer has."""
+        existing: dict[str, list[str]] = {}
+        for image in {one.image for one in entries.values() if one.bitmaps}:
+            with contextlib.suppress(VmNotFoundError):
+                existing[image] = ["", *await self._call("snapshots", image)]
+        lost = {
+            name: {key for key, since in one.bitmaps.items() if since not in existing[one.image]}
+            for name, one in entries.items()
+            if one.image in existing
+        }
+        return {name: bitmaps for name, bitmaps in lost.items() if bitmaps}
+
+    async def forget_lost_bitmaps(self, prefix: str) -> None:
+        for name, bitmaps in (await self.lost_bitmaps(await self._index.list(prefix))).items():
+            for bitmap in bitmaps:
+                await self.remove_bitmap(name, bitmap)
 
     async def add_bitmap(self, name: str, bitmap: str) -> None:
         entry = await self._index.get(name)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterable
 
-from novacron.vm.errors import VmConflictError
+from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.rbd.index import Entry
 from novacron.vm.storage.rbd.server import server_of
@@ -59,13 +60,17 @@ class RbdTrash(PoolTrash):
         by_image: dict[str, int] = {}
         for entry in (await self._below(directory)).values():
             if entry.image:
-                used = await self._call("used", entry.image, entry.snapshot, "")
-                by_image[entry.image] = max(used, by_image.get(entry.image, 0))
+                with contextlib.suppress(VmNotFoundError):  # removed in Ceph
+                    used = await self._call("used", entry.image, entry.snapshot, "")
+                    by_image[entry.image] = max(used, by_image.get(entry.image, 0))
         return sum(by_image.values())
 
     async def read_overlay(self, file: str) -> Overlay | None:
         if (entry := await self._index.find(file)) is None:
             return None
+        if entry.snapshot and entry.snapshot not in await self._call("snapshots", entry.image):
+            # Its content is gone, but it still links the volumes above it to those below.
+            return Overlay(base_name(file), entry.backing, 0, False, entry.created_at)
         volume = entry.image, entry.snapshot
         written = entry.opened and bool(entry.backing or await self._call("used", *volume, ""))
         size_bytes = await self._call("size", *volume)

@@ -8,6 +8,7 @@ this file imports nothing of NovaCron. Standard input delivers sockets, each ser
 from __future__ import annotations
 
 import contextlib
+import datetime
 import errno
 import json
 import os
@@ -22,6 +23,8 @@ INDEX_OBJECT = "novacron.index"
 CONNECT_SECONDS = 8
 EXIT_SECONDS = 2
 PAGE_KEYS = 1000
+DATA_POOL_OPTION = "rbd_default_data_pool"
+_TIME_FORMAT = "%Y-%m-%dT%H:%M:%S.%f%z"
 _LENGTHS = struct.Struct(">II")
 
 
@@ -58,13 +61,15 @@ class Cluster:
         self.io = self.client.open_ioctx(pool)
         # In a full pool writes then fail instead of waiting, and deleting works.
         self.io.set_osdmap_full_try()
+        self.data_pool = self.client.conf_get(DATA_POOL_OPTION)
 
     def command(self, prefix: str, **arguments: Any) -> Any:
         request = json.dumps({"prefix": prefix, "format": "json", **arguments})
         code, output, text = self.client.mon_command(request, b"")
         if code:
             raise OSError(-code, f"ceph {prefix}: {text}")
-        return json.loads(output or "null")
+        # `osd blocklist ls` appends a second document, with the blocklisted ranges.
+        return json.JSONDecoder().raw_decode(output.decode().strip() or "null")[0]
 
 
 class Session:
@@ -89,20 +94,41 @@ class Session:
     def identity(self) -> str:
         return f"{self._cluster.client.get_fsid()}/{self._io.get_pool_id()}"
 
+    def data_pool(self) -> str:
+        """Return the pool that librbd gives the data of new images, as erasure coding requires.
+
+        Besides ``ceph.conf``, the monitors and ``rbd config pool`` can set it at any time.
+        """
+        options = {one["name"]: one["value"] for one in self._rbd.RBD().config_list(self._io)}
+        self._cluster.data_pool = options[DATA_POOL_OPTION]
+        name = str(self._cluster.data_pool or self._cluster.pool)
+        if not self._cluster.client.pool_exists(name):
+            raise OSError(errno.ENXIO, f"no data pool {name}")
+        return name
+
     def space(self) -> list[int]:
         """Return the stored and the free bytes, which allow for replication and the quota."""
-        for pool in self._cluster.command("df", detail="detail")["pools"]:
-            if pool["name"] == self._cluster.pool:
-                stats = pool["stats"]
-                quota = stats.get("quota_bytes") or sys.maxsize
-                return [stats["stored"], max(0, min(stats["max_avail"], quota - stats["stored"]))]
-        raise OSError(errno.ENODATA, "`ceph df` does not list the pool; is a ceph-mgr running?")
+        pools = self._cluster.command("df", detail="detail")["pools"]
+        stats = {pool["name"]: pool["stats"] for pool in pools}
 
-    def is_full(self) -> bool:
-        return any(
-            pool["pool_name"] == self._cluster.pool and "full" in pool["flags_names"].split(",")
-            for pool in self._cluster.command("osd pool ls", detail="detail")
-        )
+        def space_of(name: str) -> list[int]:
+            if name not in stats:
+                text = f"`ceph df` does not list the pool {name}; is a ceph-mgr running?"
+                raise OSError(errno.ENODATA, text)
+            stored, quota = stats[name]["stored"], stats[name].get("quota_bytes") or sys.maxsize
+            return [stored, max(0, min(stats[name]["max_avail"], quota - stored))]
+
+        stored, free = space_of(self.data_pool())
+        # Headers are small, so their pool limits nothing until it has no room at all.
+        return [stored, free if space_of(self._cluster.pool)[1] else 0]
+
+    def full_pool(self) -> str:
+        """Return the name of the pool or of its data pool if Ceph refuses writes to it."""
+        names = self._cluster.pool, self.data_pool()
+        for pool in self._cluster.command("osd pool ls", detail="detail"):
+            if pool["pool_name"] in names and "full" in pool["flags_names"].split(","):
+                return str(pool["pool_name"])
+        return ""
 
     def keys(self, prefix: str) -> dict[str, str]:
         found: dict[str, str] = {}
@@ -153,6 +179,9 @@ class Session:
     def snapshot(self, image: str, snapshot: str) -> None:
         self._open(image).create_snap(snapshot)
 
+    def snapshots(self, image: str) -> list[str]:
+        return [one["name"] for one in self._open(image, "").list_snaps()]
+
     def remove_snapshot(self, image: str, snapshot: str) -> None:
         with contextlib.suppress(self._rbd.ImageNotFound):
             self._open(image).remove_snap(snapshot)
@@ -164,7 +193,7 @@ class Session:
         self._open(image).flush()
         self._open(image).resize(size_bytes)
 
-    def used(self, image: str, snapshot: str, since: str) -> int:
+    def used(self, image: str, snapshot: str, since: str, with_parent: bool = False) -> int:
         """Return the bytes of the objects written after the snapshot *since*, as ``rbd du`` does."""
         total = 0
 
@@ -174,7 +203,12 @@ class Session:
 
         if (opened := self._open(image, snapshot)).size():
             opened.diff_iterate(
-                0, opened.size(), since or None, count, include_parent=False, whole_object=True
+                0,
+                opened.size(),
+                since or None,
+                count,
+                include_parent=with_parent,
+                whole_object=True,
             )
         return total
 
@@ -210,6 +244,14 @@ class Session:
             self._cluster.command("osd blocklist", blocklistop="add", addr=address, expire=seconds)
         self._cluster.client.wait_for_latest_osdmap()
 
+    def blocklisted(self, addresses: list[str]) -> dict[str, float]:
+        """Return when the entries of those of *addresses* that have one expire, as Unix times."""
+        return {
+            one["addr"]: datetime.datetime.strptime(one["until"], _TIME_FORMAT).timestamp()
+            for one in self._cluster.command("osd blocklist ls")
+            if one["addr"] in addresses
+        }
+
 
 def serve(wire: socket.socket, cluster: Cluster | Exception) -> None:
     session = None if isinstance(cluster, Exception) else Session(cluster)
@@ -225,7 +267,8 @@ def serve(wire: socket.socket, cluster: Cluster | Exception) -> None:
                     session.close()
             except Exception as exc:
                 number = errno.ENOPKG if isinstance(exc, ImportError) else getattr(exc, "errno", 0)
-                send_frame(wire, {"error": str(exc), "errno": number, "connected": bool(session)})
+                reply = {"error": str(exc), "errno": number, "connected": bool(session)}
+                send_frame(wire, reply | {"data_pool": getattr(cluster, "data_pool", "")})
             else:
                 is_data = isinstance(result, bytes)
                 send_frame(

@@ -1,17 +1,20 @@
 """Two nodes start one VM, and the first is suspended at any of its calls to Ceph."""
 
+import time
 from pathlib import Path
 
 import pytest
 
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Vm
+from novacron.vm.storage.pools import PoolUnavailableError
+from novacron.vm.storage.rbd.blocklist import BLOCKLIST_SECONDS, Blocklist
 from novacron.vm.storage.rbd.client import CephClient
-from novacron.vm.storage.rbd.fencing import BLOCKLIST_SECONDS, EXITED_BLOCKLIST_SECONDS, RbdWriters
+from novacron.vm.storage.rbd.fencing import EXITED_BLOCKLIST_SECONDS, RbdWriters
 from novacron.vm.storage.rbd.server import RbdServer
 from novacron.vm.storage.rbd.settings import CephSettings
 
-MAX_CALLS = 14
+MAX_CALLS = 15
 
 
 class FakeCeph:
@@ -26,7 +29,9 @@ class FakeCeph:
         if method == "update":
             self.keys = {key: text for key, text in (self.keys | first).items() if text}
         elif method == "blocklist":
-            self.blocklist |= dict.fromkeys(first, seconds)
+            self.blocklist = dict.fromkeys(first, seconds) | self.blocklist
+        elif method == "blocklisted":
+            return {one: time.time() + self.blocklist[one] for one in self.blocklist.keys() & first}
         elif method == "keys":
             return {key: text for key, text in self.keys.items() if key.startswith(first)}
         return sorted(self.watchers - self.blocklist.keys())
@@ -45,9 +50,13 @@ class FakeCeph:
         return True
 
 
-def writers(node):
+def server(node):
     settings = CephSettings(rbd_pool="vms", user="", key="", options={})
-    return RbdWriters(RbdServer("fast", Path(), settings, node), "id")
+    return RbdServer("fast", Path(), settings, node)
+
+
+def writers(node):
+    return RbdWriters(server(node), "id")
 
 
 @pytest.fixture
@@ -72,6 +81,35 @@ async def test_only_a_killed_qemu_is_blocklisted_after_its_exit(fake):
     await fake.start("b", 2)
     await writers("b").release()
     assert fake.blocklist == {"b2": EXITED_BLOCKLIST_SECONDS}
+
+
+@pytest.mark.parametrize("call", range(MAX_CALLS))
+async def test_a_short_entry_becomes_long_whenever_it_expires(fake, call):
+    async def expire():
+        del fake.blocklist["a1"]
+
+    await fake.start("a", 1)
+    fake.blocklist["a1"] = 3600
+    fake.calls, fake.interruptions = 0, {call: expire}
+    assert await fake.start("b", 2)
+    if fake.interruptions.pop(call, None):
+        await expire()
+    assert await Blocklist(server("c")).renew() == []
+    assert fake.blocklist == {"a1": BLOCKLIST_SECONDS}
+    assert not any("a1" in key for key in fake.keys)
+
+
+async def test_no_vm_starts_while_ceph_does_not_list_its_former_qemu(fake):
+    async def drop_entries():
+        fake.blocklist.clear()
+
+    await fake.start("a", 1)
+    fake.calls, fake.interruptions = 0, dict.fromkeys(range(MAX_CALLS), drop_entries)
+    with pytest.raises(PoolUnavailableError):
+        await fake.start("b", 2)
+    fake.interruptions.clear()
+    assert await fake.start("b", 2)
+    assert fake.blocklist == {"a1": BLOCKLIST_SECONDS}
 
 
 @pytest.mark.parametrize("call", range(MAX_CALLS))
