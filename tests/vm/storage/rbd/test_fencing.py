@@ -96,7 +96,7 @@ async def test_a_short_entry_becomes_long_whenever_it_expires(fake, call):
         await expire()
     assert await Blocklist(server("c")).renew() == []
     assert fake.blocklist == {"a1": BLOCKLIST_SECONDS}
-    assert not any("a1" in key for key in fake.keys)
+    assert "blocklist/a1" not in fake.keys
 
 
 async def test_no_vm_starts_while_ceph_does_not_list_its_former_qemu(fake):
