@@ -18,7 +18,7 @@ from novacron.orchestration.ceph import blocklist_renewal
 from novacron.orchestration.ceph.requests import AddPool, RemovePool
 from novacron.orchestration.doctor.pools import check_pool
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.requests import DeleteVm, OfVm, StopVm
+from novacron.orchestration.requests import CreateVm, DeleteVm, OfVm, StopVm
 from novacron.orchestration.storage.requests import (
     AddDisk,
     CloneVm,
@@ -30,7 +30,7 @@ from novacron.orchestration.storage.requests import (
     RestoreTrashEntry,
     TakeSnapshot,
 )
-from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmNotFoundError
+from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.live import disk_move
 from novacron.vm.storage.directory import block_jobs
 from novacron.vm.storage.drivers import driver_for
@@ -225,8 +225,8 @@ async def test_the_data_pool_counts_for_space(pair, ceph, tmp_path):
     await snapshot(a, "first")
     await trio.to_thread.run_sync(ceph.set_full, True, data)
     assert data in str(await failure(a, await a.commands.start(OfVm(vm="db"), "test")))
-    with pytest.raises(VmCapacityError):
-        await create(a, "refused", pool="fast")
+    refused = CreateVm(name="refused", memory_bytes=64 * MIB, disk_bytes=MIB, pool="fast")
+    assert (await failure(a, await a.vms.create(refused, "test")))["code"] == "vm.capacity"
     assert (await check_pool(a.pools, pool, None, 0, None)).code == "pool.full"
     await delete_all(a)
     assert ceph.images() == set()
