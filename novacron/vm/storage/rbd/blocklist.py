@@ -99,6 +99,6 @@ class Blocklist:
                 remaining.append(entry)
             else:
                 await self._call("update", {_PREFIX + entry.address: None})
-                text = "the blocklist entry of the VM's former Ceph client %s is renewed"
+                text = "the blocklist entry of the VM's former Ceph client %s lasts for years"
                 log.info(text, entry.address, extra={"vm": entry.vm_name})
         return remaining

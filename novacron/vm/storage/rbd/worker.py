@@ -12,6 +12,7 @@ import datetime
 import errno
 import json
 import os
+import re
 import socket
 import struct
 import sys
@@ -246,11 +247,18 @@ class Session:
 
     def blocklisted(self, addresses: list[str]) -> dict[str, float]:
         """Return when the entries of those of *addresses* that have one expire, as Unix times."""
+        listed = self._cluster.command("osd blocklist ls")
+        until = {_without_type(one["addr"]): one["until"] for one in listed}
         return {
-            one["addr"]: datetime.datetime.strptime(one["until"], _TIME_FORMAT).timestamp()
-            for one in self._cluster.command("osd blocklist ls")
-            if one["addr"] in addresses
+            one: datetime.datetime.strptime(until[_without_type(one)], _TIME_FORMAT).timestamp()
+            for one in addresses
+            if _without_type(one) in until
         }
+
+
+def _without_type(address: str) -> str:
+    """Ceph prints one address with or without its protocol, and blocklists it for all of them."""
+    return re.sub(r"^(v1|v2|any):", "", address)
 
 
 def serve(wire: socket.socket, cluster: Cluster | Exception) -> None:
