@@ -69,6 +69,20 @@ async def check_pool(
     )
 
 
+async def check_twins(pools: Pools) -> Finding:
+    """Check that no two names of the configuration lead to one directory or identity."""
+    names = [pool.name for pool in pools.all()]
+    groups = {tuple(sorted({name} | await pools.twins(name, names))) for name in names}
+    if twins := [" and ".join(group) for group in sorted(groups) if len(group) > 1]:
+        return warning(
+            "pool.twins",
+            f"these pools have the same directory or identity: {'; '.join(twins)}",
+            "move the disks of one name to a third pool, and remove that name from vm.pools; "
+            "if one directory is a copy, delete its pool.json and run `novacron pool accept POOL`",
+        )
+    return ok("no two pools have the same directory or identity")
+
+
 def check_pool_free_space(pool: Pool, space: Space, reserved_bytes: int) -> Finding | None:
     free = (
         f"{pool.path} has {format_size(space.free_bytes)} of {format_size(space.size_bytes)} free"

@@ -32,6 +32,8 @@ from novacron.vm.storage.images.names import (
     stored_name,
 )
 from novacron.vm.storage.images.sums import read_checksum
+from novacron.vm.storage.twins import is_shared, is_spare_copy
+from novacron.vm.storage.volumes import Volume
 
 MAX_DOWNLOAD_ATTEMPTS = 3
 
@@ -186,7 +188,7 @@ class Images:
 
     async def backing_users(self, image: Image) -> Sequence[str]:
         """Return the VMs on any node that use *image* as a backing file in a shared pool."""
-        if not self._pools.get(image.pool).shared:
+        if not await is_shared(self._pools, image.pool):
             return []
         ids = await driver_for(self._pools, image.pool).vms_using_image(store.image_file(image))
         return [f"VM {id} on another node" for id in ids]
@@ -331,7 +333,8 @@ class Images:
                 id=task.id,
                 progress=lambda step, done, total: context.progress(step, done, total, "bytes"),
             )
-        if known := await self._names.find_duplicate(image):
+        known = await self._names.find_duplicate(image)
+        if known and await is_spare_copy(self._pools, _volume_of(image), _volume_of(known)):
             await self._remove(RemoveImage(id=task.id, pool=received.pool))
             await context.commit(result=_image_task_result(known))
             return
@@ -346,6 +349,10 @@ class Images:
         pool = self._pools.get(step.pool)
         async with self._pools.changing(pool):
             await store.remove(pool, step.id)
+
+
+def _volume_of(image: Image) -> Volume:
+    return Volume(image.pool, store.image_file(image))
 
 
 def _image_task_result(image: Image) -> JsonObject:

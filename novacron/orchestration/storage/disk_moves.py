@@ -1,7 +1,7 @@
 """Moving a VM's disk to another pool, also while the VM runs.
 
 The guest is paused while its record changes, and the end of a move is the same as its rollback:
-keep the copy that the VM uses, and delete the other.
+keep the copy that the VM uses, and delete the other once both are proven to be different files.
 """
 
 from __future__ import annotations
@@ -40,6 +40,7 @@ from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Disk, Hardware, Vm
 from novacron.vm.storage import block_nodes
 from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.twins import check_not_twins, is_spare_copy
 from novacron.vm.storage.volumes import Volume, new_name, owned_pools, volumes_of
 
 AnyHardware = TypeVar("AnyHardware", bound=Hardware)
@@ -94,12 +95,17 @@ class DiskMoves:
 
     async def _plan(self, vm: Vm, disk: Disk, pool: str) -> Disk:
         check_writable(vm, disk, "move")
-        check_not_being_read(vm, f"cannot move disk {disk.name} of {vm.name}")
+        what = f"cannot move disk {disk.name} of {vm.name}"
+        check_not_being_read(vm, what)
         await self._pools.require_present([disk.pool, pool])
         new = disk.model_copy(
             update={"pool": pool, "file": new_name(vm.id, disk.name), "image": None}
         )
         await self._admission.admit(with_disk(new, vm), Purpose.EDIT, before=vm)
+        # After admission, which gives a new pool its identity.
+        await check_not_twins(self._pools, disk.pool, pool, what)
+        if _has_left_home(with_disk(new, vm)):
+            await check_not_twins(self._pools, vm.pool, pool, what)
         return new
 
     async def _run(self, task: TaskContext, arguments: MoveDiskTask) -> None:
@@ -114,7 +120,7 @@ class DiskMoves:
         # Too late to cancel: the disk has moved.
         with trio.CancelScope(shield=True):
             vm = self._inventory.find_vm(vm.id)
-            if all(one.pool != vm.pool for one in registry.writable_disks(vm)):
+            if _has_left_home(vm):
                 await self._move_files(task, vm, self._power.guests.get(vm.id), pool)
             result = {"id": vm.id, "name": vm.name, "disk": disk.name, "pool": pool}
             if disk.pool != pool and any(disk.id in one.disks for one in vm.snapshots):
@@ -170,13 +176,23 @@ class DiskMoves:
             entry = displaced_disk(vm, old, new_id(), self._trash.new_marker("rollback"))
             vm = await self._inventory.modify(vm.id, lambda now: with_snapshot_added(now, entry))
             trashed = [trash_entries_of_vm(vm)[-1].summary()]
+        copies = [Volume(old.pool, old.file), Volume(new.pool, new.file)]
+        if not await self._has_disk_elsewhere(vm.id, old.id, copies):
+            return trashed
         if step.qemu is None and not recorded:
             # Ceph takes a cancelled qemu-img for a user of the copy, which would postpone this.
             await driver_for(self._pools, new.pool).delete(new.file)
-        await self._overlays.consolidate(vm.id, [(old.pool, old.file), (new.pool, new.file)])
+        await self._overlays.consolidate(vm.id, copies)
         for pool in {old.pool, new.pool} - owned_pools(self._inventory.find_vm(vm.id)):
             await driver_for(self._pools, pool).delete_empty_vm_directory(vm.id)
         return trashed
+
+    async def _has_disk_elsewhere(self, vm_id: str, disk_id: str, copies: list[Volume]) -> bool:
+        """Return whether the disk outlives the deletion of the *copies* that it does not use."""
+        disks = self._inventory.find_vm(vm_id).disks
+        used = [Volume(one.pool, one.file) for one in disks if one.id == disk_id]
+        pairs = [(spare, kept) for kept in used for spare in copies if spare != kept]
+        return all([await is_spare_copy(self._pools, *pair) for pair in pairs])
 
     async def _is_left_behind(self, vm: Vm, disk: Disk) -> bool:
         unknown = Volume(disk.pool, disk.file) not in volumes_of(vm)
@@ -216,13 +232,30 @@ class DiskMoves:
                     await self._hypervisor.record_drive(vm, disk.id, disk)
             await overlays.recover_guest(guest)
             await block_nodes.close_unused_files(guest)
-        unused = driver_for(self._pools, step.old if vm.pool == step.new else step.new)
-        names = [disk.file for disk in vm.disks if disk.kind == "seed"]
-        names += [file.file for file in registry.state_files(vm)]
-        for name in names + [name for one in vm.snapshots for name in one.saved_files()]:
-            await unused.delete(name)
+        await self._delete_spare_files(vm, step.old if vm.pool == step.new else step.new)
+
+    async def _delete_spare_files(self, vm: Vm, pool: str) -> None:
+        """Delete the copies in *pool* of the files that *vm* has in its own pool."""
+        # Release 3012f1f5 began moves between twins, and may have left their rollback.
+        if await self._pools.twins(pool, [vm.pool]):
+            return
+        unused = driver_for(self._pools, pool)
+        names = [file.file for file in registry.state_files(vm)]
+        names += [name for one in vm.snapshots for name in one.saved_files()]
+        seeds = [disk.file for disk in vm.disks if disk.kind == "seed"]
+        # Ceph stores no seed: each start writes it anew.
+        in_ceph = any(one.name == vm.pool and one.server for one in self._pools.all())
+        for name in seeds + names:
+            spare, kept = Volume(pool, name), Volume(vm.pool, name)
+            if (in_ceph and name in seeds) or await is_spare_copy(self._pools, spare, kept):
+                await unused.delete(name)
         await unused.delete_records(vm.id)
         await unused.delete_empty_vm_directory(vm.id)
+
+
+def _has_left_home(vm: Vm) -> bool:
+    """Return whether no disk of *vm* is in the pool that has its other files."""
+    return all(one.pool != vm.pool for one in registry.writable_disks(vm))
 
 
 def _with_moved_disk(disk: Disk, vm: Vm) -> Vm:

@@ -21,6 +21,7 @@ from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pool_check import Finding, compare
 from novacron.vm.storage.pools import LOCAL, PoolUnavailableError
+from novacron.vm.storage.twins import is_shared
 
 MERGE_WAIT_SECONDS = 20.0
 """How long a repair waits for its merges; a longer one continues as a task."""
@@ -113,10 +114,12 @@ class PoolService:
     async def _compare_files_with_records(self, pool: Pool) -> list[Finding]:
         from novacron.vm.storage.rbd.check import compare_rbd  # Here, to keep boot fast.
 
-        inventory = self._inventory
+        inventory, twins = self._inventory, await self._pools.twins(pool.name)
         vms, images, claimed = dict(inventory.vms), dict(inventory.images), self._busy_ids_text()
         findings = await (
-            self._pools.in_thread(pool, partial(compare, [*vms.values()], [*images.values()]))
+            self._pools.in_thread(
+                pool, partial(compare, [*vms.values()], [*images.values()], twins=twins)
+            )
             if pool.server is None
             else compare_rbd([*vms.values()], [*images.values()], pool)
         )
@@ -144,7 +147,7 @@ class PoolService:
 
     async def _without_foreign(self, pool: Pool, findings: list[Finding]) -> list[Finding]:
         """Drop findings about files that another node may own, or that are backing files."""
-        if pool.shared:
+        if await is_shared(self._pools, pool.name):
             moved = {id for id in {one.owner for one in findings} if await self._may_have_moved(id)}
             findings = [one for one in findings if one.owner not in moved]
         unowned = [
@@ -172,8 +175,10 @@ class PoolService:
 
     async def may_be_shared(self, pool: Pool) -> bool:
         """Return whether another node may share *pool*, even if vm.shared_pools omits it."""
-        if pool.shared or pool.name == LOCAL:
-            return pool.shared
+        if await is_shared(self._pools, pool.name):
+            return True
+        if pool.name == LOCAL and not await self._pools.twins(LOCAL):
+            return False
         for node in self._peers.all_nodes():
             try:
                 if await self._sharing.probe(node.id, pool.name):

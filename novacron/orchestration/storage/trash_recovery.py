@@ -69,8 +69,10 @@ class FolderRecovery:
         warning = as_warning(notes_on_import(unreserved, vm))
         await context.record_undo(UndoRevival(folder=folder.id, id=vm.id))
         home = volumes.directory_of(vm.id)
-        for pool in pools:
-            if not await trash_of(pool).move(folder.directories[pool.name], home):
+        for index, pool in enumerate(pools):
+            moved = await trash_of(pool).move(folder.directories[pool.name], home)
+            earlier = (one.name for one in pools[:index])
+            if not moved and not await self._pools.twins(pool.name, earlier):
                 raise VmConflictError(
                     f"cannot restore the trash entry {entry.id[:8]}",
                     why=f"{folder.directories[pool.name]} is missing from pool {pool.name}",

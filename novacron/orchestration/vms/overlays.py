@@ -89,7 +89,7 @@ class Overlays:
             disks = writable_disks(self._inventory.find_vm(id))
             for pool in {disk.pool for disk in disks}:
                 written = [disk.file for disk in disks if disk.pool == pool]
-                owner = _VolumeOwner(self._inventory, id, pool, guest)
+                owner = await self._owner(id, pool, guest)
                 await driver_for(self._pools, pool).reconcile(id, owner, written)
             await overlays.recover_guest(guest)
         except VmUnresponsiveError:
@@ -97,6 +97,21 @@ class Overlays:
                 raise
             return None
         return guest
+
+    async def _owner(self, id: str, pool: str, guest: Guest | None) -> _VolumeOwner:
+        of_twins = await self._volumes_of_twins(self._inventory.find_vm(id), pool)
+        return _VolumeOwner(self._inventory, id, pool, guest, of_twins)
+
+    async def _volumes_of_twins(self, vm: Vm, pool: str) -> set[str]:
+        """Return the whole backing chains that *vm* has in *pool* under another name of it."""
+        if not (twins := await self._pools.twins(pool, owned_pools(vm))):
+            return set()
+        tree, found = await driver_for(self._pools, pool).list_vm_volumes(vm.id), set[str]()
+        for name in (one.name for one in volumes_of(vm) if one.pool in twins):
+            while name and name not in found:
+                found.add(name)
+                name = tree.get(name, "")
+        return found
 
     def check_snapshot_limit(self, vm: Vm) -> None:
         """Raise VmConflictError if *vm* has reached the snapshot limit."""
@@ -215,8 +230,8 @@ class Overlays:
             try:
                 for pool in sorted({one.pool for one in (*volumes_of(vm), *discarded)}):
                     names = [one.name for one in discarded if one.pool == pool]
-                    owner = _VolumeOwner(self._inventory, id, pool, guest)
                     try:
+                        owner = await self._owner(id, pool, guest)
                         await driver_for(self._pools, pool).merge_unneeded_overlays(
                             id, owner, names, report_merge_progress, delete_only=delete_only
                         )
@@ -275,7 +290,8 @@ class Overlays:
     async def _has_unmerged_overlays(self, vm: Vm) -> bool:
         volumes = volumes_of(vm)
         for pool in {one.pool for one in volumes}:
-            needed = [one.name for one in volumes if one.pool == pool]
+            needed = {one.name for one in volumes if one.pool == pool}
+            needed |= await self._volumes_of_twins(vm, pool)
             if await driver_for(self._pools, pool).has_unmerged_overlays(vm.id, needed):
                 return True
         return False
@@ -284,7 +300,10 @@ class Overlays:
 class _VolumeOwner:
     """The interface through which a pool's storage driver accesses a VM."""
 
-    def __init__(self, inventory: Inventory, id: str, pool: str, guest: Guest | None) -> None:
+    def __init__(
+        self, inventory: Inventory, id: str, pool: str, guest: Guest | None, of_twins: set[str]
+    ) -> None:
+        self._of_twins = of_twins
         self._inventory = inventory
         self._id = id
         self._pool = pool
@@ -293,7 +312,7 @@ class _VolumeOwner:
     def needed(self) -> set[str]:
         """Return the names of the volumes in this pool that the VM's record refers to."""
         volumes = volumes_of(self._inventory.find_vm(self._id))
-        return {one.name for one in volumes if one.pool == self._pool}
+        return {one.name for one in volumes if one.pool == self._pool} | self._of_twins
 
     async def rename(self, old: str, new: str) -> None:
         """Rename a volume in the VM's record."""

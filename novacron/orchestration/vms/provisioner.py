@@ -168,7 +168,10 @@ class VmProvisioner:
         Raises VmError: one of its pools is unavailable; nothing was deleted.
         """
         await self._power.stop(vm, force=True, timeout_seconds=0)
-        for pool in await self._trash.require_pools(pools_of_vm(vm) - set(skip_pools)):
+        # The skipped files are in use on another node, under whatever name this one has for them.
+        twins = [await self._pools.twins(name, pools_of_vm(vm)) for name in skip_pools]
+        skip_pools = set(skip_pools).union(*twins)
+        for pool in await self._trash.require_pools(pools_of_vm(vm) - skip_pools):
             await driver_for(self._pools, pool.name).delete_vm(vm.id)
         # Any other pool may once have had a disk. Skip new ones: a write would initialise them.
         for pool in self._pools.all():

@@ -17,13 +17,15 @@ import trio
 
 from novacron.durable import fsync_directory
 from novacron.record import Record
-from novacron.vm.errors import (
-    VmConflictError,
-)
+from novacron.vm.errors import VmConflictError, VmUnavailableError
 
 DIRECTORY_MODE = 0o711
 """Traversable by all, because QEMU runs as another user; each file's own mode protects it."""
 _NODE_PREFIX = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(?=\.)")
+
+
+class PoolUnavailableError(VmUnavailableError):
+    """A pool is not mounted, does not respond, or cannot be written to."""
 
 
 class PoolServer(Protocol):
@@ -167,3 +169,23 @@ def ensure_writable_pool_directories(pool: Pool) -> None:
 def read_pool_disk_space(pool: Pool) -> Space:
     found = os.statvfs(pool.path)
     return Space(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize)
+
+
+def pool_unavailable_error(
+    name: str,
+    why: str,
+    remedy: str = "correct the pool's configuration, or remove the pool from it",
+) -> PoolUnavailableError:
+    return PoolUnavailableError(f"cannot use pool {name}", why=why, remedy=remedy, key="vm.pools")
+
+
+def pool_timeout_error(pool: Pool) -> PoolUnavailableError:
+    why = f"{pool.path} is not responding; the file server may be down"
+    return pool_unavailable_error(pool.name, why, "check the pool's file server or disk")
+
+
+def copy_error(error: PoolUnavailableError) -> PoolUnavailableError:
+    """Copy an error: raising one instance in several tasks would mix their tracebacks."""
+    copy = PoolUnavailableError(error.what, why=error.why, remedy=error.remedy, key=error.key)
+    copy.__cause__ = error.__cause__
+    return copy

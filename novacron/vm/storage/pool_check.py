@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Literal
 
 from novacron.record import Record
@@ -29,12 +29,15 @@ class Finding(Record):
     remedy: str
 
 
-def compare(vms: Sequence[Vm], images: Sequence[Image], pool: Pool) -> list[Finding]:
+def compare(
+    vms: Sequence[Vm], images: Sequence[Image], pool: Pool, twins: Collection[str] = ()
+) -> list[Finding]:
     """Return the differences between *pool* and the node's VM and image records. Blocks.
 
     Only ``machines/`` and ``images/`` are read; replicas, trash and uploads are managed elsewhere.
+    A file that a record has in one of the pool's *twins* is no orphan.
     """
-    found = [finding for vm in vms for finding in _check_vm_files_against_record(vm, pool)]
+    found = [finding for vm in vms for finding in _check_vm_files_against_record(vm, pool, twins)]
     for image in images:
         if image.pool == pool.name:
             found += _check_image_file_against_record(image, pool)
@@ -68,7 +71,7 @@ def _check_image_file_against_record(image: Image, pool: Pool) -> Iterator[Findi
         yield Finding(pool.name, "broken", file, image.id, summary, remedy)
 
 
-def _check_vm_files_against_record(vm: Vm, pool: Pool) -> Iterator[Finding]:
+def _check_vm_files_against_record(vm: Vm, pool: Pool, twins: Collection[str]) -> Iterator[Finding]:
     """Yield findings where a VM's files in a pool do not match the VM's spec."""
     volumes = {volume for volume in volumes_of(vm) if volume.pool == pool.name}
     others = other_files(vm, pool)
@@ -88,6 +91,12 @@ def _check_vm_files_against_record(vm: Vm, pool: Pool) -> Iterator[Finding]:
         yield from dict.fromkeys(damage)
         return
     used = others | {volume.name for volume in chains} | device_state_files(vm.id)
+    for twin in (pool._replace(name=name) for name in twins):
+        theirs: dict[Volume, Volume | None] = {}
+        for volume in (one for one in volumes_of(vm) if one.pool == twin.name):
+            if list(_follow_chain(vm, twin, volume, theirs)):
+                return  # The twin's own check reports a broken chain.
+        used |= other_files(vm, twin) | {volume.name for volume in theirs}
     for name in _list_directory(pool, directory_of(vm.id)):
         file = f"{directory_of(vm.id)}/{name}"
         # Replication and merges remove their own files; NFS renames open, deleted files to .nfsXXXX.

@@ -20,6 +20,7 @@ from pathlib import Path
 from novacron.durable import fsync_directory, make_directory, write_durably
 from novacron.record import Record
 from novacron.vm.storage import mounts
+from novacron.vm.storage.pool import Pool
 
 log = logging.getLogger("novacron.vm")
 
@@ -55,6 +56,22 @@ def read_stamp(directory: Path) -> str:
             return str(os.fstat(file.fileno()).st_ctime_ns)
     except FileNotFoundError:
         return ""
+
+
+def read_fingerprint(pool: Pool) -> set[object]:
+    """Return values of which two pools share one if they may hold the very same files.
+
+    Inodes reveal symbolic links and bind mounts, also before the first use; the identity reveals
+    an export that is mounted twice, whose device numbers differ.
+    """
+    found: set[object] = set()
+    for path in (pool.path, pool.vms, pool.images):
+        with contextlib.suppress(FileNotFoundError):
+            status = os.stat(path)
+            found.add((status.st_dev, status.st_ino))
+    with contextlib.suppress(FileNotFoundError, PoolMismatchError):
+        found.add(read_identity(pool.path))
+    return found - {""}
 
 
 def create_identity(directory: Path) -> str:
@@ -119,6 +136,11 @@ class KnownPools:
         """Return the remembered path and identity of pool *name*, if any."""
         with self._lock:
             return self._load_from_disk_once().get(name)
+
+    def all(self) -> dict[str, KnownPool]:
+        """Return what is remembered by name, also of pools that have left the configuration."""
+        with self._lock:
+            return dict(self._load_from_disk_once())
 
     def identity(self, name: str) -> str:
         """Return a pool's remembered id, if the file was already loaded. Does not block."""

@@ -28,12 +28,7 @@ from novacron.durable import make_directory
 from novacron.environment.identity import decode_identity
 from novacron.record import Record
 from novacron.text import format_size
-from novacron.vm.errors import (
-    VmCapacityError,
-    VmError,
-    VmNotFoundError,
-    VmUnavailableError,
-)
+from novacron.vm.errors import VmCapacityError, VmError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage import mounts, pool_identity
 from novacron.vm.storage.pool import (
@@ -41,11 +36,15 @@ from novacron.vm.storage.pool import (
     Pool,
     PoolServer,
     Space,
+    copy_error,
     ensure_writable_pool_directories,
     has_contents,
+    pool_timeout_error,
+    pool_unavailable_error,
     read_pool_disk_space,
     remove_leftovers,
 )
+from novacron.vm.storage.pool import PoolUnavailableError as PoolUnavailableError
 from novacron.vm.storage.pool_identity import KnownPool, KnownPools, PoolMismatchError
 from novacron.vm.storage.qemu_img import kill_orphans
 from novacron.vm.storage.tpm_state import TpmWorkingCopies
@@ -62,10 +61,6 @@ PEER_POLL_INTERVAL_SECONDS = 30.0
 CLEAN_UP_INTERVAL_SECONDS = 60.0
 _ADD_HINT = "add it to the configuration, or with `novacron pool add` if it is in Ceph"
 _NOT_WRITABLE = (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EACCES, errno.EPERM)
-
-
-class PoolUnavailableError(VmUnavailableError):
-    """A pool is not mounted, does not respond, or cannot be written to."""
 
 
 class PoolStatus(Record):
@@ -106,13 +101,13 @@ class Pools:
         for name, path in settings.pools.items():
             if name == LOCAL:
                 why = "the name is reserved for the pool in the data directory"
-                self._misconfigured.append(_pool_unavailable_error(name, why))
+                self._misconfigured.append(pool_unavailable_error(name, why))
             else:
                 self._pools[name] = Pool(name, Path(path), name in settings.shared_pools)
         for name in settings.shared_pools:
             if name not in settings.pools:
                 why = "the pool is in vm.shared_pools, but not in vm.pools"
-                self._misconfigured.append(_pool_unavailable_error(name, why))
+                self._misconfigured.append(pool_unavailable_error(name, why))
         self._status = {name: PoolStatus("new") for name in self._pools}
         self.unusable_at_start: dict[str, VmError] = {}
         self._stamps: dict[str, str] = {}
@@ -208,7 +203,7 @@ class Pools:
         """Return the error of a pool that is unconfigured or was absent at the last poll, if any."""
         for name in sorted(names):
             if name not in self._pools:
-                return _pool_unavailable_error(name, "the pool is not in vm.pools", _ADD_HINT)
+                return pool_unavailable_error(name, "the pool is not in vm.pools", _ADD_HINT)
             if error := self._status[name].error:
                 return error
         return None
@@ -319,13 +314,13 @@ class Pools:
             if name in self._pools:
                 await self.refresh(self._pools[name])
             if error := self.absence_error([name]):
-                raise _copy_error(error)
+                raise copy_error(error)
 
     async def check(self, pool: Pool) -> None:
         """Raise PoolUnavailableError unless *pool* is present and writable, even if full."""
         status = await self._refresh_pool_status(pool, ask_peers=True, initialize=True)
         if status.error:
-            raise _copy_error(status.error)
+            raise copy_error(status.error)
         await self.in_thread(pool, ensure_writable_pool_directories)
 
     @contextlib.asynccontextmanager
@@ -350,6 +345,32 @@ class Pools:
                 await self.in_thread(pool, self._trust_current_pool_identity)
         await self.check(pool)
         return self.status(pool)
+
+    async def remembered(self) -> dict[str, KnownPool]:
+        """Return where each directory pool was last seen, even if it is no longer configured."""
+        return await trio.to_thread.run_sync(self._known.all)
+
+    async def twins(self, name: str, among: Iterable[str] | None = None) -> set[str]:
+        """Return the other names, of all or of *among*, that may lead to the files of a pool.
+
+        Ask this before deleting a file because another pool has a copy, or because no record of
+        this pool needs it. A pool that cannot be read counts with its remembered identity.
+        """
+        if among is not None and not (among := set(among) - {name}):
+            return set()
+        known = await self.remembered()
+
+        async def fingerprint(name: str) -> set[object]:
+            found: set[object] = {known[name].id} if name in known else set()
+            if (pool := self._pools.get(name)) is not None and pool.server is not None:
+                return {pool.server.id}
+            if pool is not None and not self.absence_error([name]):
+                with contextlib.suppress(PoolUnavailableError):
+                    found |= await self.in_thread(pool, pool_identity.read_fingerprint)
+            return found - {""}
+
+        own, others = await fingerprint(name), among or {*self._pools, *known} - {name}
+        return {other for other in others if own & await fingerprint(other)}
 
     async def space(self, pool: Pool) -> Space:
         """Return the size and free space of *pool*. Raises PoolUnavailableError."""
@@ -393,27 +414,27 @@ class Pools:
         A hung call cannot starve other pools. Raises PoolUnavailableError on timeout or OSError.
         """
         if not pool.path.is_absolute():
-            raise _pool_unavailable_error(pool.name, f"{pool.path} is not an absolute path")
+            raise pool_unavailable_error(pool.name, f"{pool.path} is not an absolute path")
         try:
             with trio.fail_after(TIMEOUT_SECONDS):
                 return await trio.to_thread.run_sync(
                     function, pool, abandon_on_cancel=True, limiter=self._limiters[pool.name]
                 )
         except trio.TooSlowError:
-            raise _pool_timeout_error(pool) from None
+            raise pool_timeout_error(pool) from None
         except PoolMismatchError as exc:
-            raise _pool_unavailable_error(
+            raise pool_unavailable_error(
                 pool.name,
                 str(exc),
                 f"mount the pool; if the directory is new or was replaced on purpose, run `novacron pool accept {pool.name}`",
             ) from exc
         except FileNotFoundError as exc:
             why = f"directory {pool.path} does not exist; it may not be mounted"
-            raise _pool_unavailable_error(
+            raise pool_unavailable_error(
                 pool.name, why, "mount the pool, or create the directory"
             ) from exc
         except OSError as exc:
-            raise _pool_unavailable_error(
+            raise pool_unavailable_error(
                 pool.name, f"{exc.filename or pool.path}: {exc.strerror}"
             ) from exc
 
@@ -436,7 +457,7 @@ class Pools:
     async def _identify_once(self, pool: Pool, on_peers: str, *, initialize: bool) -> PoolStatus:
         """Read the pool's identity with a timeout, store its status and signal any change."""
         before = self._status[pool.name]
-        status = PoolStatus("absent", before.id, _pool_timeout_error(pool))
+        status = PoolStatus("absent", before.id, pool_timeout_error(pool))
         # The lock blocks changes until leftovers are removed, and orders the results.
         with trio.move_on_after(TIMEOUT_SECONDS):
             async with self._locks[pool.name]:
@@ -537,26 +558,6 @@ def pools_of(vm: Vm, images: Mapping[str, Image]) -> set[str]:
         | {disk.pool for disk in vm.disks if disk.file}
         | {image.pool for image in boot_images if image}
     )
-
-
-def _pool_unavailable_error(
-    name: str,
-    why: str,
-    remedy: str = "correct the pool's configuration, or remove the pool from it",
-) -> PoolUnavailableError:
-    return PoolUnavailableError(f"cannot use pool {name}", why=why, remedy=remedy, key="vm.pools")
-
-
-def _pool_timeout_error(pool: Pool) -> PoolUnavailableError:
-    why = f"{pool.path} is not responding; the file server may be down"
-    return _pool_unavailable_error(pool.name, why, "check the pool's file server or disk")
-
-
-def _copy_error(error: PoolUnavailableError) -> PoolUnavailableError:
-    """Copy an error: raising one instance in several tasks would mix their tracebacks."""
-    copy = PoolUnavailableError(error.what, why=error.why, remedy=error.remedy, key=error.key)
-    copy.__cause__ = error.__cause__
-    return copy
 
 
 def _read_node_id(path: Path) -> str:

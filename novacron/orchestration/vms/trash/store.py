@@ -212,7 +212,11 @@ class TrashStore:
         async with self._moving:
             groups: list[tuple[trash.TrashedVm, dict[str, str]]] = []
             for pool in own:
+                twins = await self._pools.twins(pool.name)
+                seen = {one.get(twin) for _, one in groups for twin in twins}
                 for found in await self._find_unrecorded_vms(pool):
+                    if found.directory in seen:
+                        continue
                     for first, directories in groups:
                         close = abs(first.moved_at - found.moved_at) < SAME_MOVE_SECONDS
                         if first.vm_id == found.vm_id and close and pool.name not in directories:
@@ -230,13 +234,22 @@ class TrashStore:
                     await self._add_salvaged_vm(found.vm_id, "", directories, "orphan")
 
     async def _find_unrecorded_vms(self, pool: Pool) -> list[trash.TrashedVm]:
-        recorded = {folder.directories.get(pool.name) for folder in self._folders.values()}
         return [
             found
             for found in await trash_of(pool).list_trashed_vms()
-            if found.directory not in recorded
+            if not await self._is_recorded(pool.name, found.directory)
             and not any(found.directory in record.body for record in self.unreadable)
         ]
+
+    async def _is_recorded(self, pool: str, directory: str, but: str = "") -> bool:
+        """Return whether a folder other than *but* has *directory*, under any name of *pool*."""
+        names = {
+            name
+            for folder in self._folders.values()
+            for name, recorded in folder.directories.items()
+            if recorded == directory and folder.id != but
+        }
+        return pool in names or bool(await self._pools.twins(pool, names))
 
     async def _add_salvaged_vm(
         self, vm_id: str, name: str, directories: dict[str, str], reason: DisplacedBy
@@ -273,7 +286,10 @@ class TrashStore:
             await self._delete_unneeded_files(rest, [entry_id])
             return
         for pool in pools:
-            await trash_of(pool).remove(folder.directories[pool.name])
+            directory = folder.directories[pool.name]
+            # Release 3012f1f5 recorded a directory again for each twin of its pool.
+            if not await self._is_recorded(pool.name, directory, but=folder.id):
+                await trash_of(pool).remove(directory)
         with trio.CancelScope(shield=True):
             await self._records.apply(Remove(FOLDER_RECORD, folder.id))
             self.forget(folder.id)
@@ -293,7 +309,10 @@ class TrashStore:
         assert folder.vm is not None
         needed = [disk for snapshot in folder.vm.snapshots for disk in disks_of(snapshot)]
         for name, directory in folder.directories.items():
-            files = [disk.file for disk in needed if disk.pool == name]
+            if await self._is_recorded(name, directory, but=folder.id):
+                continue
+            names = {name} | await self._pools.twins(name, (disk.pool for disk in needed))
+            files = [disk.file for disk in needed if disk.pool in names]
             await trash_of(self._pools.get(name)).prune(directory, files, snapshots_dropped)
 
     async def require_pools(self, names: Iterable[str]) -> list[Pool]:
