@@ -130,6 +130,7 @@ SHORT_NAMES = {
     "disks": "storage.disks",
     "restores": "storage.restores",
     "pool_service": "storage.pools",
+    "lost_pools": "storage.lost_pools",
     "fencing": "fence",
     "vm_catalog": "fence.catalog",
     "own_host": "nodes.own",

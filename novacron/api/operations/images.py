@@ -18,7 +18,7 @@ if TYPE_CHECKING:
         OfClusterImage,
         OfImage,
     )
-    from novacron.orchestration.storage.requests import CheckPools, OfPool
+    from novacron.orchestration.storage.requests import CheckPools, GiveUpPool, OfPool
 
 
 class Images(Group):
@@ -110,6 +110,17 @@ class Images(Group):
         errors.
         """
         return await (await self._use(Storage)).pools.check(request.pool, repair=request.repair)
+
+    @operation(
+        "pool.give_up", "POST /pools/{pool}/give-up", answer="PoolLosses", dry_run="on request"
+    )
+    async def give_up_pool(self, caller: Caller, request: GiveUpPool) -> JsonObject:
+        """Give up a pool that is gone for good, so that what this node had in it can be deleted.
+
+        Deletes nothing. A pool that is present is refused; one that returns stays unused until it
+        is accepted.
+        """
+        return await (await self._use(Storage)).lost_pools.give_up(request)
 
     @operation("pool.accept", "POST /pools/{pool}/accept", answer="Pool")
     async def accept_pool(self, caller: Caller, request: OfPool) -> JsonObject:

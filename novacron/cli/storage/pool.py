@@ -8,6 +8,7 @@ from novacron.cli.actions import add_group, add_node_action, add_shared_options,
 from novacron.cli.client import client_for
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import cell, print_result, table
+from novacron.cli.storage import give_up
 from novacron.cli.stored import Subparsers
 from novacron.cli.task_progress import EXIT_FAILED
 from novacron.cli.vm.arguments import parse_name, read_secret
@@ -50,10 +51,11 @@ def register(subparsers: Subparsers) -> None:
         "accept",
         accept_new_pool_directory,
         "Accept a new or replaced directory for a pool",
-        "Accept the pool's current directory, although it is not the one that the node recorded. Do not\nuse this for a pool that is merely unmounted: new disks would be written to the mount point.",
+        "Accept the pool's current directory, although it is not the one that the node recorded. Do not\nuse this for a pool that is merely unmounted: new disks would be written to the mount point.\nIt also returns a pool that was given up to use.",
         [("novacron pool accept fast", "after its disk was replaced")],
     )
     accept.add_argument("pool", metavar="POOL", help="storage pool name")
+    give_up.register(actions)
     _register_ceph_actions(actions)
     add_shared_options(actions)
 

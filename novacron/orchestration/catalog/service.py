@@ -301,6 +301,10 @@ class VmCatalog:
         self, id: str, pool: str, *, handed_over: bool
     ) -> tuple[bool, VmRecord | None]:
         """Remove obsolete record files; return whether the disks exist, and a peer's newest record."""
+        if pool in self._pools.given_up:
+            if id not in self._inventory.vms:
+                await self.pool_records.remove(id, pool, of_all_nodes=False)
+            return False, None
         if all(one.name != pool for one in self._pools.all()):
             return True, None
         await self._pools.require_present([pool])

@@ -8,6 +8,7 @@ import pwd
 import re
 import shlex
 import shutil
+from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
@@ -27,7 +28,7 @@ from novacron.orchestration.doctor.launcher import is_reachable, probe, vm_user
 from novacron.text import format_size
 from novacron.vm.errors import VmError
 from novacron.vm.qemu.launcher import Launcher
-from novacron.vm.storage.pool import Pool, Space
+from novacron.vm.storage.pool import Pool, Space, give_up_hint
 from novacron.vm.storage.pool_identity import PoolMismatchError
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.rbd.server import server_of
@@ -83,6 +84,20 @@ async def check_twins(pools: Pools) -> Finding:
     return ok("no two pools have the same directory or identity")
 
 
+async def check_lost_pool(pools: Pools, name: str, contents: Collection[str]) -> Finding:
+    """Report a pool that is given up or not configured. *contents*: what still needs it."""
+    more = f" and {len(contents) - 3} more" if len(contents) > 3 else ""
+    needed = f"still needed by {', '.join(sorted(contents)[:3])}{more}"
+    listing = f"novacron pool give-up {name} --dry-run"
+    if name not in pools.given_up:
+        remedy = f"add the pool again; {give_up_hint(name)}"
+        return failed("pool.unconfigured", f"not configured, but {needed}", remedy, listing)
+    if contents:
+        return warning("pool.given_up", f"given up, but {needed}", "delete those", listing)
+    remedy = f"remove it from vm.pools, or from Ceph's pools with `novacron pool remove --force {name}`; if it has returned, run `novacron pool accept {name}`"
+    return warning("pool.given_up", "given up, but still configured", remedy)
+
+
 def check_pool_free_space(pool: Pool, space: Space, reserved_bytes: int) -> Finding | None:
     free = (
         f"{pool.path} has {format_size(space.free_bytes)} of {format_size(space.size_bytes)} free"
@@ -128,7 +143,7 @@ def _diagnose_write_error(pool: Pool, error: VmError | OSError, unit: str | None
         return failed(
             "pool.absent",
             str(cause),
-            f"mount the pool's file system; only if the directory is new or was replaced on purpose, run `novacron pool accept {pool.name}`",
+            f"mount the pool's file system; only if the directory is new or was replaced on purpose, run `novacron pool accept {pool.name}`; {give_up_hint(pool.name)}",
             f"findmnt --target {shlex.quote(str(pool.path))}",
         )
     number = cause.errno if isinstance(cause, OSError) else None
@@ -145,7 +160,7 @@ def _diagnose_write_error(pool: Pool, error: VmError | OSError, unit: str | None
         return failed(
             "pool.missing",
             f"{pool.path} does not exist",
-            "mount the pool's file system; or, for a new pool, create the directory",
+            f"mount the pool's file system; or, for a new pool, create the directory; {give_up_hint(pool.name)}",
             f"mkdir -p {path} && {chown}",
         )
     if number == errno.EROFS and unit and not _file_system_is_read_only(pool.path):

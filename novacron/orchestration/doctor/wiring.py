@@ -3,22 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 
 from novacron.component import JsonObject
 from novacron.orchestration.containment import contained
 from novacron.orchestration.doctor.networks import GuestNetworkChecks
+from novacron.orchestration.doctor.pools import check_lost_pool
 from novacron.orchestration.doctor.runner import Check
 from novacron.orchestration.doctor.service import Doctor
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.networks.component import GuestNetworks
+from novacron.orchestration.storage.pool_losses import find_losses
 
 
 class DoctorServices(FeatureServices):
     def __init__(self, host: Host, context: NodeContext, networks: GuestNetworks | None) -> None:
         self._networks = networks
-        self._doctor = Doctor(context, host.hypervisor, host.pools, self._network_checks)
+        self._doctor = Doctor(context, host.hypervisor, host.pools, self._more_checks)
+        self._host = host
 
     async def open(self) -> None:
         with contained("remove leftovers of the doctor's tests"):
@@ -29,6 +33,19 @@ class DoctorServices(FeatureServices):
         if self._networks is not None:
             await self._networks.use_if_up()
         return await self._doctor.run_host_checks(timeout_seconds)
+
+    def _more_checks(self) -> Mapping[str, Check]:
+        return {**self._lost_pool_checks(), **self._network_checks()}
+
+    def _lost_pool_checks(self) -> Mapping[str, Check]:
+        pools, inventory = self._host.pools, self._host.inventory
+        lost: dict[str, set[str]] = {name: set() for name in pools.given_up & {*pools.configured()}}
+        usable = {pool.name for pool in pools.all()}
+        for loss in find_losses(inventory.vms.values(), inventory.images, ()):
+            if loss.pool not in usable:
+                owner = f"VM {loss.vm}" if loss.vm else f"image {loss.name}"
+                lost.setdefault(loss.pool, set()).add(owner)
+        return {f"pool {one}": partial(check_lost_pool, pools, one, lost[one]) for one in lost}
 
     def _network_checks(self) -> Mapping[str, Check]:
         if self._networks is None or (networks := self._networks.loaded) is None:

@@ -29,6 +29,8 @@ class IdentityResponse(PeerMessage):
     id: str = ""
     """Empty unless the node shares this pool and knows its identity."""
     stamp: str = ""
+    available: bool = False
+    """Whether the node reached the pool at its last poll. Release 3012f1f5 does not say."""
 
 
 class ProbeRequest(PeerMessage):
@@ -70,9 +72,9 @@ class PoolSharing:
     async def _serve_pool_identity(self, node: str, request: IdentityRequest) -> IdentityResponse:
         for pool in self._pools.all():
             if pool.name == request.pool and pool.shared:
-                return IdentityResponse(
-                    id=self._pools.status(pool).id, stamp=self._pools.stamp(pool)
-                )
+                status, stamp = self._pools.status(pool), self._pools.stamp(pool)
+                available = status.state == "available"
+                return IdentityResponse(id=status.id, stamp=stamp, available=available)
         return IdentityResponse()
 
     async def _find_pools_with_probe_file(self, node: str, request: ProbeRequest) -> ProbeResponse:

@@ -15,8 +15,10 @@ from novacron.orchestration.host.power import VmPower
 from novacron.tasks.events import Events
 from novacron.tasks.queue import Tasks
 from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.storage.pool import GIVEN_UP_RECORD, LOCAL
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.rbd.saved_pools import SavedRbdPools
+from novacron.vm.storage.volumes import owned_pools
 
 
 def build_host(
@@ -50,5 +52,18 @@ async def open_host(host: Host, rbd_pools: SavedRbdPools) -> list[str]:
     await host.inventory.open()
     await host.tasks.open()
     await host.admission.open()
+    if _names_of_pools(host) != {LOCAL}:
+        await load_given_up_pools(host)
     unreadable = (*host.inventory.unreadable, *host.tasks.unreadable)
     return [*notices, *(record.notice for record in unreadable)]
+
+
+async def load_given_up_pools(host: Host) -> None:
+    """Load which pools are given up. With only the pool local, that can wait for the trash."""
+    for name in await host.records.ids(GIVEN_UP_RECORD):
+        host.pools.give_up(name)
+
+
+def _names_of_pools(host: Host) -> set[str]:
+    names = {*host.pools.configured(), *(one.pool for one in host.inventory.images.values())}
+    return names.union(*map(owned_pools, host.inventory.vms.values()))

@@ -76,7 +76,8 @@ class ImageDeletion:
         """Delete this node's copy of an image; in a shared pool, that deletes it for all nodes."""
         image = self._inventory.image(reference)
         file = self._catalog.file_record(image)
-        shared = self._pools.get(image.pool).shared or (file is not None and bool(file.pool_id))
+        declared = image.pool not in self._pools.given_up and self._pools.get(image.pool).shared
+        shared = declared or (file is not None and bool(file.pool_id))
         await self._catalog.load()
         # Even while the cluster state is starting, other nodes may be using a shared file.
         alone = not (self._catalog.cluster.is_starting and self._peers.all_nodes())
@@ -107,7 +108,8 @@ class ImageDeletion:
     ) -> None:
         image, own = copies[0].image, self._catalog.own
         for copy in copies:
-            if copy.node == own and (here := self._inventory.images.get(copy.image.id)):
+            here = self._inventory.images.get(copy.image.id) if copy.node == own else None
+            if here and here.pool not in self._pools.given_up:
                 await self._pools.check(self._pools.get(here.pool))
         try:
             await self._catalog.read(image.sha256)

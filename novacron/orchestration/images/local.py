@@ -32,7 +32,6 @@ from novacron.vm.storage.images.names import (
     stored_name,
 )
 from novacron.vm.storage.images.sums import read_checksum
-from novacron.vm.storage.twins import is_shared, is_spare_copy
 from novacron.vm.storage.volumes import Volume
 
 MAX_DOWNLOAD_ATTEMPTS = 3
@@ -158,6 +157,9 @@ class Images:
     async def delete(self, reference: str) -> JsonObject:
         """Delete an image. Raises VmConflictError if it is in use, or PoolUnavailableError."""
         image = self._inventory.image(reference)
+        if image.pool in self._pools.given_up:
+            await self.release(image)
+            return {"deleted": image.id}
         pool = self._pools.get(image.pool)
         async with self._pools.changing(pool):
             _check_image_unused(image, await self.users(image) or await self.backing_users(image))
@@ -188,7 +190,7 @@ class Images:
 
     async def backing_users(self, image: Image) -> Sequence[str]:
         """Return the VMs on any node that use *image* as a backing file in a shared pool."""
-        if not await is_shared(self._pools, image.pool):
+        if not await self._pools.is_shared(image.pool):
             return []
         ids = await driver_for(self._pools, image.pool).vms_using_image(store.image_file(image))
         return [f"VM {id} on another node" for id in ids]
@@ -334,7 +336,7 @@ class Images:
                 progress=lambda step, done, total: context.progress(step, done, total, "bytes"),
             )
         known = await self._names.find_duplicate(image)
-        if known and await is_spare_copy(self._pools, _volume_of(image), _volume_of(known)):
+        if known and await self._is_spare_copy(image, known):
             await self._remove(RemoveImage(id=task.id, pool=received.pool))
             await context.commit(result=_image_task_result(known))
             return
@@ -344,8 +346,15 @@ class Images:
             )
             self._inventory.cache_image(image)
 
+    async def _is_spare_copy(self, spare: Image, kept: Image) -> bool:
+        from novacron.vm.storage.twins import is_spare_copy  # Here, to keep boot fast.
+
+        return await is_spare_copy(self._pools, _volume_of(spare), _volume_of(kept))
+
     async def _remove(self, step: RemoveImage) -> None:
         """Delete the file of a failed import. Only a successful task stores an image record."""
+        if step.pool in self._pools.given_up:
+            return
         pool = self._pools.get(step.pool)
         async with self._pools.changing(pool):
             await store.remove(pool, step.id)

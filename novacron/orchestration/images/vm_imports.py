@@ -187,5 +187,5 @@ class VmImports:
 
     async def _remove_unpacked_files(self, step: RemoveImport) -> None:
         # The id is unique to the task, and has a record only if the task succeeded.
-        if step.id not in self._inventory.vms:
+        if step.id not in self._inventory.vms and step.pool not in self._pools.given_up:
             await archive.remove_unpacked(self._pools, self._pools.get(step.pool), step.id)

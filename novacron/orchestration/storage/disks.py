@@ -276,7 +276,7 @@ class Disks:
             await hot_plug.unplug(self._hypervisor, guest, vm, disk)
         with trio.CancelScope(shield=True):
             entry = None
-            if writable:
+            if writable and disk.pool not in self._pools.given_up:
                 overlay = await trash_of(self._pools.get(disk.pool)).read_overlay(disk.file)
                 if overlay is not None and (overlay.written or overlay.backing_overlay):
                     entry = displaced_disk(

@@ -8,6 +8,7 @@ from functools import partial
 import trio
 
 from novacron.component import JsonObject
+from novacron.database.host_records import Remove
 from novacron.errors import NovaCronError
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
@@ -18,10 +19,9 @@ from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.trash.store import TrashStore
 from novacron.vm.errors import VmError
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.pool import Pool
+from novacron.vm.storage.pool import GIVEN_UP_RECORD, Pool
 from novacron.vm.storage.pool_check import Finding, compare
 from novacron.vm.storage.pools import LOCAL, PoolUnavailableError
-from novacron.vm.storage.twins import is_shared
 
 MERGE_WAIT_SECONDS = 20.0
 """How long a repair waits for its merges; a longer one continues as a task."""
@@ -37,6 +37,7 @@ class PoolService:
         sharing: PoolSharing,
         proofs: PoolSharingProofs,
     ) -> None:
+        self._records = host.records
         self._pools = host.pools
         self._inventory = host.inventory
         self._tasks = host.tasks
@@ -48,12 +49,21 @@ class PoolService:
         self._fence = Fence(context.hooks)
 
     async def describe_pools(self) -> list[JsonObject]:
-        return [await self.describe_pool(pool) for pool in self._pools.all()]
+        return [await self.describe_pool(pool) for pool in list(self._pools.configured().values())]
 
     async def accept(self, name: str) -> JsonObject:
-        """Accept the pool's current directory as its storage. Raises VmError."""
-        pool = self._pools.get(name)
-        await self._pools.accept(pool)
+        """Accept the pool's current directory as its storage, also if given up. Raises VmError."""
+        pool, was_given_up = self._pools.configured().get(name), name in self._pools.given_up
+        pool = pool or self._pools.get(name)
+        try:
+            await self._pools.accept(pool)
+            if was_given_up:
+                with trio.CancelScope(shield=True):
+                    await self._records.apply(Remove(GIVEN_UP_RECORD, name))
+                    was_given_up = False
+        finally:
+            if was_given_up:
+                self._pools.give_up(name)
         await self._proofs.accept(pool)
         return await self.describe_pool(pool)
 
@@ -86,7 +96,7 @@ class PoolService:
             "path": str(pool.path) if pool.server is None else pool.server.location,
             "driver": pool.driver,
             "shared": pool.shared,
-            "state": status.state,
+            "state": "given-up" if pool.name in self._pools.given_up else status.state,
             "id": status.id or None,
             **view,
         }
@@ -147,7 +157,7 @@ class PoolService:
 
     async def _without_foreign(self, pool: Pool, findings: list[Finding]) -> list[Finding]:
         """Drop findings about files that another node may own, or that are backing files."""
-        if await is_shared(self._pools, pool.name):
+        if await self._pools.is_shared(pool.name):
             moved = {id for id in {one.owner for one in findings} if await self._may_have_moved(id)}
             findings = [one for one in findings if one.owner not in moved]
         unowned = [
@@ -175,7 +185,7 @@ class PoolService:
 
     async def may_be_shared(self, pool: Pool) -> bool:
         """Return whether another node may share *pool*, even if vm.shared_pools omits it."""
-        if await is_shared(self._pools, pool.name):
+        if await self._pools.is_shared(pool.name):
             return True
         if pool.name == LOCAL and not await self._pools.twins(LOCAL):
             return False

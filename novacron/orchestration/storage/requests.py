@@ -64,6 +64,10 @@ class OfPool(Request):
     pool: Reference = Field(description="The storage pool's name.")
 
 
+class GiveUpPool(OfPool):
+    dry_run: bool = Field(False, description="Only list what would be lost.")
+
+
 class CheckPools(Request):
     pool: Reference | None = Field(None, description="Check only this storage pool. Null: all.")
     repair: bool = Field(

@@ -227,7 +227,7 @@ class Snapshots:
 
         Once the record is gone the task succeeds even if the merge fails: the snapshot is gone too.
         """
-        for name in pools_of_vm(vm):
+        for name in pools_of_vm(vm) - self._pools.given_up:
             await self._pools.check(self._pools.get(name))
         result: JsonObject = {"id": vm.id, "name": vm.name}
         files = [_saved_memory_path(vm, snapshot_id)]

@@ -124,7 +124,9 @@ class TemporarySnapshots:
         """Delete the temporary snapshots left by a node that stopped."""
         for vm in list(self._inventory.vms.values()):
             for name in (one.name for one in vm.snapshots if one.temporary):
-                if name not in self._readers and not self._pools.absence_error({vm.pool}):
+                if name not in self._readers and not self._pools.absence_error(
+                    {vm.pool} - self._pools.given_up
+                ):
                     with contained("delete a snapshot", vm.name):
                         await self._release(vm.id, name)
 

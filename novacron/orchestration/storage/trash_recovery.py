@@ -119,7 +119,8 @@ class FolderRecovery:
 
     async def restore_files(self, context: TaskContext, folder: Folder) -> None:
         """Move orphaned files back to their original paths and commit the task."""
-        [pool] = await self.store.require_pools(folder.directories)
+        [pool] = map(self._pools.get, folder.directories)
+        await self._pools.check(pool)
         with trio.CancelScope(shield=True):
             for file in folder.files:
                 await trash_of(pool).move(f"{folder.directories[pool.name]}/{file}", file)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
+from typing import TYPE_CHECKING
 
 from novacron.orchestration.controller import BackgroundWork
 from novacron.orchestration.feature import FeatureServices
@@ -10,6 +12,7 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.pool_sharing import PoolSharing
+from novacron.orchestration.host.wiring import load_given_up_pools
 from novacron.orchestration.storage.clones import Clones
 from novacron.orchestration.storage.disk_moves import DiskMoves
 from novacron.orchestration.storage.disks import Disks
@@ -23,10 +26,13 @@ from novacron.orchestration.storage.trash import Trash
 from novacron.orchestration.storage.trash_recovery import FolderRecovery
 from novacron.orchestration.vms.wiring import VmServices
 
+if TYPE_CHECKING:
+    from novacron.orchestration.storage.lost_pools import LostPools
+
 
 class StorageServices(FeatureServices):
     def __init__(self, host: Host, context: NodeContext, vms: VmServices) -> None:
-        self.vms = vms
+        self.vms, self._host, self._context = vms, host, context
         overlays, store, reservations = vms.overlays, vms.trash_store, Reservations(context.hooks)
         self.sharing = PoolSharing(host.pools, context.peers)
         self.proofs = PoolSharingProofs(host.records, host.pools, self.sharing, context.peers)
@@ -40,6 +46,16 @@ class StorageServices(FeatureServices):
         self.exports = VmExports(host, self.temporary_snapshots)
         revival = FolderRecovery(host, self.restores, store, reservations)
         self.trash = Trash(host, self.snapshots, self.disks, revival, self.pools, context.own.name)
+
+    async def open(self) -> None:
+        await load_given_up_pools(self._host)
+
+    @cached_property
+    def lost_pools(self) -> LostPools:
+        from novacron.orchestration.storage.lost_pools import LostPools  # Here, to keep boot fast.
+
+        context = self._context
+        return LostPools(self._host, self.vms.trash_store, context.peers, context.own.name)
 
     def background_work(self) -> Sequence[BackgroundWork]:
         return (

@@ -24,6 +24,7 @@ from novacron.vm.qemu.command_line import CONSOLE_LOG
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import pools_of
+from novacron.vm.storage.volumes import owned_pools
 
 log = logging.getLogger("novacron.agent")
 
@@ -36,6 +37,12 @@ TRIM_INTERVAL_SECONDS = 10.0
 
 WITHOUT_POOL = frozenset({"vm.stop", "vm.settle"})
 """Task kinds that run even if one of the VM's pools is unavailable."""
+DELETIONS = frozenset({"vm.delete", "vm.snapshot.delete"})
+WITHOUT_GIVEN_UP_POOL = DELETIONS | (
+    {"vm.disk.remove", "vm.cdrom.change", "trash.purge"}
+    | {"vm.merge", "vm.clean_up", "vm.export.cleanup"}
+)
+"""Task kinds that remove things, and so run even if one of the VM's pools was given up."""
 
 
 class Agent:
@@ -90,9 +97,21 @@ class Agent:
                         await self._tasks.wait_ended(earlier.id)
             await self._power.wait_automatic_start(id)
             if (vm := self._inventory.vms.get(id)) and task.kind not in WITHOUT_POOL:
-                await self._pools.require_present(pools_of(vm, self._inventory.images))
+                if task.kind in DELETIONS:
+                    await self._give_up_scrapped_pools(vm)
+                needed = pools_of(vm, self._inventory.images)
+                if task.kind in WITHOUT_GIVEN_UP_POOL:
+                    needed -= self._pools.given_up
+                await self._pools.require_present(needed)
         await self._confirm_vm_ownership(task)
         await self._fence.before_task(task)
+
+    async def _give_up_scrapped_pools(self, vm: Vm) -> None:
+        pools, inventory = self._pools, self._inventory
+        for name in owned_pools(vm) - {*pools.configured(), *pools.given_up}:
+            from novacron.vm.storage.given_up import give_up_if_scrapped  # Here, to keep boot fast.
+
+            await give_up_if_scrapped(pools, name, list(inventory.vms.values()), inventory.images)
 
     async def _confirm_vm_ownership(self, task: Task) -> None:
         for id in task.holds:

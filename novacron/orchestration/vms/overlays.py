@@ -274,7 +274,7 @@ class Overlays:
             return
         if self._tasks.busy(id) or _is_being_exported(vm):
             return
-        if self._pools.absence_error({one.pool for one in volumes_of(vm)}):
+        if self._pools.absence_error({one.pool for one in volumes_of(vm)} - self._pools.given_up):
             return
         # In case the task is refused before it runs.
         self._retries[id] = retry._replace(due=trio.current_time() + MAX_RETRY_SECONDS)

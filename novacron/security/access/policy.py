@@ -130,6 +130,7 @@ RULES: dict[str, Rule] = {
     "pool.add": Rule(Role.ADMIN, changes=True),
     "pool.remove": Rule(Role.ADMIN, changes=True),
     "pool.check": Rule(Role.OPERATOR, changes=True),
+    "pool.give_up": Rule(Role.OPERATOR, changes=True),
     "pool.accept": Rule(Role.OPERATOR, changes=True),
     "image.delete": Rule(Role.OPERATOR, changes=True),
     "ml.read": Rule(Role.VIEWER),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cache
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools
@@ -40,6 +40,10 @@ DRIVERS: Final[dict[str, Callable[[], _Classes]]] = {
 
 def driver_for(pools: Pools, name: str) -> PoolDriver:
     """Return the driver of pool *name*. Raises VmNotFoundError for an unknown pool."""
+    if name in pools.given_up:
+        from novacron.vm.storage.given_up import GivenUpDriver
+
+        return cast("PoolDriver", GivenUpDriver(name))
     pool = pools.get(name)
     driver, _ = DRIVERS[pool.driver]()
     return driver(pools, pool)

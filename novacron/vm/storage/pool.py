@@ -19,6 +19,8 @@ from novacron.durable import fsync_directory
 from novacron.record import Record
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 
+LOCAL = "local"
+GIVEN_UP_RECORD = "given_up_pool"  # the kind of host record; its id is the name of the pool
 DIRECTORY_MODE = 0o711
 """Traversable by all, because QEMU runs as another user; each file's own mode protects it."""
 _NODE_PREFIX = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(?=\.)")
@@ -184,8 +186,22 @@ def pool_timeout_error(pool: Pool) -> PoolUnavailableError:
     return pool_unavailable_error(pool.name, why, "check the pool's file server or disk")
 
 
-def copy_error(error: PoolUnavailableError) -> PoolUnavailableError:
+def copy_error(error: PoolUnavailableError, remedy: str = "") -> PoolUnavailableError:
     """Copy an error: raising one instance in several tasks would mix their tracebacks."""
-    copy = PoolUnavailableError(error.what, why=error.why, remedy=error.remedy, key=error.key)
+    remedy = remedy or error.remedy
+    copy = PoolUnavailableError(error.what, why=error.why, remedy=remedy, key=error.key)
     copy.__cause__ = error.__cause__
     return copy
+
+
+def give_up_hint(name: str) -> str:
+    return f"if it is gone for good, run `novacron pool give-up {name}`"
+
+
+def given_up_error(name: str) -> PoolUnavailableError:
+    return PoolUnavailableError(
+        f"cannot use pool {name}",
+        why="the pool was given up",
+        remedy=f"delete what was in it, which `novacron pool give-up {name} --dry-run` lists; "
+        f"if it has returned, configure it and run `novacron pool accept {name}`",
+    )

@@ -20,7 +20,7 @@ from pathlib import Path
 from novacron.durable import fsync_directory, make_directory, write_durably
 from novacron.record import Record
 from novacron.vm.storage import mounts
-from novacron.vm.storage.pool import Pool
+from novacron.vm.storage.pool import DIRECTORY_MODE, LOCAL, Pool
 
 log = logging.getLogger("novacron.vm")
 
@@ -164,6 +164,16 @@ class KnownPools:
                 self._unsaved = True
             else:
                 self._unsaved = False
+
+    def trust(self, pool: Pool) -> None:
+        """Remember the identity now in the pool's directory, creating one if it is invalid."""
+        if pool.name == LOCAL:
+            make_directory(pool.path, DIRECTORY_MODE)
+        try:
+            found = read_identity(pool.path)
+        except PoolMismatchError:
+            found = replace_identity(pool.path)
+        self.remember(pool.name, KnownPool(str(pool.path), found or create_identity(pool.path)))
 
     def _load_from_disk_once(self) -> dict[str, KnownPool]:
         """Return the remembered pool identities, reading their file on first use."""

@@ -7,6 +7,7 @@ files are only in the last, and are removed at the node's next start.
 A pool is *available* while its directory has the identity that the node remembers, else *absent*.
 An unknown empty directory is *new*, and gets its identity with the first change. So a node that
 boots before its file server writes nothing into the mount point, and adopts the pool later.
+A pool that is *given up* is never touched, even if it returns, and counts as empty for deletions.
 """
 
 from __future__ import annotations
@@ -38,12 +39,15 @@ from novacron.vm.storage.pool import (
     Space,
     copy_error,
     ensure_writable_pool_directories,
+    give_up_hint,
+    given_up_error,
     has_contents,
     pool_timeout_error,
     pool_unavailable_error,
     read_pool_disk_space,
     remove_leftovers,
 )
+from novacron.vm.storage.pool import LOCAL as LOCAL
 from novacron.vm.storage.pool import PoolUnavailableError as PoolUnavailableError
 from novacron.vm.storage.pool_identity import KnownPool, KnownPools, PoolMismatchError
 from novacron.vm.storage.qemu_img import kill_orphans
@@ -53,7 +57,6 @@ log = logging.getLogger("novacron.vm")
 
 Result = TypeVar("Result")
 
-LOCAL = "local"
 TIMEOUT_SECONDS = 10.0  # an unreachable file server would otherwise block the caller forever
 POLL_INTERVAL_SECONDS = 5.0
 ABSENT_POLL_INTERVAL_SECONDS = 1.0
@@ -115,6 +118,7 @@ class Pools:
         self._limiters = {name: trio.CapacityLimiter(2) for name in self._pools}
         self._locks = {name: trio.Lock() for name in self._pools}
         self._with_leftovers: set[str] = set()
+        self.given_up: set[str] = set()
 
     def add(self, pool: Pool) -> None:
         """Add a pool that has a server; :meth:`monitor` connects to it."""
@@ -134,17 +138,28 @@ class Pools:
         self._status_changed = trio.Event()
 
     def all(self) -> list[Pool]:
-        """Return all configured pools, including unavailable ones."""
-        return list(self._pools.values())
+        """Return the configured pools, including unavailable ones, unless they are given up."""
+        return [pool for pool in self._pools.values() if pool.name not in self.given_up]
+
+    def configured(self) -> Mapping[str, Pool]:
+        """Return the configured pools by name, even those that are given up."""
+        return self._pools
+
+    def give_up(self, name: str) -> None:
+        """Stop using a pool until :meth:`accept`. The caller saves that."""
+        self.given_up.add(name)
+        self._signal_change()
 
     def get(self, name: str) -> Pool:
-        """Return the pool called *name*. Raises VmNotFoundError."""
+        """Return the pool called *name*. Raises VmNotFoundError, PoolUnavailableError."""
+        if name in self.given_up:
+            raise given_up_error(name)
         try:
             return self._pools[name]
         except KeyError:
             raise VmNotFoundError(
                 f"pool {name} not found",
-                remedy=f"use one of: {', '.join(self._pools)}; or {_ADD_HINT}",
+                remedy=f"use one of: {', '.join(one.name for one in self.all())}; or {_ADD_HINT}; {give_up_hint(name)}",
                 key="vm.pools",
             ) from None
 
@@ -160,9 +175,9 @@ class Pools:
         await trio.to_thread.run_sync(kill_orphans)
         problems = list(self._misconfigured)
         # An unreachable Ceph must not delay the start of other pools' VMs.
-        directories = [name for name, pool in self._pools.items() if pool.server is None]
-        self._with_leftovers.update(directories)
-        for pool in map(self.get, directories):
+        directories = [pool for pool in self._pools.values() if pool.server is None]
+        for pool in directories:
+            self._with_leftovers.add(pool.name)
             self._pools[pool.name] = pool._replace(node=node) if pool.shared else pool
         task_status.started()
 
@@ -174,14 +189,16 @@ class Pools:
                 self.unusable_at_start[pool.name] = exc
 
         async with trio.open_nursery() as nursery:
-            for pool in map(self.get, directories):
+            for pool in (one for one in self.all() if one.server is None):
                 nursery.start_soon(check_pool_at_startup, pool)
         return problems
 
     async def wait_usable(self, name: str) -> None:
-        """Wait until a pool that failed :meth:`prepare` is usable. Needs :meth:`monitor`."""
+        """Wait until a pool that failed :meth:`prepare` is usable or given up."""
         while True:
             await self.wait_available([name])
+            if name in self.given_up:
+                return None
             with contextlib.suppress(VmUnavailableError):
                 return await self._check_unless_new(self._pools[name])
             await trio.sleep(PEER_POLL_INTERVAL_SECONDS)
@@ -202,16 +219,19 @@ class Pools:
     def absence_error(self, names: Iterable[str]) -> PoolUnavailableError | None:
         """Return the error of a pool that is unconfigured or was absent at the last poll, if any."""
         for name in sorted(names):
+            if name in self.given_up:
+                return given_up_error(name)
             if name not in self._pools:
-                return pool_unavailable_error(name, "the pool is not in vm.pools", _ADD_HINT)
+                remedy = f"{_ADD_HINT}; {give_up_hint(name)}"
+                return pool_unavailable_error(name, "the pool is not in vm.pools", remedy)
             if error := self._status[name].error:
                 return error
         return None
 
     async def wait_available(self, names: Iterable[str]) -> None:
-        """Wait until none of these pools is absent. Needs :meth:`monitor`."""
+        """Wait until none of these pools is absent, unless given up. Needs :meth:`monitor`."""
         names = set(names)
-        while self.absence_error(names):
+        while self.absence_error(names - self.given_up):
             await self._status_changed.wait()
 
     async def wait_changed(self) -> None:
@@ -290,6 +310,9 @@ class Pools:
         return self._set_status(pool, PoolStatus("available", server.id))
 
     def _set_status(self, pool: Pool, status: PoolStatus) -> PoolStatus:
+        if status.error and pool.name != LOCAL:
+            remedy = "; ".join(filter(None, (status.error.remedy, give_up_hint(pool.name))))
+            status = status._replace(error=copy_error(status.error, remedy))
         before, self._status[pool.name] = self._status[pool.name], status
         if (status.state, status.id) != (before.state, before.id):
             self._signal_change()
@@ -339,10 +362,14 @@ class Pools:
         await self.require_present([pool.name])
 
     async def accept(self, pool: Pool) -> PoolStatus:
-        """Adopt the directory's current identity as the pool's. Raises PoolUnavailableError."""
+        """Adopt the directory's current identity as the pool's, also if that was given up."""
         if pool.server is None:
             async with self._locks[pool.name]:
-                await self.in_thread(pool, self._trust_current_pool_identity)
+                await self.in_thread(pool, self._known.trust)
+        elif error := (await self._probe_server(pool, pool.server)).error:
+            raise copy_error(error)
+        self.given_up.discard(pool.name)
+        self._signal_change()
         await self.check(pool)
         return self.status(pool)
 
@@ -371,6 +398,11 @@ class Pools:
 
         own, others = await fingerprint(name), among or {*self._pools, *known} - {name}
         return {other for other in others if own & await fingerprint(other)}
+
+    async def is_shared(self, name: str) -> bool:
+        """Return whether the configuration declares a pool shared, under this name or a twin's."""
+        shared = {pool.name for pool in self.all() if pool.shared}
+        return name in shared or bool(await self.twins(name, shared))
 
     async def space(self, pool: Pool) -> Space:
         """Return the size and free space of *pool*. Raises PoolUnavailableError."""
@@ -441,6 +473,8 @@ class Pools:
     async def _refresh_pool_status(
         self, pool: Pool, *, ask_peers: bool, initialize: bool
     ) -> PoolStatus:
+        if pool.name in self.given_up:
+            return PoolStatus("absent", self.status(pool).id, given_up_error(pool.name))
         if pool.server is not None:
             # Only the monitor waits for a server that is known to be down.
             known = self.status(pool)
@@ -537,17 +571,6 @@ class Pools:
                 return PoolStatus("available")
         self._known.remember(pool.name, KnownPool(path, found))
         return PoolStatus("available", found)
-
-    def _trust_current_pool_identity(self, pool: Pool) -> None:
-        """Remember the identity now in the pool's directory, creating one if it is invalid."""
-        if pool.name == LOCAL:
-            make_directory(pool.path, DIRECTORY_MODE)
-        try:
-            found = pool_identity.read_identity(pool.path)
-        except PoolMismatchError:
-            found = pool_identity.replace_identity(pool.path)
-        found = found or pool_identity.create_identity(pool.path)
-        self._known.remember(pool.name, KnownPool(str(pool.path), found))
 
 
 def pools_of(vm: Vm, images: Mapping[str, Image]) -> set[str]:

@@ -81,11 +81,10 @@ async def _has_backing_file(path: Path) -> bool:
 async def remove_replica_files(pools: Pools, id: str, but: Collection[Disk] = ()) -> None:
     """Delete a VM's disk replicas from the non-shared pools, except those of *but*."""
     retained: set[Path] = set()
+    names = [pool.name for pool in _non_shared_pools(pools)]
     for disk in but:
-        names = {disk.pool} | await pools.twins(disk.pool)
-        retained |= {
-            one.path_of(replica_file(id, disk)) for one in pools.all() if one.name in names
-        }
+        for name in {disk.pool} | await pools.twins(disk.pool, names):
+            retained.add(pools.get(name).path_of(replica_file(id, disk)))
 
     def delete_replica_files() -> None:
         for pool in _non_shared_pools(pools):

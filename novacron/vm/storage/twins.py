@@ -1,4 +1,4 @@
-"""Guards for work on two copies of a file, whose pools may be twins: two names of one directory."""
+"""Guards that go by the identity of pools, since two names may be twins: lead to one directory."""
 
 from __future__ import annotations
 
@@ -28,16 +28,10 @@ async def is_spare_copy(pools: Pools, spare: Volume, kept: Volume) -> bool:
 
     Raises PoolUnavailableError while the pool of *kept* is absent.
     """
-    await pools.require_present([kept.pool])
+    await pools.require_present({kept.pool} - pools.given_up)
     if spare == kept or (spare.name == kept.name and await pools.twins(spare.pool, [kept.pool])):
         return False
     if await driver_for(pools, kept.pool).exists(kept.name):
         return True
     log.info("keeping %s in pool %s: pool %s has no copy", spare.name, spare.pool, kept.pool)
     return False
-
-
-async def is_shared(pools: Pools, name: str) -> bool:
-    """Return whether the configuration declares a pool shared, under this name or a twin's."""
-    shared = {pool.name for pool in pools.all() if pool.shared}
-    return name in shared or bool(await pools.twins(name, shared))

@@ -214,6 +214,7 @@ async def images_and_pools(call: Rest) -> None:
     assert (await vm_layer.ended(call.node, fetch["task"]))["state"] == "failed"
     await call("task.read", task=fetch["task"]["id"])
     await call("pool.accept", pool="local")
+    await call.fails("pool.give_up", "vm.not_found", pool="gone", dry_run=True)
     await call("pool.check")
     ceph = {"rbd_pool": "vms", "ceph_config": "", "keyring": ""}
     await call.fails("pool.add", "vm.invalid", name="ceph", **ceph)

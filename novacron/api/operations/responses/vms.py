@@ -342,7 +342,9 @@ class Pool(Response):
     name: str
     path: str
     shared: bool = Field(description="Whether all nodes mount the pool.")
-    state: str = Field(description="available; absent: not mounted; new: empty and never used.")
+    state: str = Field(
+        description="available; absent: not mounted; new: empty and never used; given-up: gone for good."
+    )
     id: str | None = Field(description="The pool id that the node expects in the directory.")
     size_bytes: int | None = Field(description="The pool's capacity; null while it is absent.")
     free_bytes: int | None = Field(description="The pool's free space; null while it is absent.")

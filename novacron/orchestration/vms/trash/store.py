@@ -102,7 +102,7 @@ class TrashStore:
 
     async def any_written(self, disks: Iterable[Disk]) -> bool:
         """Return whether the top overlay of any of the closed *disks* holds data."""
-        for disk in disks:
+        for disk in (one for one in disks if one.pool not in self._pools.given_up):
             overlay = await trash_of(self._pools.get(disk.pool)).read_overlay(disk.file)
             if overlay is not None and overlay.written:
                 return True
@@ -113,7 +113,7 @@ class TrashStore:
         return all(
             [
                 await driver_for(self._pools, name).has_vm_directory(vm.id)
-                for name in pools_of_vm(vm)
+                for name in pools_of_vm(vm) - self._pools.given_up
             ]
         )
 
@@ -167,7 +167,8 @@ class TrashStore:
 
     async def add_orphans(self, pool_name: str, paths: Sequence[str]) -> list[TrashEntry]:
         """Move orphaned *paths*, relative to the pool, to the trash. Raises VmError."""
-        [pool] = await self.require_pools([pool_name])
+        pool = self._pools.get(pool_name)
+        await self._pools.check(pool)
         entries, files = [], []
         async with self._moving:
             for path in paths:
@@ -234,10 +235,12 @@ class TrashStore:
                     await self._add_salvaged_vm(found.vm_id, "", directories, "orphan")
 
     async def _find_unrecorded_vms(self, pool: Pool) -> list[trash.TrashedVm]:
+        recorded = {folder.directories.get(pool.name) for folder in self._folders.values()}
         return [
             found
             for found in await trash_of(pool).list_trashed_vms()
-            if not await self._is_recorded(pool.name, found.directory)
+            if found.directory not in recorded
+            and not await self._is_recorded(pool.name, found.directory)
             and not any(found.directory in record.body for record in self.unreadable)
         ]
 
@@ -309,15 +312,15 @@ class TrashStore:
         assert folder.vm is not None
         needed = [disk for snapshot in folder.vm.snapshots for disk in disks_of(snapshot)]
         for name, directory in folder.directories.items():
-            if await self._is_recorded(name, directory, but=folder.id):
+            if name in self._pools.given_up or await self._is_recorded(name, directory, folder.id):
                 continue
             names = {name} | await self._pools.twins(name, (disk.pool for disk in needed))
             files = [disk.file for disk in needed if disk.pool in names]
             await trash_of(self._pools.get(name)).prune(directory, files, snapshots_dropped)
 
     async def require_pools(self, names: Iterable[str]) -> list[Pool]:
-        """Return the named pools. Raises VmError if one is unavailable."""
-        pools = [self._pools.get(name) for name in sorted(names)]
+        """Return the named pools, except those given up. Raises VmError if one is unavailable."""
+        pools = [self._pools.get(name) for name in sorted(set(names) - self._pools.given_up)]
         for pool in pools:
             await self._pools.check(pool)
         return pools

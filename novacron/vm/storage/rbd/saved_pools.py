@@ -62,7 +62,8 @@ class SavedRbdPools:
         self.servers: dict[str, RbdServer] = {}
 
     def is_directory_pool(self, name: str) -> bool:
-        return any(pool.name == name and pool.server is None for pool in self._pools.all())
+        pool = self._pools.configured().get(name)
+        return pool is not None and pool.server is None
 
     async def load(self) -> None:
         for path in await trio.to_thread.run_sync(sorted, self._root.glob(f"*/{SETTINGS_FILE}")):

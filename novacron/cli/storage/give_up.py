@@ -1,0 +1,86 @@
+"""``novacron pool give-up``: write off a pool that is gone for good."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from novacron.cli.actions import add_node_action, quote_segment
+from novacron.cli.client import client_for
+from novacron.cli.output.tables import cell, print_result, table
+from novacron.cli.stored import Subparsers
+from novacron.errors import VmConflictError
+
+Report = Mapping[str, Any]
+
+_COMMANDS = {
+    "vm": "vm delete {vm}",
+    "disk": "vm disk remove {vm} {name}",
+    "iso": "vm disk remove {vm} {name}",
+    "snapshot": "vm snapshots {vm} --delete {name}",
+    "image": "image delete {name} --node {node}",
+    "trash": "trash purge {name}",
+}
+
+
+def register(actions: Subparsers) -> None:
+    parser = add_node_action(
+        actions,
+        "give-up",
+        give_up_pool,
+        "Give up a pool that is gone for good",
+        "Stop waiting for a pool that is absent or no longer configured, so that its VMs, disks, snapshots,\nimages and trash entries can be deleted. This lists them first, and deletes nothing itself. Without\n--node, a shared pool is given up on all nodes that have it. `pool accept` undoes it.",
+        [
+            ("novacron pool give-up old --dry-run", "list what was in the pool"),
+            ("novacron pool give-up old", "ask, then give it up"),
+        ],
+    )
+    parser.add_argument("pool", metavar="POOL", help="storage pool name")
+    parser.add_argument("--dry-run", action="store_true", help="only list what would be lost")
+    parser.add_argument("--yes", action="store_true", help="skip confirmation")
+
+
+def give_up_pool(args: argparse.Namespace) -> int:
+    client, path = client_for(args), f"pools/{quote_segment(args.pool)}/give-up"
+    reports = [client.post(path, {"dry_run": True})]
+    others = [] if args.at_node else reports[0]["other_nodes"]
+    paths = [path, *(f"nodes/{quote_segment(node)}/{path}" for node in others)]
+    # Every node agrees before the first one gives up.
+    reports += [client.post(one, {"dry_run": True}) for one in paths[1:]]
+    losses = _format_losses(reports)
+    if args.dry_run:
+        return print_result(args, {"nodes": reports}, losses)
+    if not args.json:
+        print(losses, flush=True)
+    if not args.yes:
+        _confirm(args)
+    # The first node last, so that after a failure the same command finds the others again.
+    reports = [client.post(one, {}) for one in reversed(paths)][::-1]
+    nodes = ", ".join(one["node"] for one in reports)
+    return print_result(args, {"nodes": reports}, cell(f"gave up pool {args.pool} on {nodes}"))
+
+
+def _format_losses(reports: Sequence[Report]) -> str:
+    rows = []
+    for report in reports:
+        lost_vms = {one["vm"] for one in report["losses"] if one["kind"] == "vm"}
+        for one in report["losses"]:
+            with_vm = one["vm"] in lost_vms and one["kind"] != "trash"
+            command = _COMMANDS["vm" if with_vm else one["kind"]].format(**one, node=report["node"])
+            rows.append(
+                [report["node"], one["vm"], one["kind"], one["name"], f"novacron {command}"]
+            )
+    if not rows:
+        return cell(f"nothing is recorded in pool {reports[0]['pool']}")
+    return table(("node", "vm", "lost", "name", "delete with"), rows)
+
+
+def _confirm(args: argparse.Namespace) -> None:
+    what = f"pool {args.pool} was not given up"
+    if args.json or not sys.stdin.isatty():
+        raise VmConflictError(what, why="no confirmation prompt is possible", remedy="add --yes")
+    print(f"Give up pool {cell(args.pool)}? [y/N] ", end="", file=sys.stderr, flush=True)
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        raise VmConflictError(what, why="cancelled at the prompt")

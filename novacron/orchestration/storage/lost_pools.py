@@ -1,0 +1,149 @@
+"""Giving up a pool that is gone for good.
+
+That deletes nothing, and so can be undone. The node only stops waiting for the pool, and lets
+deletions skip it. Should it return, it stays unused until ``pool accept``: its VMs may have been
+restored from backups, and must not start beside those.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+import time
+from functools import partial
+from typing import Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.database.host_records import Put
+from novacron.errors import NovaCronError
+from novacron.orchestration.host import Host
+from novacron.orchestration.host.pool_sharing import POOL_IDENTITY, IdentityRequest
+from novacron.orchestration.peers import Node, Peers
+from novacron.orchestration.storage.pool_losses import Loss, find_losses, without_base_images
+from novacron.orchestration.storage.requests import GiveUpPool
+from novacron.orchestration.vms.trash.store import TrashStore, pools_of_entry
+from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
+from novacron.vm.storage.given_up import find_former_directory
+from novacron.vm.storage.pool import GIVEN_UP_RECORD
+from novacron.vm.storage.pools import LOCAL, pools_of
+
+log = logging.getLogger("novacron.vm")
+
+PEER_TIMEOUT_SECONDS: Final = 5.0
+
+
+class LostPools:
+    def __init__(self, host: Host, trash: TrashStore, peers: Peers, node_name: str) -> None:
+        self._records = host.records
+        self._inventory = host.inventory
+        self._pools = host.pools
+        self._power = host.power
+        self._trash = trash
+        self._peers = peers
+        self._node_name = node_name
+
+    def losses(self) -> list[Loss]:
+        """Return what this node has in each pool."""
+        inventory = self._inventory
+        return find_losses(inventory.vms.values(), inventory.images, self._trash.entries())
+
+    async def give_up(self, request: GiveUpPool) -> JsonObject:
+        """Give up a pool on this node, and list what is lost. Can be repeated. Raises VmError."""
+        name, others = request.pool, []
+        self._check_known(name)
+        if name not in self._pools.given_up:
+            others = await self._other_nodes_without(name)
+            await self._check_gone(name)
+            self._check_no_vm_runs(name)
+        losses = [loss._asdict() for loss in self.losses() if loss.pool == name]
+        if not request.dry_run:
+            with trio.CancelScope(shield=True):
+                body = json.dumps({"pool": name, "given_up_at": time.time()})
+                await self._records.apply(Put(GIVEN_UP_RECORD, name, None, body))
+                self._pools.give_up(name)
+                log.warning("pool %s was given up", name)
+                await self._forget_base_images(name)
+        return {
+            "pool": name,
+            "node": self._node_name,
+            "given_up": name in self._pools.given_up,
+            "losses": [{key: one[key] for key in ("kind", "name", "vm")} for one in losses],
+            "other_nodes": others,
+        }
+
+    def _check_known(self, name: str) -> None:
+        if name == LOCAL:
+            raise VmInvalidError(
+                f"cannot give up pool {LOCAL}",
+                why="every node needs the pool in its data directory",
+                remedy=f"continue with an empty one: novacron pool accept {LOCAL}",
+            )
+        known = {*self._pools.configured(), *self._pools.given_up}
+        known |= {loss.pool for loss in self.losses()}
+        if name not in known.union(*map(pools_of_entry, self._trash.entries())):
+            raise VmNotFoundError(
+                f"pool {name} not found",
+                why=f"{self._node_name} has neither such a pool nor anything that was in one",
+                remedy="see `novacron pool`, or name another node with --node",
+            )
+
+    async def _check_gone(self, name: str) -> None:
+        """Raise VmConflictError if this node can reach the pool's files, under any name."""
+        what, pool = f"cannot give up pool {name}", self._pools.configured().get(name)
+        if pool is not None and (await self._pools.refresh(pool)).state != "absent":
+            raise VmConflictError(
+                what,
+                why="the pool is present",
+                remedy="delete its VMs and images, or move disks with `novacron vm disk move`",
+            )
+        if path := await find_former_directory(self._pools, name):
+            raise VmConflictError(
+                what,
+                why=f"the pool is present at {path}",
+                remedy=f"set vm.pools.{name} to that directory, and restart the node",
+                key="vm.pools",
+            )
+
+    def _check_no_vm_runs(self, name: str) -> None:
+        vms = (vm for vm in self._inventory.vms.values() if vm.id in self._power.guests)
+        if running := sorted(vm.name for vm in vms if name in pools_of(vm, self._inventory.images)):
+            raise VmConflictError(
+                f"cannot give up pool {name}",
+                why=f"running VMs may still have its files open: {', '.join(running)}",
+                remedy=f"save what their guests can still read, then run: novacron vm stop --force {' '.join(running)}",
+            )
+
+    async def _other_nodes_without(self, name: str) -> list[str]:
+        """Return the other nodes that wait for the pool. VmConflictError: one reaches it."""
+        pool, known = self._pools.configured().get(name), await self._pools.remembered()
+        own_id = pool.server.id if pool and pool.server else known[name].id if name in known else ""
+        sharing: dict[str, bool] = {}
+
+        async def ask(node: Node) -> None:
+            # A node that is down may be as lost as the pool.
+            with contextlib.suppress(NovaCronError):
+                theirs = await POOL_IDENTITY.call(self._peers, node.id, IdentityRequest(pool=name))
+                if theirs.id and own_id in ("", theirs.id):
+                    sharing[node.name] = theirs.available
+
+        with trio.move_on_after(PEER_TIMEOUT_SECONDS):
+            async with trio.open_nursery() as nursery:
+                for node in self._peers.all_nodes():
+                    nursery.start_soon(ask, node)
+        if reaching := sorted(node for node, available in sharing.items() if available):
+            raise VmConflictError(
+                f"cannot give up pool {name}",
+                why=f"the pool is present on {', '.join(reaching)}",
+                remedy=f"restore the connection of {self._node_name} to the pool",
+            )
+        return sorted(sharing)
+
+    async def _forget_base_images(self, name: str) -> None:
+        images = {image.id for image in self._inventory.images.values() if image.pool == name}
+        change = partial(without_base_images, images, name)
+        for id in [vm.id for vm in self._inventory.vms.values() if change(vm) != vm]:
+            with contextlib.suppress(VmNotFoundError):
+                await self._inventory.modify(id, change)
