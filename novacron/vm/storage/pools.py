@@ -159,9 +159,14 @@ class Pools:
         except KeyError:
             raise VmNotFoundError(
                 f"pool {name} not found",
-                remedy=f"use one of: {', '.join(one.name for one in self.all())}; or {_ADD_HINT}; {give_up_hint(name)}",
+                remedy=f"use one of: {', '.join(one.name for one in self.all())}; or {self._add_hint(name)}",
                 key="vm.pools",
             ) from None
+
+    def _add_hint(self, name: str) -> str:
+        """Return the remedy for an unconfigured pool. A name never seen here may be mistyped."""
+        used = self._known.identity(name) or (self._evidence and self._evidence.recorded(name))
+        return f"{_ADD_HINT}; {give_up_hint(name)}" if used else _ADD_HINT
 
     async def prepare(
         self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -222,8 +227,8 @@ class Pools:
             if name in self.given_up:
                 return given_up_error(name)
             if name not in self._pools:
-                remedy = f"{_ADD_HINT}; {give_up_hint(name)}"
-                return pool_unavailable_error(name, "the pool is not in vm.pools", remedy)
+                why = "the pool is not in vm.pools"
+                return pool_unavailable_error(name, why, self._add_hint(name))
             if error := self._status[name].error:
                 return error
         return None

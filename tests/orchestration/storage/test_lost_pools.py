@@ -56,7 +56,8 @@ async def doctor_code(parts):
 async def test_everything_that_was_in_a_lost_pool_can_be_deleted(host, old, tmp_path, configured):
     async with host.running() as parts:
         await bring(parts, "base", raw_disk(tmp_path / "base.raw"), "disk", "old")
-        await bring(parts, "setup", raw_disk(tmp_path / "setup.iso"), "iso", "old")
+        (tmp_path / "setup.iso").write_bytes(bytes(0x8001) + b"CD001" + bytes(4090))
+        await bring(parts, "setup", tmp_path / "setup.iso", "iso", "old")
         await create(parts, "db", pool="old", start=False)
         await do(parts, parts.snapshots.create, TakeSnapshot(vm="db", name="early"))
         await move(parts, "local")
@@ -77,7 +78,7 @@ async def test_everything_that_was_in_a_lost_pool_can_be_deleted(host, old, tmp_
         assert await give_up(parts, dry_run=True) == {
             ("db", "snapshot", "early"),
             ("web", "disk", "data"),
-            ("web", "iso", "iso"),
+            ("web", "iso", "cdrom"),
             ("lost", "vm", "lost"),
             ("lost", "disk", "root"),
             ("gone", "trash", entry.id[:8]),
@@ -99,7 +100,7 @@ async def test_everything_that_was_in_a_lost_pool_can_be_deleted(host, old, tmp_
             await parts.trash.restore(RestoreTrashEntry(entry=entry.id), "test")
         assert (await parts.vms.view("lost"))["state"] == "stopped"
         await do(parts, parts.vms.delete, DeleteVm(vm="lost"))
-        for disk in ("data", "iso"):
+        for disk in ("data", "cdrom"):
             await do(parts, parts.disks.remove, RemoveDisk(vm="web", disk=disk))
         await empty_trash(parts)
         for image in ("base", "setup"):
@@ -108,6 +109,14 @@ async def test_everything_that_was_in_a_lost_pool_can_be_deleted(host, old, tmp_
         await do(parts, parts.commands.start, OfVm(vm="web"))
         await assert_clean(parts)
         assert not old.exists()
+
+
+async def test_a_mistyped_name_is_not_taken_for_a_lost_pool(host, old):
+    async with host.running() as parts:
+        with pytest.raises(VmError) as caught:
+            await create(parts, "db", pool="odl", start=False)
+        assert "give-up" not in caught.value.remedy
+        assert "give-up" not in parts.pools.absence_error(["odl"]).remedy
 
 
 async def test_a_running_vm_with_a_lost_snapshot_works_and_is_deleted(host, old):
