@@ -134,7 +134,8 @@ class BackupVerification:
         vm = Vm(id=step.id, name=_trial_name(step.id), pool=step.pool, memory_bytes=GIB)
         await self._provisioner.remove_files(vm)
         await self._hypervisor.exit_status(step.id)  # The launcher forgets the process.
-        await archive.remove_unpacked(self._pools, self._pools.get(step.pool), step.id)
+        if step.pool not in self._pools.given_up:
+            await archive.remove_unpacked(self._pools, self._pools.get(step.pool), step.id)
 
 
 def _trial_name(vm_id: str) -> str:
