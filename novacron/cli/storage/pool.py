@@ -111,7 +111,12 @@ def add_ceph_pool(args: argparse.Namespace) -> int:
     request = {"name": args.pool, "rbd_pool": args.rbd.strip(), "ceph_user": args.ceph_user.strip()}
     request |= {"ceph_config": read_secret(args.ceph_config), "keyring": read_secret(args.keyring)}
     pool = client_for(args).post("pools", request)
-    return print_result(args, pool, cell(f"added pool {pool['name']} at {pool['path']}"))
+    text = f"added pool {pool['name']} at {pool['path']}"
+    if pool.get("state") == "given-up":
+        text += (
+            f"; that name was given up, so run `novacron pool accept {pool['name']}` on each node"
+        )
+    return print_result(args, pool, cell(text))
 
 
 def remove_ceph_pool(args: argparse.Namespace) -> int:

@@ -1,6 +1,7 @@
 """A pool that is gone for good can be given up, and then holds up no deletion."""
 
 import pytest
+import trio
 
 from novacron.orchestration.requests import DeleteVm, OfVm, StopVm
 from novacron.orchestration.storage.disks import UndoAddDisk
@@ -20,6 +21,7 @@ from novacron.vm.storage.pools import PoolUnavailableError
 from novacron.vm.storage.rbd import server
 from novacron.vm.storage.rbd.saved_pools import initialize_pool
 from novacron.vm.storage.rbd.settings import parse_settings
+from tests.listing import matching
 from tests.orchestration.backups.nodes import do
 from tests.orchestration.disk_contents import assert_clean, move
 from tests.orchestration.images.conftest import ANN
@@ -73,7 +75,7 @@ async def test_everything_that_was_in_a_lost_pool_can_be_deleted(host, old, tmp_
     async with host.running() as parts:
         for name in ("db", "lost"):
             error = await failure(parts, await parts.vms.delete(DeleteVm(vm=name), "test"))
-            assert HINT in error["remedy"]
+            assert error["remedy"].count(HINT) == 1
         assert await doctor_code(parts) == ("" if configured else "pool.unconfigured")
         assert await give_up(parts, dry_run=True) == {
             ("db", "snapshot", "early"),
@@ -128,11 +130,12 @@ async def test_a_running_vm_with_a_lost_snapshot_works_and_is_deleted(host, old)
         await give_up(parts)
         await do(parts, parts.clones.clone, CloneVm(vm="db", name="copy"))
         await assert_clean(parts)
-        assert len(list(parts.pools.get("local").vms.glob("*/*.qcow2"))) == 2
+        local = parts.pools.get("local").vms
+        await until(lambda: len(matching(local, "*/*.qcow2")) == 2, "one file for each VM")
         assert state(parts, "db")["state"] == "running"
         for name in ("db", "copy"):
             await do(parts, parts.vms.delete, DeleteVm(vm=name, force=True))
-        assert list(parts.pools.get("local").vms.iterdir()) == []
+        assert list(local.iterdir()) == []
 
 
 async def test_snapshots_in_a_scrapped_pool_hold_up_no_deletion(host, old):
@@ -238,7 +241,9 @@ async def test_a_shared_pool_is_given_up_once_no_node_reaches_it(new_data_direct
         await until(lambda: vm.id not in b.catalog.view(), "the end of the VM's record")
         await a.parts.cluster_images.deletion.delete_everywhere("base", ANN)
         await until(lambda: not a.parts.inventory.images and not b.parts.inventory.images)
-        assert (await a.parts.cluster_images.survey.collect(ANN)).copies == []
+        with trio.fail_after(90):
+            while (await a.parts.cluster_images.survey.collect(ANN)).copies:
+                await trio.sleep(0.02)
         await bring(b.parts, "base", tmp_path / "base.raw", "disk")
 
 
@@ -258,7 +263,7 @@ async def test_a_ceph_pool_that_is_gone_is_given_up(host, ceph, monkeypatch):
             patch.setattr(server, "PROBE_TIMEOUT_SECONDS", 1)
             patch.setattr(server, "MAX_OUTAGE_SECONDS", 0)
             await until(lambda: parts.pools.absence_error(["old"]), "the pool's absence")
-            assert HINT in parts.pools.absence_error(["old"]).remedy
+            assert parts.pools.absence_error(["old"]).remedy.count(HINT) == 1
             assert ("db", "snapshot", "early") in await give_up(parts)
             await do(parts, parts.snapshots.delete, DeleteSnapshot(vm="db", snapshot="early"))
             await do(parts, parts.vms.delete, DeleteVm(vm="lost"))

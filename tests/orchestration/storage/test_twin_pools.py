@@ -18,6 +18,7 @@ from novacron.orchestration.storage.requests import (
 )
 from novacron.vm.errors import VmConflictError
 from novacron.vm.storage import replica_files
+from tests.listing import matching
 from tests.orchestration.backups.nodes import do
 from tests.orchestration.disk_contents import assert_clean, move
 from tests.orchestration.qemu_host import MIB, create, failure, until
@@ -35,7 +36,7 @@ def storage(host, tmp_path):
 
 
 def files(directory):
-    return {path for path in directory.glob("*/*/*") if path.parts[-3] != "incoming"}
+    return {path for path in matching(directory, "*/*/*") if path.parts[-3] != "incoming"}
 
 
 async def snapshot(parts, name):
