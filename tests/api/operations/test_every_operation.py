@@ -214,7 +214,9 @@ async def images_and_pools(call: Rest) -> None:
     assert (await vm_layer.ended(call.node, fetch["task"]))["state"] == "failed"
     await call("task.read", task=fetch["task"]["id"])
     await call("pool.accept", pool="local")
-    await call.fails("pool.give_up", "vm.not_found", pool="gone", dry_run=True)
+    [lost] = [one for one in (await call("pool.list"))["pools"] if one["name"] == "lost"]
+    Path(lost["path"]).rename(lost["path"] + "-away")
+    assert (await call("pool.give_up", pool="lost"))["given_up"]
     await call("pool.check")
     ceph = {"rbd_pool": "vms", "ceph_config": "", "keyring": ""}
     await call.fails("pool.add", "vm.invalid", name="ceph", **ceph)
@@ -331,9 +333,10 @@ async def test_every_operation_of_one_node_answers_as_declared(
 
     monkeypatch.setattr(Webhook, "_deliver_alerts", deliver)
     monkeypatch.setenv("HOOK", "http://127.0.0.1:1/")
-    (tmp_path / "fast").mkdir()
+    for pool in ("fast", "lost"):
+        (tmp_path / pool).mkdir()
     settings = {
-        "vm.pools": {"fast": str(tmp_path / "fast")},
+        "vm.pools": {pool: str(tmp_path / pool) for pool in ("fast", "lost")},
         "monitoring.alerts.webhook": "env:HOOK",
     }
     async with running(tmp_path / "alone", settings) as node, call.at(node):
