@@ -8,6 +8,7 @@ from novacron.cli.actions import add_group, add_node_action, add_shared_options,
 from novacron.cli.client import client_for
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import cell, print_result, table
+from novacron.cli.storage import give_up
 from novacron.cli.stored import Subparsers
 from novacron.cli.task_progress import EXIT_FAILED
 from novacron.cli.vm.arguments import parse_name, read_secret
@@ -50,10 +51,11 @@ def register(subparsers: Subparsers) -> None:
         "accept",
         accept_new_pool_directory,
         "Accept a new or replaced directory for a pool",
-        "Accept the pool's current directory, although it is not the one that the node recorded. Do not\nuse this for a pool that is merely unmounted: new disks would be written to the mount point.",
+        "Accept the pool's current directory, although it is not the one that the node recorded. Do not\nuse this for a pool that is merely unmounted: new disks would be written to the mount point.\nIt also returns a pool that was given up to use.",
         [("novacron pool accept fast", "after its disk was replaced")],
     )
     accept.add_argument("pool", metavar="POOL", help="storage pool name")
+    give_up.register(actions)
     _register_ceph_actions(actions)
     add_shared_options(actions)
 
@@ -109,7 +111,12 @@ def add_ceph_pool(args: argparse.Namespace) -> int:
     request = {"name": args.pool, "rbd_pool": args.rbd.strip(), "ceph_user": args.ceph_user.strip()}
     request |= {"ceph_config": read_secret(args.ceph_config), "keyring": read_secret(args.keyring)}
     pool = client_for(args).post("pools", request)
-    return print_result(args, pool, cell(f"added pool {pool['name']} at {pool['path']}"))
+    text = f"added pool {pool['name']} at {pool['path']}"
+    if pool.get("state") == "given-up":
+        text += (
+            f"; that name was given up, so run `novacron pool accept {pool['name']}` on each node"
+        )
+    return print_result(args, pool, cell(text))
 
 
 def remove_ceph_pool(args: argparse.Namespace) -> int:
