@@ -10,6 +10,7 @@ from novacron.orchestration.backups.creation import BackupCreation
 from novacron.orchestration.backups.disks import BackupDisks
 from novacron.orchestration.backups.locks import TargetLocks, restic_node
 from novacron.orchestration.backups.probes import TargetProbes
+from novacron.orchestration.backups.removed_targets import RemovedTargets
 from novacron.orchestration.backups.restore_nodes import RestoreNodes
 from novacron.orchestration.backups.restores import BackupRestores
 from novacron.orchestration.backups.runner import ScheduleRunner
@@ -47,6 +48,7 @@ class BackupServices(FeatureServices):
         self.locks = TargetLocks(catalog, context.peers, host.tasks)
         self.probes = TargetProbes(catalog, context)
         self.targets = BackupTargets(catalog, host.tasks)
+        self.removed_targets = RemovedTargets(host, context.cluster)
         self.schedules = BackupSchedules(catalog, host.inventory, nodes.neighbours)
         self.runner = ScheduleRunner(catalog, host.inventory, host.tasks)
         self.creation = BackupCreation(
@@ -60,4 +62,9 @@ class BackupServices(FeatureServices):
         self.verification = BackupVerification(host, catalog, storage.vms.provisioner)
 
     def background_work(self) -> Sequence[BackgroundWork]:
-        return self.locks.controller, self.runner.controller, self.runner.result_controller
+        return (
+            self.locks.controller,
+            self.runner.controller,
+            self.runner.result_controller,
+            self.removed_targets.controller,
+        )

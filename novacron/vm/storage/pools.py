@@ -7,6 +7,7 @@ files are only in the last, and are removed at the node's next start.
 A pool is *available* while its directory has the identity that the node remembers, else *absent*.
 An unknown empty directory is *new*, and gets its identity with the first change. So a node that
 boots before its file server writes nothing into the mount point, and adopts the pool later.
+A pool that is *given up* is never touched, even if it returns, and counts as empty for deletions.
 """
 
 from __future__ import annotations
@@ -28,12 +29,7 @@ from novacron.durable import make_directory
 from novacron.environment.identity import decode_identity
 from novacron.record import Record
 from novacron.text import format_size
-from novacron.vm.errors import (
-    VmCapacityError,
-    VmError,
-    VmNotFoundError,
-    VmUnavailableError,
-)
+from novacron.vm.errors import VmCapacityError, VmError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage import mounts, pool_identity
 from novacron.vm.storage.pool import (
@@ -41,11 +37,18 @@ from novacron.vm.storage.pool import (
     Pool,
     PoolServer,
     Space,
+    copy_error,
     ensure_writable_pool_directories,
+    give_up_hint,
+    given_up_error,
     has_contents,
+    pool_timeout_error,
+    pool_unavailable_error,
     read_pool_disk_space,
     remove_leftovers,
 )
+from novacron.vm.storage.pool import LOCAL as LOCAL
+from novacron.vm.storage.pool import PoolUnavailableError as PoolUnavailableError
 from novacron.vm.storage.pool_identity import KnownPool, KnownPools, PoolMismatchError
 from novacron.vm.storage.qemu_img import kill_orphans
 from novacron.vm.storage.tpm_state import TpmWorkingCopies
@@ -54,7 +57,6 @@ log = logging.getLogger("novacron.vm")
 
 Result = TypeVar("Result")
 
-LOCAL = "local"
 TIMEOUT_SECONDS = 10.0  # an unreachable file server would otherwise block the caller forever
 POLL_INTERVAL_SECONDS = 5.0
 ABSENT_POLL_INTERVAL_SECONDS = 1.0
@@ -62,10 +64,6 @@ PEER_POLL_INTERVAL_SECONDS = 30.0
 CLEAN_UP_INTERVAL_SECONDS = 60.0
 _ADD_HINT = "add it to the configuration, or with `novacron pool add` if it is in Ceph"
 _NOT_WRITABLE = (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EACCES, errno.EPERM)
-
-
-class PoolUnavailableError(VmUnavailableError):
-    """A pool is not mounted, does not respond, or cannot be written to."""
 
 
 class PoolStatus(Record):
@@ -106,13 +104,13 @@ class Pools:
         for name, path in settings.pools.items():
             if name == LOCAL:
                 why = "the name is reserved for the pool in the data directory"
-                self._misconfigured.append(_pool_unavailable_error(name, why))
+                self._misconfigured.append(pool_unavailable_error(name, why))
             else:
                 self._pools[name] = Pool(name, Path(path), name in settings.shared_pools)
         for name in settings.shared_pools:
             if name not in settings.pools:
                 why = "the pool is in vm.shared_pools, but not in vm.pools"
-                self._misconfigured.append(_pool_unavailable_error(name, why))
+                self._misconfigured.append(pool_unavailable_error(name, why))
         self._status = {name: PoolStatus("new") for name in self._pools}
         self.unusable_at_start: dict[str, VmError] = {}
         self._stamps: dict[str, str] = {}
@@ -120,6 +118,7 @@ class Pools:
         self._limiters = {name: trio.CapacityLimiter(2) for name in self._pools}
         self._locks = {name: trio.Lock() for name in self._pools}
         self._with_leftovers: set[str] = set()
+        self.given_up: set[str] = set()
 
     def add(self, pool: Pool) -> None:
         """Add a pool that has a server; :meth:`monitor` connects to it."""
@@ -139,19 +138,35 @@ class Pools:
         self._status_changed = trio.Event()
 
     def all(self) -> list[Pool]:
-        """Return all configured pools, including unavailable ones."""
-        return list(self._pools.values())
+        """Return the configured pools, including unavailable ones, unless they are given up."""
+        return [pool for pool in self._pools.values() if pool.name not in self.given_up]
+
+    def configured(self) -> Mapping[str, Pool]:
+        """Return the configured pools by name, even those that are given up."""
+        return self._pools
+
+    def give_up(self, name: str) -> None:
+        """Stop using a pool until :meth:`accept`. The caller saves that."""
+        self.given_up.add(name)
+        self._signal_change()
 
     def get(self, name: str) -> Pool:
-        """Return the pool called *name*. Raises VmNotFoundError."""
+        """Return the pool called *name*. Raises VmNotFoundError, PoolUnavailableError."""
+        if name in self.given_up:
+            raise given_up_error(name)
         try:
             return self._pools[name]
         except KeyError:
             raise VmNotFoundError(
                 f"pool {name} not found",
-                remedy=f"use one of: {', '.join(self._pools)}; or {_ADD_HINT}",
+                remedy=f"use one of: {', '.join(one.name for one in self.all())}; or {self._add_hint(name)}",
                 key="vm.pools",
             ) from None
+
+    def _add_hint(self, name: str) -> str:
+        """Return the remedy for an unconfigured pool. A name never seen here may be mistyped."""
+        used = self._known.identity(name) or (self._evidence and self._evidence.recorded(name))
+        return f"{_ADD_HINT}; {give_up_hint(name)}" if used else _ADD_HINT
 
     async def prepare(
         self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -165,9 +180,9 @@ class Pools:
         await trio.to_thread.run_sync(kill_orphans)
         problems = list(self._misconfigured)
         # An unreachable Ceph must not delay the start of other pools' VMs.
-        directories = [name for name, pool in self._pools.items() if pool.server is None]
-        self._with_leftovers.update(directories)
-        for pool in map(self.get, directories):
+        directories = [pool for pool in self._pools.values() if pool.server is None]
+        for pool in directories:
+            self._with_leftovers.add(pool.name)
             self._pools[pool.name] = pool._replace(node=node) if pool.shared else pool
         task_status.started()
 
@@ -179,14 +194,16 @@ class Pools:
                 self.unusable_at_start[pool.name] = exc
 
         async with trio.open_nursery() as nursery:
-            for pool in map(self.get, directories):
+            for pool in (one for one in self.all() if one.server is None):
                 nursery.start_soon(check_pool_at_startup, pool)
         return problems
 
     async def wait_usable(self, name: str) -> None:
-        """Wait until a pool that failed :meth:`prepare` is usable. Needs :meth:`monitor`."""
+        """Wait until a pool that failed :meth:`prepare` is usable or given up."""
         while True:
             await self.wait_available([name])
+            if name in self.given_up:
+                return None
             with contextlib.suppress(VmUnavailableError):
                 return await self._check_unless_new(self._pools[name])
             await trio.sleep(PEER_POLL_INTERVAL_SECONDS)
@@ -207,16 +224,19 @@ class Pools:
     def absence_error(self, names: Iterable[str]) -> PoolUnavailableError | None:
         """Return the error of a pool that is unconfigured or was absent at the last poll, if any."""
         for name in sorted(names):
+            if name in self.given_up:
+                return given_up_error(name)
             if name not in self._pools:
-                return _pool_unavailable_error(name, "the pool is not in vm.pools", _ADD_HINT)
+                why = "the pool is not in vm.pools"
+                return pool_unavailable_error(name, why, self._add_hint(name))
             if error := self._status[name].error:
                 return error
         return None
 
     async def wait_available(self, names: Iterable[str]) -> None:
-        """Wait until none of these pools is absent. Needs :meth:`monitor`."""
+        """Wait until none of these pools is absent, unless given up. Needs :meth:`monitor`."""
         names = set(names)
-        while self.absence_error(names):
+        while self.absence_error(names - self.given_up):
             await self._status_changed.wait()
 
     async def wait_changed(self) -> None:
@@ -295,6 +315,9 @@ class Pools:
         return self._set_status(pool, PoolStatus("available", server.id))
 
     def _set_status(self, pool: Pool, status: PoolStatus) -> PoolStatus:
+        if status.error and pool.name != LOCAL:
+            remedy = "; ".join(filter(None, (status.error.remedy, give_up_hint(pool.name))))
+            status = status._replace(error=copy_error(status.error, remedy))
         before, self._status[pool.name] = self._status[pool.name], status
         if (status.state, status.id) != (before.state, before.id):
             self._signal_change()
@@ -319,13 +342,13 @@ class Pools:
             if name in self._pools:
                 await self.refresh(self._pools[name])
             if error := self.absence_error([name]):
-                raise _copy_error(error)
+                raise copy_error(error)
 
     async def check(self, pool: Pool) -> None:
         """Raise PoolUnavailableError unless *pool* is present and writable, even if full."""
         status = await self._refresh_pool_status(pool, ask_peers=True, initialize=True)
         if status.error:
-            raise _copy_error(status.error)
+            raise copy_error(status.error)
         await self.in_thread(pool, ensure_writable_pool_directories)
 
     @contextlib.asynccontextmanager
@@ -344,12 +367,47 @@ class Pools:
         await self.require_present([pool.name])
 
     async def accept(self, pool: Pool) -> PoolStatus:
-        """Adopt the directory's current identity as the pool's. Raises PoolUnavailableError."""
+        """Adopt the directory's current identity as the pool's, also if that was given up."""
         if pool.server is None:
             async with self._locks[pool.name]:
-                await self.in_thread(pool, self._trust_current_pool_identity)
+                await self.in_thread(pool, self._known.trust)
+        elif error := (await self._probe_server(pool, pool.server)).error:
+            raise copy_error(error)
+        self.given_up.discard(pool.name)
+        self._signal_change()
         await self.check(pool)
         return self.status(pool)
+
+    async def remembered(self) -> dict[str, KnownPool]:
+        """Return where each directory pool was last seen, even if it is no longer configured."""
+        return await trio.to_thread.run_sync(self._known.all)
+
+    async def twins(self, name: str, among: Iterable[str] | None = None) -> set[str]:
+        """Return the other names, of all or of *among*, that may lead to the files of a pool.
+
+        Ask this before deleting a file because another pool has a copy, or because no record of
+        this pool needs it. A pool that cannot be read counts with its remembered identity.
+        """
+        if among is not None and not (among := set(among) - {name}):
+            return set()
+        known = await self.remembered()
+
+        async def fingerprint(name: str) -> set[object]:
+            found: set[object] = {known[name].id} if name in known else set()
+            if (pool := self._pools.get(name)) is not None and pool.server is not None:
+                return {pool.server.id}
+            if pool is not None and not self.absence_error([name]):
+                with contextlib.suppress(PoolUnavailableError):
+                    found |= await self.in_thread(pool, pool_identity.read_fingerprint)
+            return found - {""}
+
+        own, others = await fingerprint(name), among or {*self._pools, *known} - {name}
+        return {other for other in others if own & await fingerprint(other)}
+
+    async def is_shared(self, name: str) -> bool:
+        """Return whether the configuration declares a pool shared, under this name or a twin's."""
+        shared = {pool.name for pool in self.all() if pool.shared}
+        return name in shared or bool(await self.twins(name, shared))
 
     async def space(self, pool: Pool) -> Space:
         """Return the size and free space of *pool*. Raises PoolUnavailableError."""
@@ -393,33 +451,35 @@ class Pools:
         A hung call cannot starve other pools. Raises PoolUnavailableError on timeout or OSError.
         """
         if not pool.path.is_absolute():
-            raise _pool_unavailable_error(pool.name, f"{pool.path} is not an absolute path")
+            raise pool_unavailable_error(pool.name, f"{pool.path} is not an absolute path")
         try:
             with trio.fail_after(TIMEOUT_SECONDS):
                 return await trio.to_thread.run_sync(
                     function, pool, abandon_on_cancel=True, limiter=self._limiters[pool.name]
                 )
         except trio.TooSlowError:
-            raise _pool_timeout_error(pool) from None
+            raise pool_timeout_error(pool) from None
         except PoolMismatchError as exc:
-            raise _pool_unavailable_error(
+            raise pool_unavailable_error(
                 pool.name,
                 str(exc),
                 f"mount the pool; if the directory is new or was replaced on purpose, run `novacron pool accept {pool.name}`",
             ) from exc
         except FileNotFoundError as exc:
             why = f"directory {pool.path} does not exist; it may not be mounted"
-            raise _pool_unavailable_error(
+            raise pool_unavailable_error(
                 pool.name, why, "mount the pool, or create the directory"
             ) from exc
         except OSError as exc:
-            raise _pool_unavailable_error(
+            raise pool_unavailable_error(
                 pool.name, f"{exc.filename or pool.path}: {exc.strerror}"
             ) from exc
 
     async def _refresh_pool_status(
         self, pool: Pool, *, ask_peers: bool, initialize: bool
     ) -> PoolStatus:
+        if pool.name in self.given_up:
+            return PoolStatus("absent", self.status(pool).id, given_up_error(pool.name))
         if pool.server is not None:
             # Only the monitor waits for a server that is known to be down.
             known = self.status(pool)
@@ -436,7 +496,7 @@ class Pools:
     async def _identify_once(self, pool: Pool, on_peers: str, *, initialize: bool) -> PoolStatus:
         """Read the pool's identity with a timeout, store its status and signal any change."""
         before = self._status[pool.name]
-        status = PoolStatus("absent", before.id, _pool_timeout_error(pool))
+        status = PoolStatus("absent", before.id, pool_timeout_error(pool))
         # The lock blocks changes until leftovers are removed, and orders the results.
         with trio.move_on_after(TIMEOUT_SECONDS):
             async with self._locks[pool.name]:
@@ -517,17 +577,6 @@ class Pools:
         self._known.remember(pool.name, KnownPool(path, found))
         return PoolStatus("available", found)
 
-    def _trust_current_pool_identity(self, pool: Pool) -> None:
-        """Remember the identity now in the pool's directory, creating one if it is invalid."""
-        if pool.name == LOCAL:
-            make_directory(pool.path, DIRECTORY_MODE)
-        try:
-            found = pool_identity.read_identity(pool.path)
-        except PoolMismatchError:
-            found = pool_identity.replace_identity(pool.path)
-        found = found or pool_identity.create_identity(pool.path)
-        self._known.remember(pool.name, KnownPool(str(pool.path), found))
-
 
 def pools_of(vm: Vm, images: Mapping[str, Image]) -> set[str]:
     """Return the names of the pools that *vm* needs to start. *images* are the node's, by id."""
@@ -537,26 +586,6 @@ def pools_of(vm: Vm, images: Mapping[str, Image]) -> set[str]:
         | {disk.pool for disk in vm.disks if disk.file}
         | {image.pool for image in boot_images if image}
     )
-
-
-def _pool_unavailable_error(
-    name: str,
-    why: str,
-    remedy: str = "correct the pool's configuration, or remove the pool from it",
-) -> PoolUnavailableError:
-    return PoolUnavailableError(f"cannot use pool {name}", why=why, remedy=remedy, key="vm.pools")
-
-
-def _pool_timeout_error(pool: Pool) -> PoolUnavailableError:
-    why = f"{pool.path} is not responding; the file server may be down"
-    return _pool_unavailable_error(pool.name, why, "check the pool's file server or disk")
-
-
-def _copy_error(error: PoolUnavailableError) -> PoolUnavailableError:
-    """Copy an error: raising one instance in several tasks would mix their tracebacks."""
-    copy = PoolUnavailableError(error.what, why=error.why, remedy=error.remedy, key=error.key)
-    copy.__cause__ = error.__cause__
-    return copy
 
 
 def _read_node_id(path: Path) -> str:

@@ -102,7 +102,7 @@ class TrashStore:
 
     async def any_written(self, disks: Iterable[Disk]) -> bool:
         """Return whether the top overlay of any of the closed *disks* holds data."""
-        for disk in disks:
+        for disk in (one for one in disks if one.pool not in self._pools.given_up):
             overlay = await trash_of(self._pools.get(disk.pool)).read_overlay(disk.file)
             if overlay is not None and overlay.written:
                 return True
@@ -113,7 +113,7 @@ class TrashStore:
         return all(
             [
                 await driver_for(self._pools, name).has_vm_directory(vm.id)
-                for name in pools_of_vm(vm)
+                for name in pools_of_vm(vm) - self._pools.given_up
             ]
         )
 
@@ -167,7 +167,8 @@ class TrashStore:
 
     async def add_orphans(self, pool_name: str, paths: Sequence[str]) -> list[TrashEntry]:
         """Move orphaned *paths*, relative to the pool, to the trash. Raises VmError."""
-        [pool] = await self.require_pools([pool_name])
+        pool = self._pools.get(pool_name)
+        await self._pools.check(pool)
         entries, files = [], []
         async with self._moving:
             for path in paths:
@@ -212,7 +213,11 @@ class TrashStore:
         async with self._moving:
             groups: list[tuple[trash.TrashedVm, dict[str, str]]] = []
             for pool in own:
+                twins = await self._pools.twins(pool.name)
+                seen = {one.get(twin) for _, one in groups for twin in twins}
                 for found in await self._find_unrecorded_vms(pool):
+                    if found.directory in seen:
+                        continue
                     for first, directories in groups:
                         close = abs(first.moved_at - found.moved_at) < SAME_MOVE_SECONDS
                         if first.vm_id == found.vm_id and close and pool.name not in directories:
@@ -235,8 +240,19 @@ class TrashStore:
             found
             for found in await trash_of(pool).list_trashed_vms()
             if found.directory not in recorded
+            and not await self._is_recorded(pool.name, found.directory)
             and not any(found.directory in record.body for record in self.unreadable)
         ]
+
+    async def _is_recorded(self, pool: str, directory: str, but: str = "") -> bool:
+        """Return whether a folder other than *but* has *directory*, under any name of *pool*."""
+        names = {
+            name
+            for folder in self._folders.values()
+            for name, recorded in folder.directories.items()
+            if recorded == directory and folder.id != but
+        }
+        return pool in names or bool(await self._pools.twins(pool, names))
 
     async def _add_salvaged_vm(
         self, vm_id: str, name: str, directories: dict[str, str], reason: DisplacedBy
@@ -273,7 +289,10 @@ class TrashStore:
             await self._delete_unneeded_files(rest, [entry_id])
             return
         for pool in pools:
-            await trash_of(pool).remove(folder.directories[pool.name])
+            directory = folder.directories[pool.name]
+            # Release 3012f1f5 recorded a directory again for each twin of its pool.
+            if not await self._is_recorded(pool.name, directory, but=folder.id):
+                await trash_of(pool).remove(directory)
         with trio.CancelScope(shield=True):
             await self._records.apply(Remove(FOLDER_RECORD, folder.id))
             self.forget(folder.id)
@@ -293,12 +312,15 @@ class TrashStore:
         assert folder.vm is not None
         needed = [disk for snapshot in folder.vm.snapshots for disk in disks_of(snapshot)]
         for name, directory in folder.directories.items():
-            files = [disk.file for disk in needed if disk.pool == name]
+            if name in self._pools.given_up or await self._is_recorded(name, directory, folder.id):
+                continue
+            names = {name} | await self._pools.twins(name, (disk.pool for disk in needed))
+            files = [disk.file for disk in needed if disk.pool in names]
             await trash_of(self._pools.get(name)).prune(directory, files, snapshots_dropped)
 
     async def require_pools(self, names: Iterable[str]) -> list[Pool]:
-        """Return the named pools. Raises VmError if one is unavailable."""
-        pools = [self._pools.get(name) for name in sorted(names)]
+        """Return the named pools, except those given up. Raises VmError if one is unavailable."""
+        pools = [self._pools.get(name) for name in sorted(set(names) - self._pools.given_up)]
         for pool in pools:
             await self._pools.check(pool)
         return pools
