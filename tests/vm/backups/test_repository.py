@@ -186,7 +186,8 @@ def namespace(tmp_path, monkeypatch):
     ("start", "secret", "cause"),
     [
         (start_s3, "s3_secret_key", "signature|Access Denied"),
-        (start_sftp, "ssh_known_hosts", "Host key"),
+        # restic may exit before it has relayed the last of the two lines in which ssh says so.
+        (start_sftp, "ssh_known_hosts", "[Hh]ost key"),
     ],
 )
 async def test_a_server_holds_backups(namespace, tmp_path, start, secret, cause):

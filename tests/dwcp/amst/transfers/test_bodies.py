@@ -27,6 +27,7 @@ from novacron.network.session import PeerSession
 from novacron.observe import Counter
 from tests.dwcp.amst.pair import pair, random_file
 from tests.dwcp.hde.samples import messages
+from tests.listing import contents
 from tests.network.authority import Certificates
 from tests.network.conftest import Node
 from tests.waiting import until
@@ -221,14 +222,13 @@ async def test_messages_are_kept_where_that_is_wanted_for_their_owner_alone(
     monkeypatch.setattr(message_compression, "MAX_SAMPLES", 3)
     directory = tmp_path / "dwcp" / "messages"
     async with ends(certificates, MessageCompressor(sample_dir=directory)) as (a, b):
-        found = messages(10, seed=9)
-        for message in found:
+        *found, last = messages(11, seed=9)
+        for message in (*found, bytes(message_compression.MAX_SAMPLE_BYTES + 1), last):
             await a.ask(b, message)
-        await until(lambda: directory.is_dir() and len(list(directory.iterdir())) == 3)
-        await a.ask(b, bytes(message_compression.MAX_SAMPLE_BYTES + 1))
-        await until(lambda: {path.read_bytes() for path in directory.iterdir()} <= set(found))
-        assert {path.stat().st_mode & 0o777 for path in directory.iterdir()} == {0o600}
-        assert directory.stat().st_mode & 0o777 == 0o700
+        await until(lambda: last in contents(directory, "*"))
+    assert set(contents(directory, "*")) <= {*found, last}
+    assert [path.stat().st_mode & 0o777 for path in directory.iterdir()] == [0o600] * 3
+    assert directory.stat().st_mode & 0o777 == 0o700
 
 
 async def test_transfers_speak_so_and_their_files_arrive(
