@@ -286,6 +286,14 @@ groups:
           description: It fails, or is still running. `novacron backup schedule` shows the last error.
           runbook: docs/runbook/alerts.md#a-backup-failed-or-is-overdue
 
+      - alert: NovaCronBackupVerificationFailed
+        expr: novacron_backup_verification_failed == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "the backup of {{ $labels.vm }} in {{ $labels.target }} failed verification"
+          description: It may be impossible to restore. `novacron backup status` shows the cause.
+          runbook: docs/runbook/alerts.md#a-backup-failed-verification
+
       - alert: NovaCronBackupRetentionFailed
         expr: novacron_backup_retention_failed == 1
         labels: {severity: warning}

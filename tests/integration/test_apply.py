@@ -44,7 +44,7 @@ vms:
     nics: [{network: backend, ips: 10.20.0.2, rate_limit: 10Mbit}]
     firewall: {rules: [allow tcp:5432 from web, allow icmp from 10.0.0.1]}
 backup_schedules:
-  nightly: {tags: prod, vms: DB, at: 2am, time_zone: utc, keep_daily: 7}
+  nightly: {tags: prod, vms: DB, at: 2am, time_zone: utc, keep_daily: 7, verify: Weekly}
 """
 
 INVALID = """\
@@ -162,6 +162,7 @@ backup_schedules: {nightly: {all: true, at: 3am}}
     )
     [schedule] = node.ask("backup-schedules")["schedules"]
     assert (schedule["at"], schedule["keep_daily"], schedule["paused"]) == ("03:00", 7, True)
+    assert schedule["verify"] == "weekly"
 
     impossible = """
 networks: {backend: {subnets: 10.40.0.0/24}}

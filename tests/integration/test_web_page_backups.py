@@ -1,5 +1,7 @@
 """Backups on the web page, in Chromium, before a real node in its own network namespace."""
 
+from pathlib import Path
+
 import pytest
 
 from tests.integration.test_web_page import browser as browser
@@ -9,6 +11,13 @@ from tests.lab.privilege import needs_lab
 from tests.vm.backups.repositories import PASSWORD, quick_repository
 
 pytestmark = [needs_lab, pytest.mark.slow]
+
+
+def act_on_backup(browser, verb, fields=None):
+    browser.click(verb, "tbody")
+    title = browser.wait("document.querySelector('dialog[open]').ariaLabel")
+    submit(browser, verb, fields)
+    done(browser, " ".join(title.split()))
 
 
 def test_backups_need_no_terminal(node, browser, tmp_path):
@@ -35,17 +44,42 @@ def test_backups_need_no_terminal(node, browser, tmp_path):
     submit(browser, "Add", {"Name": "vault", "Location": vault, "Password": "other"})
     browser.wait_for_text("wrong password", "dialog [role=alert]")
     submit(browser, "Add", {"Password": PASSWORD})
-    browser.wait_for_text("<img src=x>", "tbody")
+    browser.wait_for_text("<img src=x>", "#backup-targets")
+    browser.wait_for_text("No schedule covers db")
     browser.click("Create schedule")
-    submit(browser, "Save", {"Name": "nightly", "VMs": "db", "Tags": "prod", "Days": "Sat, sun"})
-    browser.wait_for_text("7 daily, 4 weekly")
+    submit(
+        browser,
+        "Save",
+        {"Name": "nightly", "VMs": "db", "Tags": "prod", "Days": "Sat, sun", "Verify": "Weekly"},
+    )
+    browser.wait_for_text("7 daily, 4 weekly Weekly")
     browser.wait_for_text("db, tag prod")
+    browser.wait_for_text("db no backup vault None Never nightly", "#backup-vms")
+
+    browser.click("db", "#backup-vms")
+    browser.click("Back up now")
+    submit(browser, "Back up")
+    done(browser, "Back up db")
+    act_on_backup(browser, "Verify")
+    browser.wait_for_text("intact", ".grid")
+    look(browser, "vm-backups")
+    visit(browser, "Backups")
+    browser.wait_for_text("Every VM is backed up")
+    browser.wait_for_text("iB", "#backup-targets")
     look(browser, "backups")
+    Path(vault).rename(tmp_path / "unmounted")
+    browser.click("Check again")
+    browser.wait_for_text("db unknown vault unreachable Unknown nightly", "#backup-vms")
+    browser.wait_for_text("unreachable", "#backup-targets")
+    look(browser, "backups-unreachable")
+    (tmp_path / "unmounted").rename(vault)
     browser.click("Delete")
     submit(browser, "Delete")
     browser.wait_for_text("No schedules")
 
-    browser.click("vault")
+    browser.click("vault", "#backup-targets")
+    act_on_backup(browser, "Delete")
+    browser.wait_for_text("No backups yet")
     browser.click("Back up a VM")
     submit(browser, "Back up", {"VM": "db"})
     done(browser, "Back up to vault")
@@ -61,9 +95,6 @@ def test_backups_need_no_terminal(node, browser, tmp_path):
         ("Replace", {}),
         ("Delete", {}),
     ):
-        browser.click(verb, "tbody")
-        title = browser.wait("document.querySelector('dialog[open]').ariaLabel")
-        submit(browser, verb, fields)
-        done(browser, " ".join(title.split()))
+        act_on_backup(browser, verb, fields)
     browser.wait_for_text("No backups yet")
     assert node.ask("vms/copy")["state"] == "stopped"

@@ -37,6 +37,12 @@ class BackupOperations(Group):
         """List the cluster's backup schedules, with the VMs whose last backup failed."""
         return await (await self._use(Backups)).schedules.list()
 
+    @operation("backup.status", "GET /backup-status", action="backup.read", answer="BackupOverview")
+    async def status(self, caller: Caller, request: requests.ReadBackupStatus) -> JsonObject:
+        """Show each VM's last good backup and last verification, the VMs that no schedule covers, and
+        each target's free space. Every call lists the targets, and waits up to 22 s for each."""
+        return await (await self._use(Backups)).overview.read(request)
+
     @operation("backup.list", f"GET {_TARGET}/backups", action="backup.read", answer="VmBackupList")
     async def list_backups(self, caller: Caller, request: requests.ListBackups) -> JsonObject:
         """List the backups in a target, including those of deleted VMs and of other clusters."""

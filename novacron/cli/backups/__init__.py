@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from novacron.cli.actions import add_group
-from novacron.cli.backups import commands, restores, schedules, targets
+from novacron.cli.backups import commands, restores, schedules, status, targets
 from novacron.cli.stored import Subparsers
 
 
@@ -16,8 +16,9 @@ def register(subparsers: Subparsers) -> None:
         [
             ("novacron backup target add vault /mnt/backup --password-file vault.password", ""),
             ("novacron backup create web --to vault", ""),
+            ("novacron backup status", "is everything backed up?"),
             ("novacron backup restore web --from vault --name web-2", ""),
         ],
     )
-    for module in (commands, restores, schedules, targets):
+    for module in (status, commands, restores, schedules, targets):
         module.register(actions)

@@ -26,6 +26,7 @@ _SETTINGS = (
     "days",
     "time_zone",
     "target",
+    "verify",
     *(f"keep_{one}" for one in _PERIODS),
 )
 _VERBS = ("pause", "resume")
@@ -45,6 +46,7 @@ def register(actions: Subparsers) -> None:
                 "",
             ),
             ("novacron backup schedule weekend --vm db --at 23:00 --days sat,sun --to vault", ""),
+            ("novacron backup schedule nightly --all --at 02:00 --verify weekly", ""),
             ("novacron backup schedule pause nightly", ""),
             ("novacron backup schedule resume nightly", "makes up for missed runs"),
             ("novacron backup schedule nightly --delete", "its backups stay"),
@@ -86,6 +88,13 @@ def register(actions: Subparsers) -> None:
         parser.add_argument(
             f"--keep-{rule}", type=partial(parse_integer, 0, 10_000), metavar="N", help=text
         )
+    verify = parser.add_argument(
+        "--verify",
+        type=str.lower,
+        choices=("never", "daily", "weekly", "monthly"),
+        help="how often to read back each VM's new backup (default: never)",
+    )
+    yield_abbreviations(verify)
     parser.add_argument("--delete", action="store_true", help="delete the schedule")
     add_client_options(parser, forwardable=False)
 
@@ -174,10 +183,11 @@ def _as_text(schedules: Sequence[Mapping[str, Any]]) -> str:
             one["target"],
             f"{','.join(one['days']) or 'daily'} {one['at']} {one['time_zone']}",
             ", ".join(f"{n} {rule}" for rule in _PERIODS if (n := one[f"keep_{rule}"])) or "all",
+            one.get("verify", "never"),
             "paused" if one.get("paused") else format_time(one["next_run_at"]),
         ]
         for one in schedules
     ]
     problems = [cell(f"{one['name']}: {text}") for one in schedules for text in one["problems"]]
-    heads = ("name", "vms", "target", "when", "keeps", "next run")
+    heads = ("name", "vms", "target", "when", "keeps", "verifies", "next run")
     return "\n".join([table(heads, rows), *problems]) if rows else "no backup schedules"

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Iterable, Mapping
+from typing import Final, Literal
 
 from pydantic import Field
 
@@ -34,6 +34,10 @@ class Schedule(SharedRecord):
     keep_daily: int = 0
     keep_weekly: int = 0
     keep_monthly: int = 0
+    verify: str = "never"
+    """How often a VM's new backup is read back: daily, weekly or monthly."""
+    verify_since: float = 0.0
+    """When ``verify`` was set; a verification is overdue only from then on."""
     paused: bool = False
     """It then neither backs up nor deletes anything, and raises no alert."""
     resumed_at: float = 0.0
@@ -80,7 +84,43 @@ class BackupStatus(SharedRecord):
     failed_schedules: dict[str, str] = Field(default_factory=dict)
     """By target, the schedule that made that attempt; empty if it was made by hand."""
 
+    def failure(self, target: str, schedules: Mapping[str, Schedule]) -> str:
+        """Return why the last attempt failed, unless the schedule that made it is paused."""
+        schedule = schedules.get(self.failed_schedules.get(target, ""))
+        return "" if schedule and schedule.paused else self.errors.get(target, "")
+
+
+Outcome = Literal["intact", "damaged", "failed"]
+"""failed: the verification says nothing about the data, as when the target was unreachable."""
+
+
+class Finding(SharedRecord):
+    """How one verification ended."""
+
+    at: float
+    outcome: Outcome
+    error: str = ""
+    backup: str = ""
+    """Its id; empty if the verification did not get as far as choosing one."""
+    backup_created_at: float = 0.0
+    booted: bool = False
+    schedule: str = ""
+    run_at: float = 0.0
+    """The time of that schedule which it followed."""
+
+
+class Verifications(SharedRecord):
+    """The findings on one VM's backups in one target. The key is ``TARGET/VM_ID``.
+
+    Apart from :class:`BackupStatus`, because any node may verify, not only the VM's.
+    """
+
+    location: str
+    """The target's, whose name may later be given to another repository."""
+    findings: tuple[Finding, ...] = ()
+
 
 TARGETS = Collection(f"backup-targets{SECRET_SUFFIX}", Target)
 SCHEDULES = _Schedules("backup-schedules", Schedule)
 STATUS = Collection("backup-status", BackupStatus)
+VERIFICATIONS = Collection("backup-verifications", Verifications)

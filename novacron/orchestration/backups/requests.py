@@ -37,6 +37,12 @@ class ListBackups(OfBackupTarget):
     source: Reference | None = Field(None, description=f"{_SOURCE} Null: all backups.")
 
 
+class ReadBackupStatus(Request):
+    source: Reference | None = Field(
+        None, description="Only the VM with this name or id, with its backups. Null: all VMs."
+    )
+
+
 class OfBackup(OfBackupTarget):
     backup: Reference = Field(description="The backup's id, or its first eight characters.")
 
@@ -117,3 +123,7 @@ class SetBackupSchedule(OfBackupTarget):
     keep_daily: Count = Field(0, description="Keep the last backup of so many days.")
     keep_weekly: Count = Field(0, description="Keep the last backup of so many weeks.")
     keep_monthly: Count = Field(0, description="Keep the last backup of so many months.")
+    verify: Literal["never", "daily", "weekly", "monthly"] = Field(
+        "never",
+        description="How often to read back each VM's new backup. A failure raises an alert.",
+    )

@@ -14,10 +14,11 @@ from typing import Final
 import trio
 
 from novacron.observe import Gauge
-from novacron.orchestration.backups import core
+from novacron.orchestration.backups import core, findings
 from novacron.orchestration.backups.catalog import BackupCatalog
 from novacron.orchestration.backups.creation import MAX_PARALLEL_BACKUPS, BackupTask
 from novacron.orchestration.backups.records import Schedule
+from novacron.orchestration.backups.verification_log import VerificationLog
 from novacron.orchestration.controller import UNLIMITED, WHOLE, Controller
 from novacron.orchestration.drains.records import Drain
 from novacron.orchestration.host.inventory import Inventory
@@ -52,8 +53,11 @@ class RetentionTask(TaskArguments):
 
 
 class ScheduleRunner:
-    def __init__(self, catalog: BackupCatalog, inventory: Inventory, tasks: Tasks) -> None:
+    def __init__(
+        self, catalog: BackupCatalog, log: VerificationLog, inventory: Inventory, tasks: Tasks
+    ) -> None:
         self._catalog = catalog
+        self._log = log
         self._inventory = inventory
         self._tasks = tasks
         self._running: dict[str, tuple[str, str]] = {}
@@ -98,7 +102,7 @@ class ScheduleRunner:
             await self._tasks.enqueue(retention, name, caller=f"schedule:{name}", resumes=True)
 
     async def _stop_work(self, name: str) -> None:
-        """Let a running backup finish, but cancel a retention, which may wait hours for a lock."""
+        """Let a running backup finish, but cancel a verification or a retention, which take hours."""
         self._retention_due.pop(name, None)
         self._retention_failed.discard(name)
         self._retry_at = {key: at for key, at in self._retry_at.items() if key[0] != name}
@@ -157,13 +161,14 @@ class ScheduleRunner:
         if schedule and not schedule.paused:
             try:
                 repository, index = await self._catalog.open(task, schedule.target)
+                self._log.drop_obsolete(schedule.target, index)
                 # A damaged backup must not displace a whole one.
                 whole = [
                     one
                     for one in plausible(index.backups, time.time())
                     if not index.missing_files(one)
                 ]
-                for id in self._inventory.vms:
+                for id in await self._undamaged_vms(schedule):
                     expired += core.expired(schedule, [one for one in whole if one.vm_id == id])
                 task.progress("deleting expired backups")
                 await repository.delete(index, expired, is_full=arguments.target_is_full)
@@ -173,16 +178,21 @@ class ScheduleRunner:
         self._retention_failed.discard(arguments.schedule)
         await task.commit(result={"deleted": [one.id for one in expired]})
 
+    async def _undamaged_vms(self, schedule: Schedule) -> list[str]:
+        """While a VM's newer backups are in doubt, an expired one may be its only good one."""
+        target = await self._catalog.find_target(schedule.target)
+        vms = self._inventory.vms
+        return [id for id in vms if not findings.standing_damage(self._log.of(target, id))]
+
     def _update_gauges(self) -> None:
         for gauge in (_latest, _failed, _overdue, _not_expired):
             gauge.values.clear()
-        paused = {name for name, one in self._catalog.schedules.items() if one.paused}
         for target in self._catalog.targets:
             for vm in self._inventory.vms.values():
                 status = self._catalog.status(vm.id)
                 if target in status.latest:
                     _latest.set(status.latest[target], vm.name, target)
-                if target in status.errors and status.failed_schedules.get(target) not in paused:
+                if status.failure(target, self._catalog.schedules):
                     _failed.set(1, vm.name, target)
         for name, schedule in self._catalog.schedules.items():
             if name in self._retention_failed and not schedule.paused:

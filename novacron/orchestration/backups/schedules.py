@@ -11,10 +11,11 @@ from functools import partial
 import trio
 
 from novacron.component import JsonObject
-from novacron.orchestration.backups import core
+from novacron.orchestration.backups import core, findings
 from novacron.orchestration.backups.catalog import BackupCatalog
 from novacron.orchestration.backups.records import SCHEDULES, Schedule
 from novacron.orchestration.backups.requests import SetBackupSchedule
+from novacron.orchestration.backups.verification_log import VerificationLog
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.tasks.references import find
@@ -26,9 +27,14 @@ _RETENTION = {"keep_last", "keep_daily", "keep_weekly", "keep_monthly"}
 
 class BackupSchedules:
     def __init__(
-        self, catalog: BackupCatalog, inventory: Inventory, neighbours: Neighbours
+        self,
+        catalog: BackupCatalog,
+        log: VerificationLog,
+        inventory: Inventory,
+        neighbours: Neighbours,
     ) -> None:
         self._catalog = catalog
+        self._log = log
         self._inventory = inventory
         self._neighbours = neighbours
 
@@ -55,6 +61,8 @@ class BackupSchedules:
             days=tuple(day for day in core.WEEKDAYS if day in request.days),
             time_zone=await trio.to_thread.run_sync(_find_time_zone, request.time_zone),
             since=time.time(),
+            verify=request.verify,
+            verify_since=time.time(),
             **request.model_dump(include=_RETENTION),
         )
         collections = await self._catalog.cluster.start()
@@ -103,7 +111,11 @@ class BackupSchedules:
             return ""
         if done and is_overdue(schedule, done, time.time()):
             return status.errors.get(schedule.target, "its backup is overdue")
-        return status.errors.get(schedule.target, "")
+        target = self._catalog.targets.get(schedule.target)
+        failed = target and findings.failure(self._log.of(target, vm_id), self._catalog.schedules)
+        return status.errors.get(
+            schedule.target, findings.describe(failed, schedule.target) if failed else ""
+        )
 
     def _view(self, schedule: Schedule) -> JsonObject:
         names = self._vm_names()
@@ -113,8 +125,8 @@ class BackupSchedules:
         covered |= schedule.vms or {}
         unused = [tag for tag in schedule.tags if not any(tag in some for some in tags.values())]
         errors = {names[id]: self._problem(schedule, id) for id in covered.keys() & names.keys()}
-        shown = {"name", "target", "tags", "at", "days", "time_zone", "paused", *_RETENTION}
-        return schedule.model_dump(mode="json", include=shown) | {
+        shown = {"name", "target", "tags", "at", "days", "time_zone", "verify", "paused"}
+        return schedule.model_dump(mode="json", include=shown | _RETENTION) | {
             "all": schedule.vms is None,
             "vms": sorted(names[id] for id in schedule.vms or () if id in names),
             "next_run_at": core.next_run(schedule, time.time()),
@@ -141,10 +153,10 @@ def _replacing(new: Schedule, old: Schedule | None) -> Schedule:
     if old is None:
         return new
     same_times = (old.at, old.days, old.time_zone) == (new.at, new.days, new.time_zone)
-    since = old.since if same_times else new.since
-    return new.model_copy(
-        update={"since": since, "paused": old.paused, "resumed_at": old.resumed_at}
-    )
+    kept = {"paused": old.paused, "resumed_at": old.resumed_at}
+    kept |= {"since": old.since} if same_times else {}
+    kept |= {"verify_since": old.verify_since} if old.verify == new.verify else {}
+    return new.model_copy(update=kept)
 
 
 def _find_time_zone(name: str | None) -> str:

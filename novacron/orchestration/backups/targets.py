@@ -62,7 +62,7 @@ class BackupTargets:
         collections = await self._catalog.cluster.start()
         known, _ = await collections.read(TARGETS, target.name)
         replace(known)
-        with _responding(target):
+        with responding(target):
             # A known target without a repository is probably just not mounted.
             created = await self._catalog.repository(target).open(create=known is None)
         await collections.update(TARGETS, target.name, replace)
@@ -83,7 +83,7 @@ class BackupTargets:
 
     async def list_backups(self, request: ListBackups) -> JsonObject:
         target = await self._catalog.find_target(request.target)
-        with _responding(target):
+        with responding(target):
             async with self._listings:
                 index = await self._catalog.repository(target).index()
         found, namesakes = self._catalog.match(index, request.source)
@@ -109,7 +109,7 @@ class BackupTargets:
 
 
 @contextlib.contextmanager
-def _responding(target: Target) -> Iterator[None]:
+def responding(target: Target) -> Iterator[None]:
     with trio.move_on_after(RESPONSE_SECONDS) as scope:
         yield
     if scope.cancelled_caught:

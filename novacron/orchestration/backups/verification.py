@@ -7,10 +7,12 @@ from typing import Final
 import trio
 
 from novacron.component import JsonObject
-from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.errors import NovaCronError
+from novacron.orchestration.backups.catalog import BackupCatalog, byte_progress
 from novacron.orchestration.backups.requests import VerifyBackup
 from novacron.orchestration.backups.restores import choose_pool
 from novacron.orchestration.backups.targets import backup_view
+from novacron.orchestration.backups.verification_log import Attempt, VerificationLog
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.vms.provisioner import VmProvisioner
@@ -33,6 +35,8 @@ class VerifyTask(TaskArguments):
     KIND = "backup.verify"
     id: str  # of the throw-away VM
     request: VerifyBackup
+    schedule: str = ""  # with one, the request's source is a VM's id
+    run_at: float = 0.0
 
 
 class RemoveTrialVm(UndoStep):
@@ -44,8 +48,11 @@ class RemoveTrialVm(UndoStep):
 class BackupVerification:
     """The throw-away VM has no record, so nothing lists, restarts, replicates or backs it up."""
 
-    def __init__(self, host: Host, catalog: BackupCatalog, provisioner: VmProvisioner) -> None:
+    def __init__(
+        self, host: Host, catalog: BackupCatalog, log: VerificationLog, provisioner: VmProvisioner
+    ) -> None:
         self._catalog = catalog
+        self._log = log
         self._pools = host.pools
         self._tasks = host.tasks
         self._admission = host.admission
@@ -67,23 +74,36 @@ class BackupVerification:
         if request.source is None:
             await task.commit(result={"backups": await self._check_target(task, request.target)})
             return
-        reader = await self._catalog.open_backup(task, request.target, request.source, request.at)
-        result: JsonObject = {"backup": backup_view(request.target, reader.backup)}
-        if request.boot:
-            result["boot_seconds"] = await self._boot(task, arguments, reader)
-        else:
-            await reader.verify()
+        target = await self._catalog.find_target(request.target)
+        attempt = Attempt(request.boot, arguments.schedule, arguments.run_at)
+        # A schedule vouches for the VM itself, not for one that it was restored from.
+        vm_id = request.source if arguments.schedule else ""
+        try:
+            repository, index = await self._catalog.open(task, target.name, vm_id)
+            backup = self._catalog.choose(index, target.name, request.source, request.at)
+        except NovaCronError as exc:
+            if vm_id:
+                self._log.add_failure(target, vm_id, attempt, exc)
+            raise
+        result: JsonObject = {"backup": backup_view(request.target, backup)}
+        async with self._log.reading(target, backup, attempt):
+            reader = await BackupReader.open(repository, index, backup, byte_progress(task))
+            if request.boot:
+                result["boot_seconds"] = await self._boot(task, arguments, reader)
+            else:
+                await reader.verify()
         await task.commit(result=result)
 
     async def _check_target(self, task: TaskContext, target: str) -> int:
         repository, index = await self._catalog.open(task, target)
-        for backup in index.backups:
-            if missing := index.missing_files(backup):
-                raise repository.damaged(
-                    f"backup {backup.id} of {backup.vm_name} lacks {missing[0]}"
-                )
-        task.progress(f"reading all data in {repository.name}")
-        await repository.check()
+        with self._log.reading_all(await self._catalog.find_target(target), index):
+            for backup in index.backups:
+                if missing := index.missing_files(backup):
+                    raise repository.damaged(
+                        f"backup {backup.id} of {backup.vm_name} lacks {missing[0]}"
+                    )
+            task.progress(f"reading all data in {repository.name}")
+            await repository.check()
         return len(index.backups)
 
     async def _boot(self, task: TaskContext, arguments: VerifyTask, reader: BackupReader) -> float:

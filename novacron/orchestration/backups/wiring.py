@@ -12,8 +12,11 @@ from novacron.orchestration.backups.restore_nodes import RestoreNodes
 from novacron.orchestration.backups.restores import BackupRestores
 from novacron.orchestration.backups.runner import ScheduleRunner
 from novacron.orchestration.backups.schedules import BackupSchedules
+from novacron.orchestration.backups.status import BackupOverview
 from novacron.orchestration.backups.targets import BackupTargets
 from novacron.orchestration.backups.verification import BackupVerification
+from novacron.orchestration.backups.verification_log import VerificationLog
+from novacron.orchestration.backups.verification_runner import VerificationRunner
 from novacron.orchestration.controller import BackgroundWork
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
@@ -42,8 +45,11 @@ class BackupServices(FeatureServices):
             context.cluster, host.inventory, nodes.neighbours, cache, cluster_id=cluster_id
         )
         self.targets = BackupTargets(catalog, host.tasks)
-        self.schedules = BackupSchedules(catalog, host.inventory, nodes.neighbours)
-        self.runner = ScheduleRunner(catalog, host.inventory, host.tasks)
+        log = VerificationLog(catalog, host.events)
+        self.overview = BackupOverview(catalog, log, host.inventory, nodes.neighbours)
+        self.schedules = BackupSchedules(catalog, log, host.inventory, nodes.neighbours)
+        self.runner = ScheduleRunner(catalog, log, host.inventory, host.tasks)
+        self.verification_runner = VerificationRunner(catalog, log, host.inventory, host.tasks)
         self.creation = BackupCreation(
             host, catalog, storage.temporary_snapshots, Fence(context.hooks), networks.catalog
         )
@@ -52,7 +58,11 @@ class BackupServices(FeatureServices):
             host, catalog, networks, RestoreNodes(host, context.peers, nodes)
         )
         self.disks = BackupDisks(host, catalog, storage.restores, storage.vms.trash_store)
-        self.verification = BackupVerification(host, catalog, storage.vms.provisioner)
+        self.verification = BackupVerification(host, catalog, log, storage.vms.provisioner)
 
     def background_work(self) -> Sequence[BackgroundWork]:
-        return self.runner.controller, self.runner.result_controller
+        return (
+            self.runner.controller,
+            self.runner.result_controller,
+            self.verification_runner.controller,
+        )

@@ -27,6 +27,10 @@ _DAMAGED: Final = (
 NOT_REMOVED: Final = r"(Remove\(<|unable to remove <?)(snapshot|data|index)"
 
 
+class BackupDamagedError(VmInvalidError):
+    """A backup target was reached, but lacks data or holds wrong data."""
+
+
 def error_from_output(what: str, code: int, errors: str, target: str, node: str) -> VmError:
     """Translate restic's exit status and error output."""
     lines = [_plain(line) for line in errors.splitlines()]
@@ -78,7 +82,7 @@ def error_from_output(what: str, code: int, errors: str, target: str, node: str)
 
 
 def damaged_error(what: str, why: str) -> VmError:
-    return VmInvalidError(
+    return BackupDamagedError(
         what,
         why=f"the repository is damaged: {why}",
         remedy="try another backup, and see docs/runbook/backup-target.md#the-target-is-damaged",

@@ -54,6 +54,71 @@ class VmBackupList(Response):
     )
 
 
+class BackupVerificationResult(Response):
+    """How a verification ended, whether a schedule or an operator had started it."""
+
+    verified_at: Timestamp
+    outcome: str = Field(
+        description="intact, damaged, or failed for another reason, which says nothing about the data."
+    )
+    backup: str | None = Field(description="The backup's id; null if none could be chosen.")
+    booted: bool = Field(description="Whether it was also to boot the backup.")
+    error: str = Field(description="Why it did not end with intact.")
+
+
+class VmInBackupTarget(Response):
+    """What one target holds of a VM."""
+
+    target: str = Field(description="The target's name.")
+    reachable: bool = Field(description="If false, nothing is known, and the rest is null.")
+    last_good_backup: VmBackup | None = Field(
+        description="The last with this VM's id that has all its files, and that no verification has put in doubt."
+    )
+    last_verification: BackupVerificationResult | None = Field(description="Null: never verified.")
+
+
+class VmBackupState(Response):
+    """Whether a VM is backed up."""
+
+    id: str = Field(description="The VM's id.")
+    name: str = Field(description="The VM's name.")
+    node: str = Field(description="Name of its node.")
+    state: str = Field(
+        description="The first that applies: damaged, unknown (a target is unreachable), failed, no backup, overdue, unscheduled, ok."
+    )
+    schedules: list[str] = Field(description="The schedules that cover it and are not paused.")
+    paused_schedules: list[str] = Field(description="The paused schedules that would cover it.")
+    targets: list[VmInBackupTarget] = Field(description="The targets that hold it, or should.")
+    problems: list[str] = Field(description="What failed or is overdue.")
+
+
+class CheckedBackupTarget(BackupTarget):
+    """A backup target as it has just responded."""
+
+    reachable: bool = Field(
+        description="Whether its backups could be listed; `problems` says why not."
+    )
+    free_bytes: int | None = Field(description="Null if it is unreachable or cannot tell, as S3.")
+    backups: int | None = Field(description="How many it holds, of any VM; null if unreachable.")
+
+
+class BackupOverview(Response):
+    """Whether everything is backed up."""
+
+    ok: bool = Field(description="Whether every VM's state is ok, and `problems` is empty.")
+    checked_at: Timestamp
+    checked_from: str = Field(description="Name of the node that listed the targets.")
+    vms: list[VmBackupState] = Field(description="The VMs of all nodes, by name.")
+    uncovered: list[str] = Field(
+        description="Names of the VMs with no schedule, or only paused ones."
+    )
+    targets: list[CheckedBackupTarget] = Field(description="Targets, by name.")
+    problems: list[str] = Field(description="Those of targets and nodes.")
+    backups: list[VmBackup] = Field(
+        description="With `source`: its backups and those of VMs that it was restored from, oldest first."
+    )
+
+
 class BackupSchedule(Response):
     """When VMs are backed up, and which of those backups are kept."""
 
@@ -69,10 +134,13 @@ class BackupSchedule(Response):
     keep_daily: int = Field(description="Days of which the last backup is kept.")
     keep_weekly: int = Field(description="Weeks of which the last backup is kept.")
     keep_monthly: int = Field(description="Months of which the last backup is kept.")
+    verify: str = Field(
+        "never", description="How often it verifies: never, daily, weekly, monthly."
+    )
     paused: bool = Field(False, description="If so, nothing happens at `next_run_at`.")
     next_run_at: Timestamp
     problems: list[str] = Field(
-        description="VMs that are missing, or whose backup failed or is overdue."
+        description="VMs that are missing, or whose backup is overdue, failed or failed verification."
     )
 
 

@@ -4,12 +4,12 @@ import { h } from "./dom.js";
 
 const TONES = {
   good: ["running", "up", "ready", "healthy", "done", "success", "sending", "connected",
-    "active", "available", "enabled", "serves", "has quorum", "quorum retained"],
+    "active", "available", "enabled", "serves", "has quorum", "quorum retained", "ok", "intact", "reachable"],
   busy: ["creating", "starting", "stopping", "deleting", "waiting", "started", "full", "working"],
   warn: ["paused", "degraded", "cordoned", "older", "unknown", "denied", "pending", "warning",
-    "new", "waits for the others"],
+    "new", "waits for the others", "unscheduled", "overdue", "no backup"],
   bad: ["failed", "failure", "unhealthy", "unresponsive", "firing", "critical",
-    "absent", "down", "does not answer", "no quorum", "quorum lost"],
+    "absent", "down", "does not answer", "no quorum", "quorum lost", "damaged", "unreachable"],
 };
 
 export function badge(state) {

@@ -1,18 +1,21 @@
-// Backup targets and schedules.
+// Whether every VM is backed up, and the backup targets and schedules.
 
 import { call, get, path, post } from "../parts/api.js";
+import { BackupStatus, lastGoodBackup, lastVerification, scheduleNames } from "../parts/backup-status.js";
 import { clusterHeading } from "../parts/cluster.js";
 import { h } from "../parts/dom.js";
-import { dateTime, parseList } from "../parts/format.js";
+import { bytes, dateTime, parseList } from "../parts/format.js";
 import { confirm, field, nameField, openForm, pair, select, tagsField } from "../parts/forms.js";
 import { adminButton } from "../parts/network-forms.js";
-import { table } from "../parts/table.js";
+import { Listing, table } from "../parts/table.js";
 import { badge, link, note, warning } from "../parts/widgets.js";
 
 const RULES = ["last", "daily", "weekly", "monthly"];
+const VERIFY = [["never", "Never"], ["daily", "Daily"], ["weekly", "Weekly"], ["monthly", "Monthly"]];
 const SECRET = { type: "password", autocomplete: "new-password" };
 const KEY = { tag: "textarea", rows: 3 };
 
+const block = (name, ...children) => h("div", { key: name, id: `backup-${name}`, class: "view" }, children);
 const section = (title, ...fields) => h("details", {}, h("summary", {}, title), fields);
 
 function addTarget() {
@@ -46,6 +49,7 @@ function editSchedule(targets, old) {
     field("Days", "days", { value: one.days.join(", "), parse: (text) => parseList(text.toLowerCase()), hint: "Such as sat, sun. Empty: every day" }),
     pair(keep("last"), keep("daily")),
     pair(keep("weekly"), keep("monthly")),
+    select("Verify", "verify", VERIFY, one.verify, { hint: "Reads back each VM's new backup. A failure raises an alert" }),
   ];
   openForm(old ? `Edit ${old.name}` : "Create schedule", "Save", fields, (request) =>
     post("/backup-schedules", { all: !request.vms && !request.tags, ...request }),
@@ -72,9 +76,16 @@ function resume({ name, target }) {
 
 const retention = (one) => RULES.filter((rule) => one[`keep_${rule}`]).map((rule) => `${one[`keep_${rule}`]} ${rule}`);
 
-const TARGET_COLUMNS = [
+function freeSpace(checked) {
+  if (!checked) return "–";
+  if (!checked.reachable) return badge("unreachable");
+  return checked.free_bytes === null ? "Unknown" : bytes(checked.free_bytes);
+}
+
+const targetColumns = (checked = []) => [
   { title: "Target", cell: (one) => link(one.name, "backups", one.name) },
   { title: "Location", long: true, value: (one) => one.location },
+  { title: "Free space", cell: (one) => freeSpace(checked.find(({ name }) => name === one.name)) },
   { end: true, cell: (one) => adminButton("Remove", () => removeTarget(one)) },
 ];
 
@@ -83,6 +94,7 @@ const scheduleColumns = (targets) => [
   { title: "VMs", long: true, value: (one) => (one.all ? "All" : [...one.vms, ...one.tags.map((tag) => `tag ${tag}`)].join(", ")) },
   { title: "When", cell: (one) => [`${one.days.join(", ") || "Daily"} ${one.at}`, note(one.time_zone)] },
   { title: "Keeps", minor: true, value: (one) => retention(one).join(", ") || "All" },
+  { title: "Verifies", minor: true, value: (one) => Object.fromEntries(VERIFY)[one.verify] },
   { title: "Next run", minor: true, cell: (one) => dateTime(one.paused ? null : one.next_run_at) },
   {
     end: true,
@@ -94,18 +106,62 @@ const scheduleColumns = (targets) => [
   },
 ];
 
-export default () => ({
-  title: "Backups",
-  load: () => Promise.all([get("/backup-targets"), get("/backup-schedules")]),
-  render: ([{ targets }, { schedules }]) => [
-    clusterHeading(
-      "Backups",
-      adminButton("Add target", addTarget, "primary"),
-      targets.length > 0 && adminButton("Create schedule", () => editSchedule(targets)),
-    ),
-    schedules.flatMap((one) => one.problems.map((text) => warning(`${one.name}: ${text}`))),
-    table(TARGET_COLUMNS, targets, "No backup targets yet. A target is a directory, an S3 bucket or an SFTP server."),
-    h("h2", {}, "Schedules"),
-    table(scheduleColumns(targets), schedules, "No schedules."),
-  ],
-});
+// A VM has a row for each target that holds it, or should.
+const NO_TARGET = { target: "", reachable: true };
+const vmRows = (vms) => vms.flatMap((vm) => (vm.targets.length ? vm.targets : [NO_TARGET]).map((one) => ({ ...one, vm, id: vm.id + one.target })));
+
+const VM_COLUMNS = [
+  { title: "VM", value: ({ vm }) => vm.name, cell: ({ vm }) => link(vm.name, "machines", vm.id, "backups") },
+  { title: "State", value: ({ vm }) => vm.state, cell: ({ vm }) => badge(vm.state) },
+  { title: "Target", minor: true, value: (one) => one.target, cell: (one) => one.target || "–" },
+  { title: "Last good backup", value: (one) => one.last_good_backup?.created_at ?? 0, cell: lastGoodBackup },
+  { title: "Last verification", minor: true, value: (one) => one.last_verification?.verified_at ?? 0, cell: lastVerification },
+  { title: "Schedules", minor: true, value: ({ vm }) => scheduleNames(vm) },
+];
+
+const MAX_NAMED = 10;
+
+function summary({ ok, vms, uncovered }) {
+  const troubled = vms.flatMap((vm) => vm.problems.map((text) => `${vm.name}: ${text}`));
+  const more = (list) => (list.length > MAX_NAMED ? ` and ${list.length - MAX_NAMED} more` : "");
+  return [
+    troubled.slice(0, MAX_NAMED).map((text) => warning(text)),
+    more(troubled) && warning(`…${more(troubled)}; see each VM's tab Backups.`),
+    uncovered.length > 0 && warning(`No schedule covers ${uncovered.slice(0, MAX_NAMED).join(", ")}${more(uncovered)}.`),
+    ok && vms.length > 0 && h("p", { class: "banner good" }, "Every VM is backed up."),
+  ];
+}
+
+export default () => {
+  const status = new BackupStatus();
+  const listing = new Listing("backup-status", VM_COLUMNS, "VM");
+  // The status names the problems of VMs; a schedule adds its own, such as a tag that no VM has.
+  const isOfVm = (text) => status.value?.vms?.some((vm) => vm.problems.length && text.startsWith(`${vm.name}: `));
+  return {
+    title: "Backups",
+    async load() {
+      const [{ targets }, { schedules }] = await Promise.all([get("/backup-targets"), get("/backup-schedules")]);
+      await status.poll([targets, schedules]);
+      return { targets, schedules };
+    },
+    render: ({ targets, schedules }) => [
+      clusterHeading(
+        "Backups",
+        adminButton("Add target", addTarget, "primary"),
+        targets.length > 0 && adminButton("Create schedule", () => editSchedule(targets)),
+      ),
+      block("vms", status.render((found) => [summary(found), listing.render(vmRows(found.vms), "No VMs.")])),
+      block(
+        "targets",
+        h("h2", {}, "Targets"),
+        table(targetColumns(status.value?.targets), targets, "No backup targets yet. A target is a directory, an S3 bucket or an SFTP server."),
+      ),
+      block(
+        "schedules",
+        h("h2", {}, "Schedules"),
+        schedules.flatMap((one) => one.problems.filter((text) => !isOfVm(text)).map((text) => warning(`${one.name}: ${text}`))),
+        table(scheduleColumns(targets), schedules, "No schedules."),
+      ),
+    ],
+  };
+};

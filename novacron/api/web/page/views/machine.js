@@ -1,6 +1,7 @@
 // Detail view of a VM on any node.
 
 import { call, get, getOptional, path, post, user } from "../parts/api.js";
+import { BackupStatus, backupsTab } from "../parts/backup-status.js";
 import "../parts/consoles.js";
 import { addDisk, diskPath, formatLimits, limitDisk, moveDisk } from "../parts/disk-forms.js";
 import { h } from "../parts/dom.js";
@@ -148,6 +149,7 @@ const TABS = {
   Console: (vm) => consoleTab(vm, "serial-console"),
   Screen: (vm) => consoleTab(vm, "guest-screen"),
   Snapshots: snapshotsTab,
+  Backups: backupsTab,
   Disks: disksTab,
   Network: networkTab,
 };
@@ -156,6 +158,7 @@ export default (id, requestedTab) => {
   const tab = Object.keys(TABS).find((name) => name.toLowerCase() === requestedTab) ?? "Summary";
   const tabLink = (name) =>
     h("a", { href: path`#/machines/${id}/${name.toLowerCase()}`, "aria-current": name === tab && "page" }, name);
+  let backups;
   return {
     title: "VM",
     async load() {
@@ -164,7 +167,8 @@ export default (id, requestedTab) => {
       const failsOver = tab === "Summary" && vm.on_node_loss === "restart";
       const forecast = failsOver ? await getOptional("/cluster/forecast") : {};
       const firewall = tab === "Network" && hasFirewall(vm) && (await getOptional(`${vmPath(vm)}/firewall`));
-      return { vm, usage, forecast, firewall };
+      if (tab === "Backups") await (backups ??= new BackupStatus(vm.id)).poll(vm.tags);
+      return { vm, usage, forecast, firewall, backups };
     },
     render: ({ vm, ...details }) => [
       heading([vm.name, badge(vm.state), note(`on ${vm.node}`)], vmActions(vm)),

@@ -1,0 +1,94 @@
+"""``novacron backup status``: whether everything is backed up."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from novacron.cli.actions import (
+    add_client_options,
+    add_node_action,
+    add_quiet_option,
+    quote_segment,
+)
+from novacron.cli.backups.targets import ADD_HINT
+from novacron.cli.client import WRITE_TIMEOUT_SECONDS, client_for
+from novacron.cli.output.progress import format_size
+from novacron.cli.output.tables import cell, print_result, table
+from novacron.cli.stored import Subparsers
+from novacron.cli.task_progress import EXIT_FAILED, SHORT_ID_LENGTH
+from novacron.cli.times import format_time
+
+_VM_HEADS = ("vm", "state", "target", "last good backup", "last verification", "schedules")
+
+
+def register(actions: Subparsers) -> None:
+    parser = add_node_action(
+        actions,
+        "status",
+        run,
+        "Show whether everything is backed up",
+        "Show each VM's last good backup and last verification, the VMs that no schedule covers, and each\ntarget's free space. The backups are listed from the targets at this moment.",
+        [
+            ("novacron backup status", ""),
+            ("novacron backup status db --check --quiet", "for a script"),
+        ],
+        exit_codes={"1": "failure, a target is unreachable, or with --check something is not ok"},
+    )
+    parser.add_argument("source", nargs="?", metavar="VM", help="only this VM, by name or id")
+    parser.add_argument("--check", action="store_true", help="exit with 1 unless all is ok")
+    add_quiet_option(parser)
+    add_client_options(parser)
+
+
+def run(args: argparse.Namespace) -> int:
+    query = f"?source={quote_segment(args.source)}" if args.source else ""
+    status = client_for(args).get(f"backup-status{query}", timeout_seconds=WRITE_TIMEOUT_SECONDS)
+    print_result(args, status, as_text(status))
+    passed = status["ok"] if args.check else all(one["reachable"] for one in status["targets"])
+    return 0 if passed else EXIT_FAILED
+
+
+def as_text(status: Mapping[str, Any]) -> str:
+    vms, targets = status["vms"], status["targets"]
+    rows = [row for vm in vms for row in _vm_rows(vm)]
+    notes = [f"{vm['name']}: {text}" for vm in vms for text in vm["problems"]] + status["problems"]
+    if status["uncovered"]:
+        notes.append(f"no schedule covers {', '.join(status['uncovered'])}")
+    if vms:
+        notes.append(f"VMs that are ok: {sum(vm['state'] == 'ok' for vm in vms)} of {len(vms)}")
+    parts = [
+        table(_VM_HEADS, rows, optional=("schedules",)) if rows else "no VMs",
+        table(("target", "free", "backups", "location"), [*map(_target_row, targets)])
+        if targets
+        else f"no backup targets; {ADD_HINT}",
+        "\n".join(map(cell, notes)),
+    ]
+    return "\n\n".join(filter(None, parts))
+
+
+def _vm_rows(vm: Mapping[str, Any]) -> Iterator[list[object]]:
+    schedules = [*vm["schedules"], *(f"{name} (paused)" for name in vm["paused_schedules"])]
+    for one in vm["targets"]:
+        yield [vm["name"], vm["state"], one["target"], *_last(one), schedules]
+    if not vm["targets"]:
+        yield [vm["name"], vm["state"], None, "none", "never", schedules]
+
+
+def _last(held: Mapping[str, Any]) -> tuple[str, str]:
+    if not held["reachable"]:
+        return "unknown", "unknown"
+    backup, read = held["last_good_backup"], held["last_verification"]
+    return (
+        f"{format_time(backup['created_at'])} {backup['id'][:SHORT_ID_LENGTH]}"
+        if backup
+        else "none",
+        f"{format_time(read['verified_at'])} {read['outcome']}" if read else "never",
+    )
+
+
+def _target_row(target: Mapping[str, Any]) -> list[object]:
+    free = "unknown" if target["free_bytes"] is None else format_size(target["free_bytes"])
+    shown = free if target["reachable"] else "unreachable"
+    return [target["name"], shown, target["backups"], target["location"]]

@@ -1,0 +1,137 @@
+"""Judges whether one VM is backed up, from the targets' listings and the cluster's records. Pure.
+
+Only backups with the VM's own id count. Not even those of the VM that it was restored from do: that
+VM may live on, here or in another cluster, and its schedule lets them expire.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from novacron.component import JsonObject
+from novacron.orchestration.backups import core, findings
+from novacron.orchestration.backups.records import BackupStatus, Finding, Schedule, Target
+from novacron.orchestration.backups.schedules import is_overdue
+from novacron.orchestration.backups.targets import backup_view
+from novacron.record import Record
+from novacron.vm.backups.index import Backup, Index, plausible
+
+STATES: Final = ("damaged", "unknown", "failed", "no backup", "overdue", "unscheduled", "ok")
+"""A VM has the first that applies."""
+VERIFICATION_OVERDUE_SECONDS: Final = 2 * 86400  # a node verifies one VM after the other
+
+
+class KnownVm(Record):
+    id: str
+    name: str
+    node: str
+    tags: Sequence[str]
+
+
+class Listing(Record):
+    """What a target has just said. If nothing is *listed*, it was unreachable."""
+
+    target: Target
+    listed: Index | None
+    by_vm: Mapping[str, Sequence[Backup]]
+    free_bytes: int | None
+    problems: Sequence[str]
+
+
+def listing_of(
+    target: Target, index: Index | None, free_bytes: int | None, problems: Sequence[str], now: float
+) -> Listing:
+    by_vm: dict[str, list[Backup]] = {}
+    for backup in plausible(index.backups, now) if index else ():
+        by_vm.setdefault(backup.vm_id, []).append(backup)
+    return Listing(target, index, by_vm, free_bytes, problems)
+
+
+def vm_view(
+    vm: KnownVm,
+    schedules: Mapping[str, Schedule],
+    status: BackupStatus,
+    targets: Sequence[tuple[Listing, Sequence[Finding]]],
+    now: float,
+) -> JsonObject:
+    covering = [one for _, one in sorted(schedules.items()) if one.covers(vm.id, vm.tags)]
+    active = [one for one in covering if not one.paused]
+    expected = {*status.errors, *(one.target for one in active)}
+    has_backup = any(vm.id in listing.by_vm for listing, _ in targets)
+    copies, problems = [], []
+    for listing, found in targets:
+        name = listing.target.name
+        if listing.listed is None:
+            # Old records only choose the targets to mention; they never stand in for a listing.
+            if name in expected or name in status.latest or not has_backup:
+                copies.append(_copy_view(name, None, (), reachable=False))
+                problems.append(("unknown", ""))
+        elif name in expected or vm.id in listing.by_vm:
+            own = listing.by_vm.get(vm.id, ())
+            whole = [one for one in own if not listing.listed.missing_files(one)]
+            good = findings.last_good(whole, found)
+            copies.append(_copy_view(name, good, found, reachable=True))
+            if own and own[-1] not in whole:
+                problems.append(("damaged", f"its last backup in {name} lacks files"))
+            if failure := findings.failure(found, schedules):
+                problems.append((failure.outcome, findings.describe(failure, name)))
+            for schedule in (one for one in active if one.target == name):
+                problems += _lateness(schedule, own, good, found, now)
+        if error := status.failure(name, schedules):
+            problems.append(("failed", f"its last backup to {name} failed: {error}"))
+    states = {state for state, _ in problems}
+    if not any(one["last_good_backup"] for one in copies):
+        states.add("no backup")
+    states.add("ok" if active else "unscheduled")
+    return {
+        "id": vm.id,
+        "name": vm.name,
+        "node": vm.node,
+        "state": min(states, key=STATES.index),
+        "schedules": [one.name for one in active],
+        "paused_schedules": [one.name for one in covering if one.paused],
+        "targets": copies,
+        "problems": [text for _, text in problems if text],
+    }
+
+
+def _lateness(
+    schedule: Schedule,
+    own: Sequence[Backup],
+    good: Backup | None,
+    found: Sequence[Finding],
+    now: float,
+) -> Iterator[tuple[str, str]]:
+    """Yield the state and the sentence for what *schedule* should have done by now."""
+    if good is None:
+        yield "no backup", ""
+        return
+    if is_overdue(schedule, good.created_at, now):
+        yield "overdue", f"its backup by schedule {schedule.name} is overdue"
+    elif schedule.verify != "never":
+        due_at = findings.verification_due_at(schedule, found, now)
+        asked_at = core.next_run(schedule, max(schedule.verify_since, schedule.resumed_at))
+        if max(due_at, asked_at, own[0].created_at) < now - VERIFICATION_OVERDUE_SECONDS:
+            yield "overdue", f"its verification by schedule {schedule.name} is overdue"
+
+
+def _copy_view(
+    target: str, good: Backup | None, found: Sequence[Finding], *, reachable: bool
+) -> JsonObject:
+    return {
+        "target": target,
+        "reachable": reachable,
+        "last_good_backup": backup_view(target, good) if good else None,
+        "last_verification": _finding_view(found[-1]) if found else None,
+    }
+
+
+def _finding_view(finding: Finding) -> JsonObject:
+    return {
+        "verified_at": finding.at,
+        "outcome": finding.outcome,
+        "backup": finding.backup or None,
+        "booted": finding.booted,
+        "error": finding.error,
+    }

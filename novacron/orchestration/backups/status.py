@@ -1,0 +1,154 @@
+"""Answers "is everything backed up?" from what the targets hold at this moment."""
+
+from __future__ import annotations
+
+import time
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Final
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.errors import NovaCronError
+from novacron.orchestration.backups import coverage
+from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.coverage import KnownVm, Listing
+from novacron.orchestration.backups.records import Target
+from novacron.orchestration.backups.requests import ReadBackupStatus
+from novacron.orchestration.backups.targets import backup_view, responding
+from novacron.orchestration.backups.verification_log import VerificationLog
+from novacron.orchestration.catalog.records import VMS
+from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.nodes.neighbours import Neighbours
+from novacron.tasks.references import find
+
+MAX_LISTINGS_PER_TARGET: Final = 2  # not in all, or a dead target would make others seem so
+
+
+class BackupOverview:
+    def __init__(
+        self,
+        catalog: BackupCatalog,
+        log: VerificationLog,
+        inventory: Inventory,
+        neighbours: Neighbours,
+    ) -> None:
+        self._catalog = catalog
+        self._log = log
+        self._inventory = inventory
+        self._neighbours = neighbours
+        self._slots: dict[str, trio.CapacityLimiter] = defaultdict(
+            partial(trio.CapacityLimiter, MAX_LISTINGS_PER_TARGET)
+        )
+
+    async def read(self, request: ReadBackupStatus) -> JsonObject:
+        """Raises VmNotFoundError for an unknown VM. A target's failure is part of the response."""
+        await self._catalog.cluster.load()
+        await self._neighbours.query_all()
+        vms = self._vms()
+        if request.source is not None:
+            one = find(request.source, vms, lambda vm: vm.name, "VM", "novacron vm list")
+            vms = {one.id: one}
+        listings = await self._list_targets()
+        now, schedules = time.time(), self._catalog.schedules
+        views = [
+            coverage.vm_view(
+                vm,
+                schedules,
+                self._catalog.status(vm.id),
+                [(one, self._log.of(one.target, vm.id)) for one in listings],
+                now,
+            )
+            for vm in sorted(vms.values(), key=lambda vm: vm.name.lower())
+        ]
+        problems = self._doubts() + [text for one in listings for text in one.problems]
+        return {
+            "ok": not problems and all(one["state"] == "ok" for one in views),
+            "checked_at": now,
+            "checked_from": self._neighbours.own.name,
+            "vms": views,
+            "uncovered": [one["name"] for one in views if not one["schedules"]],
+            "targets": [_target_view(one) for one in listings],
+            "problems": problems,
+            "backups": self._backups(listings, next(iter(vms))) if request.source else [],
+        }
+
+    def _vms(self) -> Mapping[str, KnownVm]:
+        """The records name the VMs of nodes that are down, and a node's own word overrides them."""
+        own = self._neighbours.own
+        neighbours = self._neighbours.cached()
+        answering = {own.id, *(one.node.id for one in neighbours if one.state == "answers")}
+        vms = {
+            id: KnownVm(id, one.name, one.node_name, one.spec.get("tags", ()))
+            for id, one in self._catalog.cluster.view(VMS).items()
+            # Also one that is between two nodes, or that its node has lost.
+            if one.node not in answering or one.destination or one.missing
+        }
+        for one in sorted(neighbours, key=lambda one: one.state == "answers"):
+            for vm in one.vms:
+                if one.state == "answers" or vm["id"] not in vms:
+                    vms[vm["id"]] = KnownVm(vm["id"], vm["name"], one.node.name, vm.get("tags", ()))
+        local = self._inventory.vms
+        return vms | {id: KnownVm(id, vm.name, own.name, vm.tags) for id, vm in local.items()}
+
+    def _doubts(self) -> list[str]:
+        """Say why the list of VMs, or what is recorded about them, may be incomplete."""
+        doubts = [
+            f"node {one.node.name} did not report its VMs, so some may be missing here: {one.why}"
+            for one in self._neighbours.cached()
+            if one.state != "answers"
+        ]
+        if not self._catalog.cluster.is_complete:
+            doubts.append("this node has had no quorum since it started, so its records may be old")
+        return doubts
+
+    async def _list_targets(self) -> list[Listing]:
+        found: dict[str, Listing] = {}
+
+        async def list_one(target: Target) -> None:
+            found[target.name] = await self._list(target)
+
+        async with trio.open_nursery() as nursery:
+            for target in self._catalog.targets.values():
+                nursery.start_soon(list_one, target)
+        return [found[name] for name in sorted(found)]
+
+    async def _list(self, target: Target) -> Listing:
+        repository, index, free_bytes = self._catalog.repository(target), None, None
+        problems = []
+        try:
+            with responding(target):
+                async with self._slots[target.name]:
+                    index = await repository.index()
+                    free_bytes = await repository.free_bytes()
+        except NovaCronError as exc:
+            unreachable = (
+                f"backup target {target.name} is unreachable from {self._neighbours.own.name}: "
+            )
+            problems.append(f"{'' if index else unreachable}{exc}")
+        if index and index.unreadable:
+            problems.append(f"backup target {target.name} is damaged: {index.unreadable[0]}")
+        if free_bytes == 0:
+            problems.append(f"backup target {target.name} is full")
+        return coverage.listing_of(target, index, free_bytes, problems, time.time())
+
+    def _backups(self, listings: Sequence[Listing], vm_id: str) -> list[JsonObject]:
+        views = [
+            backup_view(one.target.name, backup, whole=not one.listed.missing_files(backup))
+            for one in listings
+            if one.listed
+            for backup in self._catalog.match(one.listed, vm_id).backups
+        ]
+        return sorted(views, key=lambda one: one["created_at"])
+
+
+def _target_view(listing: Listing) -> JsonObject:
+    return {
+        "name": listing.target.name,
+        "location": listing.target.location.url,
+        "reachable": listing.listed is not None,
+        "free_bytes": listing.free_bytes,
+        "backups": len(listing.listed.backups) if listing.listed else None,
+    }
