@@ -24,6 +24,8 @@ class Backups(Feature["BackupServices"]):
         "restore.watch",
         "restore.cancel",
         "restore.relink",
+        "backup.lock_holders",
+        "backup.probe",
     )
 
     def __init__(

@@ -8,6 +8,8 @@ from novacron.orchestration.backups.catalog import BackupCatalog
 from novacron.orchestration.backups.cluster_restores import ClusterRestores
 from novacron.orchestration.backups.creation import BackupCreation
 from novacron.orchestration.backups.disks import BackupDisks
+from novacron.orchestration.backups.locks import TargetLocks, restic_node
+from novacron.orchestration.backups.probes import TargetProbes
 from novacron.orchestration.backups.restore_nodes import RestoreNodes
 from novacron.orchestration.backups.restores import BackupRestores
 from novacron.orchestration.backups.runner import ScheduleRunner
@@ -38,9 +40,12 @@ class BackupServices(FeatureServices):
         cluster_id: Callable[[], str],
     ) -> None:
         cache = context.data.root / "vm" / "restic-cache"
+        node = restic_node(context)
         catalog = BackupCatalog(
-            context.cluster, host.inventory, nodes.neighbours, cache, cluster_id=cluster_id
+            context.cluster, host.inventory, nodes.neighbours, cache, node, cluster_id=cluster_id
         )
+        self.locks = TargetLocks(catalog, context.peers, host.tasks)
+        self.probes = TargetProbes(catalog, context)
         self.targets = BackupTargets(catalog, host.tasks)
         self.schedules = BackupSchedules(catalog, host.inventory, nodes.neighbours)
         self.runner = ScheduleRunner(catalog, host.inventory, host.tasks)
@@ -55,4 +60,4 @@ class BackupServices(FeatureServices):
         self.verification = BackupVerification(host, catalog, storage.vms.provisioner)
 
     def background_work(self) -> Sequence[BackgroundWork]:
-        return self.runner.controller, self.runner.result_controller
+        return self.locks.controller, self.runner.controller, self.runner.result_controller

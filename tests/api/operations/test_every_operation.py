@@ -379,6 +379,8 @@ async def test_every_backup_operation_answers_as_declared(
         await call.task("backup.delete", target="vault", backup=backup["id"])
         assert (await call("backup.schedule.pause", schedule="nightly"))["paused"]
         assert not (await call("backup.schedule.resume", schedule="nightly"))["paused"]
+        await call.task("backup.target.prune", target="vault")
+        await call.task("backup.target.unlock", target="vault")
         await call("backup.schedule.delete", schedule="nightly")
         await call("backup.target.remove", target="vault")
     call.assert_covered(BACKUPS)
