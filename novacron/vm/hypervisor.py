@@ -59,6 +59,7 @@ from novacron.vm.qemu.installation import Qemu, QemuLocator
 from novacron.vm.qemu.launcher import Child, Launch, Launcher
 from novacron.vm.qemu.processes import Process
 from novacron.vm.spec import Disk, Hardware, Image, Nic, Vm
+from novacron.vm.storage.backup_chains import RESTORE_SOCKET
 from novacron.vm.storage.driver import BackingFile
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
@@ -136,6 +137,10 @@ class Hypervisor:
     async def cpu_models(self) -> Sequence[str]:
         """Return the names of QEMU's CPU models. Raises VmUnavailableError."""
         return await self._qemu_locator.cpu_models()
+
+    @property
+    def launcher(self) -> Launcher:
+        return self._launcher
 
     @property
     def accelerator_name(self) -> str:
@@ -229,7 +234,8 @@ class Hypervisor:
             # A clone or an import whose disks are all in other pools has no file in its own.
             await driver_for(self._pools, vm.pool).create_vm(vm.id)
         for disk in registry.writable_disks(vm):
-            await driver_for(self._pools, disk.pool).prepare_writing(disk.file)
+            if disk.restoring is None:  # Otherwise QEMU is told its backing files.
+                await driver_for(self._pools, disk.pool).prepare_writing(disk.file)
         for device in () if incoming or paused else registry.devices_of(vm):
             await device.prepare_boot(vm, self._pools)
         await trio.to_thread.run_sync(_prepare_run_directory, directory)
@@ -516,7 +522,7 @@ def _prepare_run_directory(directory: Path) -> None:
     ):
         (directory / name).unlink(missing_ok=True)
     for entry in directory.iterdir():
-        if entry.is_socket():
+        if entry.is_socket() and entry.name != RESTORE_SOCKET:
             entry.unlink()
     with contextlib.suppress(OSError):  # a full disk does not keep a VM from starting
         error_log.mark_run(directory)

@@ -20,6 +20,15 @@ def next_generation(current: int) -> int:
     return max(current + 1, int(time.time() * 1000))
 
 
+class BackupChain(Stored):
+    """The files that hold one disk of a backup."""
+
+    target: str
+    backup: str
+    files: dict[str, str]
+    """The id of restic's snapshot by file name. Sorted by name, each overlays the one before."""
+
+
 class Disk(Stored):
     """One disk of a VM."""
 
@@ -44,6 +53,8 @@ class Disk(Stored):
     limit_iops: Annotated[int, Since(4, "a disk limit")] = 0
     """Reads and writes together, as is the bandwidth; 0 for no limit."""
     limit_bytes_per_second: Annotated[int, Since(4, "a disk limit")] = 0
+    restoring: Annotated[BackupChain | None, Since(5, "a live restore")] = None
+    """The backup that has the blocks which :attr:`file` still lacks."""
 
     def has_limits(self) -> bool:
         return bool(self.limit_iops or self.limit_bytes_per_second)

@@ -52,7 +52,7 @@ class BackupOperations(Group):
 
     @operation("backup.restore", f"POST {_TARGET}/restore")
     async def restore(self, caller: Caller, request: requests.RestoreBackup) -> JsonObject:
-        """Create a new, stopped VM from a backup. Refused if a VM has its name."""
+        """Create a new VM from a backup, stopped unless `live`. Refused if a VM has its name."""
         return self._task_response(
             await (await self._use(Backups)).restores.restore(request, str(caller))
         )
@@ -81,7 +81,7 @@ class BackupOperations(Group):
 
     @operation("backup.detach", "DELETE /vms/{vm}/attached-backup")
     async def detach(self, caller: Caller, request: OfVm) -> JsonObject:
-        """Detach a backup's disk from a VM, and free its space."""
+        """Detach a backup's disk from a VM."""
         return self._task_response(
             await (await self._use(Backups)).disks.detach(request.vm, str(caller))
         )

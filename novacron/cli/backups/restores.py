@@ -30,6 +30,7 @@ def register(actions: Subparsers) -> None:
         "Restore a backup as a new, stopped VM. An existing VM is changed only with --replace.",
         [
             ("novacron backup restore web --at yesterday --name web-2", "a copy"),
+            ("novacron backup restore web --live", "start it at once, and copy afterwards"),
             ("novacron backup restore web --replace", "its current disks go to the trash"),
             ("novacron backup restore --all --from vault", "on an empty cluster"),
         ],
@@ -47,7 +48,7 @@ def register(actions: Subparsers) -> None:
         "attach",
         attach_backup,
         "Attach a backup's disk to a VM, to copy single files",
-        "Download a backup's disk, and attach it read-only to a running VM until it is detached or the VM\nstops. Meanwhile the VM cannot migrate.",
+        "Attach a backup's disk read-only to a running VM, until it is detached or the VM stops. The guest\nreads it from the target. Meanwhile the VM cannot migrate.",
         [("novacron backup attach web --disk data --to rescue", "")],
     )
     for parser in (restore, verify, attach):
@@ -70,6 +71,9 @@ def register(actions: Subparsers) -> None:
         )
     restore.add_argument(
         "--name", type=parse_name, metavar="NAME", help="the VM to create or replace"
+    )
+    restore.add_argument(
+        "--live", action="store_true", help="start the VM at once, and copy its disks while it runs"
     )
     restore.add_argument(
         "--replace",
@@ -96,7 +100,7 @@ def register(actions: Subparsers) -> None:
         "detach",
         detach_backup,
         "Detach a backup's disk",
-        "Detach a backup's disk from a VM, and free its space. Unmount it in the guest first.",
+        "Detach a backup's disk from a VM. Unmount it in the guest first.",
         [("novacron backup detach rescue", "")],
     )
     detach.add_argument("vm", metavar="VM", help="VM name or id")
@@ -137,6 +141,8 @@ def restore_backup(args: argparse.Namespace) -> int:
         )
     if args.all and (args.name or args.replace or args.at_node):
         raise ArgumentError("--all cannot be combined with --name, --replace or --node")
+    if args.live and (args.all or args.replace):
+        raise ArgumentError("--live restores one new VM", remedy="leave out --all and --replace")
     if args.replace and args.pool:
         raise ArgumentError("--replace keeps the VM's pools", remedy="leave out --pool")
 
@@ -150,12 +156,16 @@ def restore_backup(args: argparse.Namespace) -> int:
         if args.replace:
             return f"replaced the disks of {cell(result['name'])} with {describe_backup(task)}"
         name = cell(result["vm"]["name"])
+        if args.live:
+            verb = "restored" if result["vm"]["state"] == "stopped" else "started"
+            progress = f"its disks are being copied: see `novacron vm show {name}`"
+            return f"{verb} {name} from {describe_backup(task)}\n{progress}"
         return f"restored {describe_backup(task)}; start it with `novacron vm start {name}`"
 
     if args.replace:
         return _run_task(args, "backups/restore", describe, args.name or args.source)
     route = "restore-all" if args.all else "restore"
-    return _run_task(args, route, describe, name=args.name, pool=args.pool)
+    return _run_task(args, route, describe, name=args.name, pool=args.pool, live=args.live or None)
 
 
 def verify_backup(args: argparse.Namespace) -> int:

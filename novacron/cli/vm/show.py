@@ -238,6 +238,12 @@ _LABELS = {
 }
 
 
+def _format_live_restore(copy: Mapping[str, Any]) -> str:
+    disks = ", then ".join([f"{copy['disks'][0]} ({copy['percent']} %)", *copy["disks"][1:]])
+    text = f"copying {disks} from backup {copy['backup'][:8]} in {copy['target']}"
+    return f"{text}; waiting: {copy['problem']}" if copy["problem"] else text
+
+
 def _format_field_for_display(name: str, value: Any) -> Any:
     """Format one field of a VM or image for display: sizes, durations, times and ports."""
     if name == "publish":
@@ -246,6 +252,8 @@ def _format_field_for_display(name: str, value: Any) -> Any:
         return " ".join(value.split())
     if name == "nics":
         return value
+    if name == "live_restore":
+        return _format_live_restore(value)
     if name == "replica":
         return display_fields(value)
     if isinstance(value, list) and value and isinstance(value[0], Mapping):

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from novacron.orchestration.backups import core
+from novacron.orchestration.backups.holds import BackupHolds
 from novacron.orchestration.backups.records import (
     SCHEDULES,
     STATUS,
@@ -40,6 +41,7 @@ class BackupCatalog:
         self._inventory = inventory
         self._neighbours = neighbours
         self._cache = cache
+        self.holds = BackupHolds(cluster, neighbours)
         self._own_status: dict[str, BackupStatus] = {}
         """What this node has published, which takes until there is a quorum."""
         inventory.observers.append(self._drop_status)

@@ -31,6 +31,7 @@ class Backups(Feature["BackupServices"]):
         self._storage = storage
         self._images = images
         self._networks = networks
+        orchestration.hooks.live_restores.provide(self, lambda services: services.live_copies)
 
     def build(self) -> BackupServices:
         from novacron.orchestration.backups.wiring import BackupServices

@@ -1,6 +1,6 @@
 """A backup's disks in an existing VM: in place of its own, or attached read-only.
 
-One task downloads them without holding the VM, and a second one holds it only to put them in.
+One task reads the backup without holding the VM, and a second one holds it only to put them in.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ import contextlib
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
+from novacron.orchestration.backups.attachments import BackupAttachments
 from novacron.orchestration.backups.catalog import BackupCatalog
 from novacron.orchestration.backups.requests import AttachBackup, ReplaceFromBackup
 from novacron.orchestration.backups.restores import run_subtask
@@ -32,6 +33,7 @@ from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.live import attached_backup
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import volumes
+from novacron.vm.storage.backup_chains import check_restored
 
 Step = Callable[[TaskContext, Vm], Awaitable[None]]
 
@@ -60,6 +62,10 @@ class ApplyTask(TaskArguments):
     parent: str  # the task that has downloaded the disks
 
 
+class PlugTask(ApplyTask):
+    KIND = "backup.plug"  # unlike the other, it leaves the VM's own disks alone
+
+
 class DiscardRestored(UndoStep):
     KIND = "discard_restored_disks"
     id: str
@@ -70,8 +76,14 @@ class DiscardRestored(UndoStep):
 
 class BackupDisks:
     def __init__(
-        self, host: Host, catalog: BackupCatalog, restores: VmRestores, trash: TrashStore
+        self,
+        host: Host,
+        catalog: BackupCatalog,
+        restores: VmRestores,
+        trash: TrashStore,
+        attachments: BackupAttachments,
     ) -> None:
+        self._attachments = attachments
         self._catalog = catalog
         self._inventory = host.inventory
         self._pools = host.pools
@@ -84,11 +96,13 @@ class BackupDisks:
         host.tasks.register(AttachTask, self._run_attach, idle=True)
         host.tasks.register(DetachTask, self._run_detach)
         host.tasks.register(ApplyTask, self._run_step)
+        host.tasks.register(PlugTask, self._run_step)
         host.tasks.register_undo(DiscardRestored, self._discard)
 
     async def replace(self, request: ReplaceFromBackup, caller: str) -> Task:
         vm = self._inventory.find_vm(request.vm)
         check_unprotected(vm, f"replace the disks of {vm.name}")
+        check_restored(vm, f"cannot replace the disks of {vm.name}")
         return await self._enqueue(ReplaceTask, request, vm, caller)
 
     async def attach(self, request: AttachBackup, caller: str) -> Task:
@@ -118,9 +132,11 @@ class BackupDisks:
         )
         return reader, self._inventory.find_vm(arguments.vm)
 
-    async def _apply(self, task: TaskContext, vm: Vm, step: Step) -> Mapping[str, object]:
+    async def _apply(
+        self, task: TaskContext, vm: Vm, step: Step, kind: type[ApplyTask] = ApplyTask
+    ) -> Mapping[str, object]:
         """Run *step* with the VM held, and return the result that it commits."""
-        arguments = ApplyTask(id=vm.id, parent=task.task.id)
+        arguments = kind(id=vm.id, parent=task.task.id)
         self._steps[arguments.parent] = step
         try:
             task.progress(f"changing the disks of {vm.name}")
@@ -191,17 +207,15 @@ class BackupDisks:
             )
 
         async def plug(step: TaskContext, now: Vm) -> None:
-            await attached_backup.attach(self._power.guest_of(now), disk.file)
+            await self._attachments.attach(now, reader.chain(disks[name]))
             await step.commit(result={"name": now.name, "serial": attached_backup.SERIAL})
 
-        async with reader.restored_disk(self._pools, self._pools.get(vm.pool), disks[name]) as disk:
-            result = await self._apply(task, vm, plug)
+        result = await self._apply(task, vm, plug, PlugTask)
         await task.commit(result={**result, "backup": backup_view(arguments.target, reader.backup)})
 
     async def _run_detach(self, task: TaskContext, arguments: DetachTask) -> None:
-        if guest := self._power.running_guest(arguments.id):
-            task.progress("waiting for the guest to release the disk")
-            await attached_backup.detach(guest)
+        task.progress("waiting for the guest to release the disk")
+        await self._attachments.detach(arguments.id)
         await task.commit()
 
 

@@ -63,6 +63,9 @@ class RestoreAllBackups(BackupTime):
 class RestoreBackup(RestoreAllBackups):
     source: Reference = Field(description=_SOURCE)
     name: Name | None = Field(None, description="The new VM's name. Null: its former name.")
+    live: bool = Field(
+        False, description="Start the VM at once, and copy its disks from the target while it runs."
+    )
 
 
 class ReplaceFromBackup(BackupTime, OfVm):

@@ -8,6 +8,7 @@ from functools import partial
 from novacron.errors import NovaCronError
 from novacron.orchestration.backups import core
 from novacron.orchestration.backups.catalog import BackupCatalog, byte_progress
+from novacron.orchestration.backups.live_restores import LiveRestores
 from novacron.orchestration.backups.requests import RestoreAllBackups, RestoreBackup
 from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.host import Host
@@ -46,7 +47,9 @@ class BackupRestores:
         imports: VmImports,
         networks: NetworkCatalog,
         create_network: Callable[[CreateNetwork], Awaitable[object]],
+        live: LiveRestores,
     ) -> None:
+        self._live = live
         self._catalog = catalog
         self._inventory = host.inventory
         self._pools = host.pools
@@ -64,7 +67,8 @@ class BackupRestores:
         name = request.name or request.source
         await self._check_name_free(name)
         arguments = RestoreTask(id=new_id(), request=request)
-        return await self._tasks.enqueue(arguments, name, caller=caller, holds=[arguments.id])
+        task = await self._tasks.enqueue(arguments, name, caller=caller, holds=[arguments.id])
+        return await self._live.start_after(task) if request.live else task
 
     async def restore_all(self, request: RestoreAllBackups, caller: str) -> Task:
         target = await self._catalog.find_target(request.target)
@@ -88,6 +92,8 @@ class BackupRestores:
         reader = await self._catalog.open_backup(task, request.target, request.source, request.at)
         await self._check_name_free(request.name or reader.manifest.vm.name)
         pool = choose_pool(self._pools, request.pool, reader.manifest.vm.pool)
+        if request.live:
+            await self._live.defer_disks(task, arguments.id, request, reader)
         unpack = partial(reader.unpack, self._pools, pool, arguments.id)
         result = {"backup": backup_view(request.target, reader.backup)}
         await self._imports.create_vm(task, arguments.id, request.name or "", pool, unpack, result)

@@ -150,7 +150,9 @@ class ScheduleRunner:
                 for id in self._inventory.vms:
                     expired += core.expired(schedule, [one for one in whole if one.vm_id == id])
                 task.progress("deleting expired backups")
-                await repository.delete(index, expired, is_full=arguments.target_is_full)
+                holds, is_full = self._catalog.holds, arguments.target_is_full
+                expired = await holds.unheld(expired)
+                await repository.delete(index, expired, is_full=is_full, held=holds.files)
             except Exception:
                 self._retention_failed.add(schedule.name)
                 raise

@@ -78,6 +78,7 @@ class BackupTargets:
                     f"backup target {name} is in use by schedule {schedule.name}",
                     remedy=f"delete it first: novacron backup schedule {schedule.name} --delete",
                 )
+        await self._catalog.holds.check_unheld(f"cannot remove backup target {name}", target=name)
         await collections.update(TARGETS, name, lambda _: None)
         return {"deleted": name}
 
@@ -103,8 +104,10 @@ class BackupTargets:
                 f"backup target {repository.name} has {len(found) or 'no'} backups with the id {arguments.backup}",
                 remedy=f"see `novacron backup list --from {repository.name}`",
             )
+        holds = self._catalog.holds
+        await holds.check_unheld(f"cannot delete backup {arguments.backup}", backup=found[0].id)
         task.progress("deleting the backup and freeing space")
-        await repository.delete(index, found)
+        await repository.delete(index, found, held=holds.files)
         await task.commit(result={"backup": backup_view(repository.name, found[0])})
 
 

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from novacron.orchestration.backups.attachments import BackupAttachments
 from novacron.orchestration.backups.catalog import BackupCatalog
 from novacron.orchestration.backups.creation import BackupCreation
 from novacron.orchestration.backups.disks import BackupDisks
+from novacron.orchestration.backups.live_copies import LiveCopies
+from novacron.orchestration.backups.live_restores import LiveRestores
 from novacron.orchestration.backups.restores import BackupRestores
 from novacron.orchestration.backups.runner import ScheduleRunner
 from novacron.orchestration.backups.schedules import BackupSchedules
@@ -41,11 +44,24 @@ class BackupServices(FeatureServices):
         self.creation = BackupCreation(
             host, catalog, storage.temporary_snapshots, Fence(context.hooks), networks.catalog
         )
+        self.live_copies = LiveCopies(host, catalog, Fence(context.hooks))
+        live = LiveRestores(host, self.live_copies)
         self.restores = BackupRestores(
-            host, catalog, images.imports, networks.catalog, networks.networks.create
+            host, catalog, images.imports, networks.catalog, networks.networks.create, live
         )
-        self.disks = BackupDisks(host, catalog, storage.restores, storage.vms.trash_store)
+        self.attachments = BackupAttachments(host, catalog, cache.with_name("attached-backups"))
+        self.disks = BackupDisks(
+            host, catalog, storage.restores, storage.vms.trash_store, self.attachments
+        )
         self.verification = BackupVerification(host, catalog, storage.vms.provisioner)
 
+    async def open(self) -> None:
+        await self.attachments.open()
+
     def background_work(self) -> Sequence[BackgroundWork]:
-        return self.runner.controller, self.runner.result_controller
+        return (
+            self.live_copies.controller,
+            self.attachments.controller,
+            self.runner.controller,
+            self.runner.result_controller,
+        )

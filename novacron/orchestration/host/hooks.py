@@ -171,6 +171,14 @@ class Takeover(Protocol):
     async def adopt(self, id: str, description: bytes, lost: str) -> None: ...
 
 
+class LiveRestores(Protocol):
+    """Documented in :class:`novacron.orchestration.backups.live_copies.LiveCopies`."""
+
+    async def prepare_start(self, id: str) -> Vm: ...
+
+    def progress(self, vm: Vm) -> tuple[int, str]: ...
+
+
 class Hooks:
     """By the component that provides them."""
 
@@ -192,5 +200,7 @@ class Hooks:
         self.connect_port: Hook[ConnectPort] = Hook()
         # replication
         self.replication: Hook[ReplicationRounds] = Hook()
+        # backups
+        self.live_restores: Hook[LiveRestores] = Hook()
         # failover
         self.takeovers: Hook[Takeover] = Hook()

@@ -29,6 +29,7 @@ from novacron.vm.qemu.guest import HEARTBEAT_SECONDS, HEARTBEAT_TIMEOUT_SECONDS,
 from novacron.vm.qemu.machine_types import bootable_machine_type
 from novacron.vm.qemu.processes import Process
 from novacron.vm.spec import Vm
+from novacron.vm.storage.backup_chains import restoring_disks
 from novacron.vm.storage.pools import Pools, PoolUnavailableError, pools_of
 
 log = logging.getLogger("novacron.vm")
@@ -56,6 +57,7 @@ class VmPower:
         admission: VmAdmission,
     ) -> None:
         self._fence = Fence(context.hooks)
+        self._live_restores = context.hooks.live_restores
         self._inventory = inventory
         self._hypervisor = hypervisor
         self._admission = admission
@@ -164,6 +166,8 @@ class VmPower:
             vm = await self._confirm_owner(vm)
             await self._admission.admit(vm, Purpose.START, saved_memory=incoming)
             reserved.enter_context(self._admission.reserving(vm))
+            if restoring_disks(vm):
+                vm = await (await self._live_restores.get()).prepare_start(vm.id)
             if not incoming:
                 vm = await self.make_bootable(vm)
             guest = await self._start_qemu(vm, incoming=incoming, paused=paused)
@@ -459,6 +463,9 @@ class VmPower:
         """Wait until the node is neither autostarting the VM nor restoring its image locks."""
         while (over := self._automatic_starts.get(id, self._locking.get(id))) is not None:
             await over.wait()
+
+    def is_launching(self, id: str) -> bool:
+        return id in self._launching
 
     async def wait_launched(self, id: str) -> None:
         while id in self._launching:

@@ -72,6 +72,7 @@ from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.features import query_guest_cpu
 from novacron.vm.spec import Move, Vm, next_generation
 from novacron.vm.storage import transfer
+from novacron.vm.storage.backup_chains import check_restored
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import pools_of
 from novacron.vm.storage.transfer import SnapshotFile
@@ -199,6 +200,7 @@ class MigrationSource:
     async def _describe_vm(self, vm: Vm, node: Node, *, offline: bool) -> Offer:
         """Describe a VM for a migration offer. Raises VmError if it cannot leave this node."""
         check_not_handed_over(vm)
+        check_restored(vm, f"cannot migrate {vm.name}")
         await self._pools.require_present(pools_of(vm, self._inventory.images))
         guest = None if offline else self._power.guests.get(vm.id)
         facts = await self._hypervisor.capabilities()

@@ -34,6 +34,7 @@ from novacron.vm.errors import VmUnavailableError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import point_in_time
 from novacron.vm.spec import Vm
+from novacron.vm.storage.backup_chains import check_restored
 from novacron.vm.storage.pools import pools_of
 
 log = logging.getLogger("novacron.replication")
@@ -167,6 +168,7 @@ class Replication:
         try:
             with trio.CancelScope() as rounds.scope:
                 self._fence.deadline(id, vm.name)
+                check_restored(vm, f"cannot replicate {vm.name}")
                 check_replicable(vm, self._pools.all())
                 await self._pools.require_present(pools_of(vm, self._inventory.images))
                 await self._release_disk_snapshot(id, rounds)

@@ -13,7 +13,7 @@ from novacron import disk_full
 from novacron.config.schema import OrchestrationSettings
 from novacron.database.store import DatabaseFullError
 from novacron.orchestration.controller import Controller, leave_loop
-from novacron.orchestration.host import Host
+from novacron.orchestration.host import Host, unfinished_disks
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.vms.autostart import Autostart
 from novacron.tasks.queue import Task
@@ -90,6 +90,7 @@ class Agent:
                         await self._tasks.wait_ended(earlier.id)
             await self._power.wait_automatic_start(id)
             if (vm := self._inventory.vms.get(id)) and task.kind not in WITHOUT_POOL:
+                unfinished_disks.check_task(task, vm)
                 await self._pools.require_present(pools_of(vm, self._inventory.images))
         await self._confirm_vm_ownership(task)
         await self._fence.before_task(task)

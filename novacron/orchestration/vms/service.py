@@ -25,7 +25,7 @@ from novacron.orchestration.vms.device_models import (
 from novacron.orchestration.vms.power_commands import VmPowerCommands
 from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.provisioner import VmProvisioner
-from novacron.orchestration.vms.views import details, summary
+from novacron.orchestration.vms.views import details, live_restore_view, summary
 from novacron.tasks.queue import Task
 from novacron.tasks.rollback import describe_pending
 from novacron.vm.errors import VmConflictError
@@ -63,6 +63,7 @@ class VmService:
         self._tasks = host.tasks
         self._provisioner = provisioner
         self._commands = commands
+        self._live_restores = context.hooks.live_restores
 
     def list(self) -> Sequence[JsonObject]:
         """List all VMs by name. Queries no QEMU, so a hung VM does not block the list."""
@@ -121,6 +122,7 @@ class VmService:
             ),
             **details(vm, guest, used, str(self._hypervisor.directory(vm.id))),
             **self._node_and_failover_fields(vm),
+            "live_restore": live_restore_view(vm, self._live_restores.loaded),
             "possible_loss_seconds": copied_at and max(0.0, time.time() - copied_at),
         }
 

@@ -6,6 +6,7 @@ import time
 from pathlib import Path
 
 from novacron.component import JsonObject
+from novacron.orchestration.host.hooks import LiveRestores
 from novacron.orchestration.host.power import VmPower
 from novacron.vm.devices.boot_order import boot_name
 from novacron.vm.qemu import loopback_guard
@@ -13,6 +14,7 @@ from novacron.vm.qemu.command_line import CONSOLE_LOG, OPERATORS_MONITOR, SCREEN
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.settings import SETTINGS
 from novacron.vm.spec import Nic, Vm
+from novacron.vm.storage.backup_chains import restoring_disks
 
 _STATE_BY_TASK = {
     "vm.create": "creating",
@@ -103,6 +105,21 @@ def details(vm: Vm, guest: Guest | None, used: dict[str, int], directory: str) -
             "monitor": f"{directory}/{OPERATORS_MONITOR}" if guest else None,
             "screen": f"{directory}/{SCREEN}" if guest and vm.display == "vnc" else None,
         },
+    }
+
+
+def live_restore_view(vm: Vm, copies: LiveRestores | None) -> JsonObject | None:
+    """Return the state of the copy from a backup, or None if the VM has its whole disks."""
+    disks = restoring_disks(vm)
+    if not disks or (chain := disks[0].restoring) is None:
+        return None
+    position, problem = copies.progress(vm) if copies else (0, "component backups is not running")
+    return {
+        "target": chain.target,
+        "backup": chain.backup,
+        "disks": [disk.name for disk in disks],
+        "percent": min(99, 100 * position // max(1, disks[0].size_bytes)),
+        "problem": problem,
     }
 
 

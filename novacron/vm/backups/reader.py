@@ -7,6 +7,7 @@ import contextlib
 import re
 import subprocess
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Final, Self
 
@@ -18,16 +19,18 @@ from novacron.vm.backups.manifest import FORMAT, Manifest
 from novacron.vm.backups.repository import Repository
 from novacron.vm.backups.writer import Progress
 from novacron.vm.devices import registry
-from novacron.vm.errors import VmUnavailableError
-from novacron.vm.spec import NAME_PATTERN, Disk, Vm
+from novacron.vm.errors import VmInvalidError, VmUnavailableError
+from novacron.vm.spec import NAME_PATTERN, BackupChain, Disk, Vm
 from novacron.vm.storage import qemu_img
+from novacron.vm.storage.backup_chains import UNCOPIED
 from novacron.vm.storage.directory import files, qcow2
-from novacron.vm.storage.pool import Pool, publish_volume
+from novacron.vm.storage.pool import Pool, publish_volume, sync
 from novacron.vm.storage.pools import Pools
 from novacron.vm.versions import SPEC_VERSION, check_receiver
 
 PROGRESS_INTERVAL_SECONDS: Final = 0.25
 ACTION: Final = "apply an incremental backup"
+OVERLAY: Final = "create an overlay of a backup"
 
 
 class RestoredDisk:
@@ -59,6 +62,9 @@ class BackupReader:
         self.backup = backup
         self.manifest = manifest
         self.state = {name: base64.b64decode(text) for name, text in manifest.state.items()}
+        self.manifest_snapshot = index.snapshots[backup.manifest_file]
+        self.deferred: Mapping[str, int] = {}
+        """The size of each disk, by name, that :meth:`unpack` leaves for a live restore to copy."""
 
     @classmethod
     async def open(
@@ -95,6 +101,11 @@ class BackupReader:
         ):
             raise self._repository.damaged(f"{self.backup.manifest_file} does not match its VM")
 
+    def chain(self, disk: Disk) -> BackupChain:
+        """Return the files of one of the manifest's disks."""
+        stored = {name: self._index.snapshots[name] for name in self.backup.chain(disk)}
+        return BackupChain(target=self._repository.name, backup=self.backup.id, files=stored)
+
     async def verify(self) -> None:
         """Read every file that the backup needs. Raises VmError."""
         done, total = 0, sum(self.backup.files.values())
@@ -123,8 +134,38 @@ class BackupReader:
                 await trio.Path(directory / member).write_bytes(content)
 
         contents = archive.Contents(vm, sizes, {name: one.sha256 for name, one in media.items()})
+        adapt = partial(self._adapt_for_overlays, pools, adapt)
         with files.translate_pool_os_errors(pool):
-            return await archive.install(pools, pool, id, source, contents, adapt, download)
+            unpacked = await archive.install(pools, pool, id, source, contents, adapt, download)
+        return unpacked._replace(vm=await self._mark_deferred_disks(pools, unpacked.vm))
+
+    async def _adapt_for_overlays(
+        self, pools: Pools, adapt: Callable[[Vm], Awaitable[Vm]], vm: Vm
+    ) -> Vm:
+        for disk in vm.disks:
+            if disk.name in self.deferred and pools.get(disk.pool).server is not None:
+                raise VmInvalidError(
+                    f"cannot restore {self.backup.vm_name} live into pool {disk.pool}",
+                    why="a disk in Ceph cannot be an overlay of a backup",
+                    remedy="leave out --live, or choose a directory pool with --pool and move the "
+                    "disks afterwards with `novacron vm disk move`",
+                )
+        return await adapt(vm)
+
+    async def _mark_deferred_disks(self, pools: Pools, vm: Vm) -> Vm:
+        """Turn the empty files of the deferred disks into overlays of the backup."""
+        originals, disks = {one.name: one for one in self.manifest.vm.disks}, []
+        for disk in vm.disks:
+            if disk.name in self.deferred:
+                path = pools.get(disk.pool).path_of(disk.file)
+                await qemu_img.rebase(path, UNCOPIED, format="qcow2", checked=False, what=OVERLAY)
+                await trio.to_thread.run_sync(sync, path)
+                disks.append(
+                    disk.model_copy(update={"restoring": self.chain(originals[disk.name])})
+                )
+            else:
+                disks.append(disk)
+        return vm.model_copy(update={"disks": tuple(disks)})
 
     @contextlib.asynccontextmanager
     async def restored_disk(
@@ -149,6 +190,9 @@ class BackupReader:
 
     async def _download_disk(self, disk: Disk, path: Path) -> int:
         """Flatten a disk's chain into one qcow2 file, and return the disk's size."""
+        if (size_bytes := self.deferred.get(disk.name)) is not None:
+            await qemu_img.create(path, size_bytes, what=OVERLAY)
+            return size_bytes
         chain: Mapping[str, int] = self.backup.chain(disk)
         backing = ""
         for name in chain:

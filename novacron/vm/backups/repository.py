@@ -6,7 +6,7 @@ import json
 import re
 import subprocess
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
 import trio
@@ -101,9 +101,17 @@ class Repository:
         return await self._restic.run(*arguments, action="read", stdout=descriptor, reads_only=True)
 
     async def delete(
-        self, index: Index, backups: Sequence[Backup], *, is_full: bool = False
+        self,
+        index: Index,
+        backups: Sequence[Backup],
+        *,
+        is_full: bool = False,
+        held: Callable[[], Awaitable[set[str]]] | None = None,
     ) -> None:
-        """Delete *backups*, and free what only they or interrupted backups have stored."""
+        """Delete *backups*, and free what only they or interrupted backups have stored.
+
+        *held* returns the files that VMs are reading; it is asked once the manifests are gone.
+        """
         await self._forget_manifests(index, backups)
         index = await self._list("--tag", TAG)
         if index.unreadable:
@@ -111,7 +119,8 @@ class Repository:
             raise damaged_error(
                 f"cannot free space in backup target {self.name}", index.unreadable[0]
             )
-        garbage = index.garbage(backups, time.time())
+        spared = await held() if held else set()
+        garbage = [one for one in index.garbage(backups, time.time()) if one.name not in spared]
         await self._forget([file.snapshot for file in garbage])
         # An aborted upload leaves data without a snapshot.
         if backups or garbage or is_full:

@@ -12,12 +12,15 @@ from novacron.vm.devices.device import LaunchContext, Sandbox, with_failover_opt
 from novacron.vm.devices.drive import Drive, VirtioDrive
 from novacron.vm.qemu.disk_io import IOTHREAD, DiskIo
 from novacron.vm.spec import Disk, Hardware, Vm
+from novacron.vm.storage import backup_chains
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.volumes import new_name
 
 ERROR_POLICY = {"werror": "enospc", "rerror": "report"}
 """A full pool pauses the VM until there is space; other errors reach the guest."""
+RESTORING_ERROR_POLICY = {"werror": "stop", "rerror": "stop"}
+"""An unreachable backup target pauses the VM too. Even a write may need the rest of its block."""
 
 
 class WritableDisk(Drive):
@@ -26,6 +29,10 @@ class WritableDisk(Drive):
     def validate_spec(self) -> None:
         super().validate_spec()
         pci.check_slot(f"the disk {self.disk.name}", self.disk.slot, pci.DISK_SLOTS)
+
+    @property
+    def error_policy(self) -> dict[str, str]:
+        return ERROR_POLICY if self.disk.restoring is None else RESTORING_ERROR_POLICY
 
     def why_not_removable(self) -> str:
         return "the VM boots from this disk" if self.disk.slot == pci.BOOT_DISK_SLOT else ""
@@ -42,6 +49,10 @@ class WritableDisk(Drive):
         assert node is not None
         if path := node["file"].get("filename"):
             node["file"] |= io.file_options(path)
+        if self.disk.restoring is not None:
+            node["backing"] = backup_chains.blockdev(
+                self.disk.restoring, backup_chains.RESTORE_SOCKET
+            )
         # Blocks that the guest discards or zeroes take no space on the host.
         return with_failover_options(vm, node | {"discard": "unmap", "detect-zeroes": "unmap"})
 
@@ -57,7 +68,7 @@ class WritableDisk(Drive):
 
 class VirtioDisk(WritableDisk, VirtioDrive):
     def qemu_device_arguments(self, hardware: Hardware, io: DiskIo) -> dict[str, Any]:
-        found = super().qemu_device_arguments(hardware, io) | ERROR_POLICY
+        found = super().qemu_device_arguments(hardware, io) | self.error_policy
         found |= boot_arguments(hardware, self.disk)
         if io.iothread:
             found["iothread"] = IOTHREAD

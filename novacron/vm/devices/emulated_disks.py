@@ -6,7 +6,7 @@ import hashlib
 from typing import Any, ClassVar
 
 from novacron.vm.devices.boot_order import boot_arguments
-from novacron.vm.devices.disk import ERROR_POLICY, WritableDisk
+from novacron.vm.devices.disk import WritableDisk
 from novacron.vm.devices.drive import MAX_SERIAL_CHARACTERS
 from novacron.vm.qemu.disk_io import DiskIo
 from novacron.vm.spec import Hardware
@@ -31,7 +31,7 @@ class EmulatedDisk(WritableDisk):
             "bus": f"{self.pci_device_id}.0",
             "drive": self.node_name,
             "serial": self.disk.name[:MAX_SERIAL_CHARACTERS],
-            **ERROR_POLICY,
+            **self.error_policy,
             **boot_arguments(hardware, self.disk),
         }
 

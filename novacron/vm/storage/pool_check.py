@@ -10,6 +10,7 @@ from typing import Literal
 from novacron.record import Record
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.spec import Image, Vm
+from novacron.vm.storage.backup_chains import UNCOPIED, restoring_disks
 from novacron.vm.storage.directory import merging, qcow2
 from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pool import Pool
@@ -138,7 +139,8 @@ def _follow_chain(
         except (VmInvalidError, OSError):
             yield broken_chain_finding(f"a disk file of {vm.name} has no readable qcow2 header")
             return
-        if not backing:
+        is_restoring = any(one.file == volume.name for one in restoring_disks(vm))
+        if not backing or (is_restoring and backing == UNCOPIED):
             return
         lower = os.path.normpath(os.path.join(os.path.dirname(volume.name), backing))
         if os.path.dirname(lower) == "images":

@@ -182,12 +182,25 @@ class Sockets(Response):
     screen: str | None = Field(description="The VNC socket.")
 
 
+class LiveRestoreView(Response):
+    """The copy of a VM's disks from a backup. Operations that need a whole disk are refused."""
+
+    target: str = Field(description="The backup target's name.")
+    backup: str = Field(description="The backup's id.")
+    disks: list[str] = Field(description="The disks that are left, in the order of their copies.")
+    percent: int = Field(description="How far the copy has come through the first of them.")
+    problem: str = Field(description="Why the copy is waiting; otherwise empty.")
+
+
 class Vm(VmSummary, _OtherSettings):
     """Full details of a VM."""
 
     disks: list[DiskView]
     nics: list[NicView]
     snapshots: list[SnapshotView]
+    live_restore: LiveRestoreView | None = Field(
+        None, description="Null unless a live restore is still copying the VM's disks."
+    )
     machine_type: str = Field(
         "",
         description="QEMU's machine type. Changes only when the VM boots on a QEMU that lacks it.",

@@ -13,7 +13,8 @@ import posixpath
 from pathlib import Path
 
 from novacron.record import Record
-from novacron.vm.errors import VmInvalidError, VmNotFoundError
+from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
+from novacron.vm.storage.backup_chains import UNCOPIED
 from novacron.vm.storage.directory import qcow2
 from novacron.vm.storage.pool import Pool
 
@@ -59,6 +60,12 @@ def read_chain(pool: Pool, name: str) -> list[ChainLink]:
         header = qcow2.read_header(pool.path_of(name))
         if header.has_external_data_file:
             raise _escape_error(pool, top, "an external data file")
+        if header.backing == UNCOPIED:
+            raise VmConflictError(
+                f"cannot use volume {top}",
+                why="a live restore is still copying it from a backup",
+                remedy="wait until it has ended; `novacron vm show` shows its progress",
+            )
         links[name] = ChainLink(name, header)
         name = resolve_backing(name, header.backing)
         if posixpath.dirname(name) != "images" and header.backing_format not in ("", "qcow2"):

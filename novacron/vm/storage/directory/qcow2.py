@@ -45,10 +45,10 @@ class Qcow2Header(Record):
 def read_header(path: Path) -> Qcow2Header:
     """Read a qcow2 file's header. Raises OSError, or VmInvalidError if it is corrupt."""
     with open(path, "rb") as file:
-        return _parse_qcow2_header(file, path)
+        return parse_header(file, path)
 
 
-def _parse_qcow2_header(file: BinaryIO, path: Path) -> Qcow2Header:
+def parse_header(file: BinaryIO, path: Path) -> Qcow2Header:
     head = os.pread(file.fileno(), 4096, 0).ljust(4096, b"\0")
     magic, version, offset, length, bits, size, _, l1_entries, l1_offset, features = (
         _HEADER.unpack_from(head)
@@ -90,7 +90,7 @@ def strip_backing_prefix(path: Path, prefix: str) -> bool:
     with open(path, "r+b") as file:
         if _is_locked_by_qemu(file, fcntl.F_OFD_SETLK):
             return False
-        header = _parse_qcow2_header(file, path)
+        header = parse_header(file, path)
         if header.backing.startswith(prefix):
             skipped = len(os.fsencode(prefix))
             length = len(os.fsencode(header.backing)) - skipped
@@ -123,8 +123,8 @@ def growth_bytes(source: Path, target: Path, *, overwrite: bool) -> int:
     """Return how much qcow2 *target* grows by a stream from *source*, or a commit (*overwrite*)."""
     with open(source, "rb") as source_file, open(target, "rb") as target_file:
         ours, theirs = (
-            _parse_qcow2_header(source_file, source),
-            _parse_qcow2_header(target_file, target),
+            parse_header(source_file, source),
+            parse_header(target_file, target),
         )
         cluster = ours.cluster_bytes
         if cluster != theirs.cluster_bytes or (ours.features | theirs.features) & _EXTENDED_L2:

@@ -172,6 +172,7 @@ export default (id, requestedTab) => {
         vm.why,
         vm.exposed && !vm.stranded && `The VM cannot fail over now: ${vm.exposed}`,
         vm.pending_rollback,
+        vm.live_restore && `A live restore is copying the disks. ${vm.live_restore.problem}`,
         vm.restart_needed && "Some changes take effect at the next start.",
       ].map(
         (text) => text && warning(text),

@@ -1,0 +1,68 @@
+"""A live restore: creates a VM whose disks are empty overlays of a backup, and starts it."""
+
+from __future__ import annotations
+
+from novacron.orchestration.backups.live_copies import LiveCopies
+from novacron.orchestration.backups.requests import RestoreBackup
+from novacron.orchestration.host import Host
+from novacron.orchestration.vms.power_commands import StartTask
+from novacron.orchestration.vms.views import summary
+from novacron.tasks.children import run_child
+from novacron.tasks.queue import Task, TaskContext
+from novacron.tasks.record import TaskArguments, check_done
+from novacron.vm.backups.reader import BackupReader
+from novacron.vm.devices.registry import writable_disks
+
+
+class LiveRestoreTask(TaskArguments):
+    KIND = "backup.restore_live"
+    restore: str  # the task that creates the VM
+
+
+class LiveRestores:
+    def __init__(self, host: Host, copies: LiveCopies) -> None:
+        self._inventory = host.inventory
+        self._tasks = host.tasks
+        self._power = host.power
+        self._hypervisor = host.hypervisor
+        self._copies = copies
+        host.tasks.register(LiveRestoreTask, self._run, idle=True)
+
+    async def start_after(self, restore: Task) -> Task:
+        """Queue a task that waits for *restore*, and then starts the VM that it has created."""
+        arguments = LiveRestoreTask(restore=restore.id)
+        return await self._tasks.enqueue(
+            arguments, restore.subject, caller=restore.caller, resumes=True
+        )
+
+    async def defer_disks(
+        self, task: TaskContext, id: str, request: RestoreBackup, reader: BackupReader
+    ) -> None:
+        """Make *reader* leave the disks of the new VM *id* in the target, and serve them from there."""
+        chains = {disk.name: reader.chain(disk) for disk in writable_disks(reader.manifest.vm)}
+        if not chains:
+            return
+        task.progress(f"opening the disks in {request.target}")
+        name = request.name or reader.backup.vm_name
+        server = await self._copies.begin(id, name, [*chains.values()], reader.manifest_snapshot)
+        reader.deferred = {disk: server.disk_bytes(chain) for disk, chain in chains.items()}
+
+    async def _run(self, task: TaskContext, arguments: LiveRestoreTask) -> None:
+        restore = Task(id=arguments.restore, kind="")
+        restored = await run_child(self._tasks, restore, task, task.progress)
+        check_done(restored)
+        vm = self._inventory.find_vm(restored.holds[0])
+        task.progress(f"starting {vm.name}")
+        start = await self._tasks.enqueue(
+            StartTask(id=vm.id), vm.name, caller=task.task.caller, holds=[vm.id], resumes=True
+        )
+        error = (await run_child(self._tasks, start, task)).error
+        result = dict(restored.result)
+        if error is not None:
+            # The restore stands: its disks are copied while the VM is stopped.
+            why = "; ".join(filter(None, (error["what"], error["why"], error["remedy"])))
+            notes = result.get("warning"), f"{vm.name} did not start: {why}"
+            result["warning"] = "; ".join(filter(None, notes))
+        vm = self._inventory.find_vm(vm.id)
+        result["vm"] = summary(vm, self._power, "", self._hypervisor.accelerator_name)
+        await task.commit(result=result)

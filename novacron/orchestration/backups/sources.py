@@ -1,0 +1,73 @@
+"""Keeps a backup readable for a VM's QEMU: held in the cluster, and served by a process."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Sequence
+from typing import Final
+
+import trio
+
+from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.holds import HOLDS, Use
+from novacron.orchestration.controller import Controller
+from novacron.vm.backups.disk_server import DiskServer
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.spec import BackupChain
+from novacron.vm.storage.backup_chains import ATTACH_SOCKET, RESTORE_SOCKET
+
+_SOCKETS: Final = {"restore": RESTORE_SOCKET, "attach": ATTACH_SOCKET}
+
+
+class BackupSources:
+    """The sources of one *use*, by VM id. Whoever serves or releases one holds :meth:`locked`."""
+
+    def __init__(self, use: Use, catalog: BackupCatalog, hypervisor: Hypervisor) -> None:
+        self._use = use
+        self._catalog = catalog
+        self._hypervisor = hypervisor
+        self._servers: dict[str, DiskServer] = {}
+        self._locks: dict[str, trio.Lock] = {}
+
+    def vm_ids(self) -> set[str]:
+        """Return the VMs that have something to release."""
+        return {*self._servers, *self._catalog.holds.own_vm_ids(self._use)}
+
+    @contextlib.asynccontextmanager
+    async def locked(self, id: str) -> AsyncIterator[None]:
+        while (lock := self._locks.get(id)) is not None:
+            async with lock:
+                pass
+        lock = self._locks[id] = trio.Lock()
+        lock.acquire_nowait()
+        try:
+            yield
+        finally:
+            del self._locks[id]
+            lock.release()
+
+    async def serve(
+        self, id: str, vm_name: str, chains: Sequence[BackupChain], manifest: str = ""
+    ) -> DiskServer:
+        """Start the VM's server unless it runs with the target's present keys. Raises VmError."""
+        if id not in self._servers:
+            self._servers[id] = DiskServer(self._hypervisor.directory(id) / _SOCKETS[self._use])
+        server = self._servers[id]
+        self._catalog.holds.keep(self._use, id, vm_name, chains)
+        location = (await self._catalog.find_target(chains[0].target)).location
+        if not server.serves(location, chains):
+            await server.start(location, chains, manifest)
+        return server
+
+    async def release(self, id: str) -> None:
+        if (server := self._servers.pop(id, None)) is not None:
+            await server.close()
+        self._catalog.holds.release(self._use, id)
+
+    async def watch(self, controller: Controller) -> None:
+        """Have *controller* list the VMs when the holds are loaded, and end the servers with it."""
+        try:
+            await self._catalog.cluster.watch(HOLDS, lambda key: ())(controller)
+        finally:
+            for server in list(self._servers.values()):
+                await server.stop()

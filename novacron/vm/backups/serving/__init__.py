@@ -1,0 +1,8 @@
+"""The process that serves a backup's files to QEMU, at any offset. It blocks, and uses threads.
+
+restic reads only whole files, unless it is mounted. A mount needs FUSE, which the node's unit
+forbids, and holds a lock that stops every prune. So this package reads restic's documented format.
+"""
+
+DAMAGED = "the repository is damaged: "
+"""Begins the text of a problem that waiting does not solve."""

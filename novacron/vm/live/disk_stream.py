@@ -1,0 +1,182 @@
+"""Copies a disk's backup into its file with QEMU's ``block-stream``, which skips what the file has.
+
+The job belongs to QEMU, and so outlives the node. While a VM is stopped, a QEMU without a machine
+runs it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+from collections.abc import AsyncIterator, Sequence
+from pathlib import Path
+from typing import Any, Final, Protocol
+
+import trio
+
+from novacron.record import Record
+from novacron.vm.devices.registry import drive_of
+from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError, VmUnresponsiveError
+from novacron.vm.hypervisor import Hypervisor
+from novacron.vm.qemu import command_line, error_log
+from novacron.vm.qemu.disk_io import DiskIo
+from novacron.vm.qemu.launcher import Launch
+from novacron.vm.qemu.qmp import QmpMonitor
+from novacron.vm.spec import Disk, Vm
+from novacron.vm.storage import backup_chains
+from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS
+from novacron.vm.storage.directory import files, qcow2
+from novacron.vm.storage.pool import sync
+from novacron.vm.storage.pools import Pools
+
+COPIER_MONITOR: Final = "copier"
+START_TIMEOUT_SECONDS: Final = 60.0
+QUIT_SECONDS: Final = 5.0
+KILL_SECONDS: Final = 30.0
+POLL_INTERVAL_SECONDS: Final = 0.02
+
+
+class Monitor(Protocol):
+    async def execute(self, command: str, arguments: Any = None, *, within: float = ...) -> Any: ...
+
+
+class Step(Record):
+    """The state of a disk's copy."""
+
+    position_bytes: int = 0
+    is_new: bool = False  # whether the job, and with it the disk's top node, has just been created
+    error: str = ""  # of a job that has been dismissed; the next step starts another
+
+
+async def is_copied(pools: Pools, disk: Disk) -> bool:
+    """Return whether the disk's file stands alone, durably. Its header decides, not the record."""
+    pool = pools.get(disk.pool)
+
+    def has_no_backing_file() -> bool:
+        path = pool.path_of(disk.file)
+        if qcow2.read_header(path).backing:
+            return False
+        sync(path)
+        return True
+
+    await pools.require_present([pool.name])
+    with files.translate_pool_os_errors(pool):
+        return await trio.to_thread.run_sync(has_no_backing_file, abandon_on_cancel=True)
+
+
+async def advance(qemu: Monitor, disk: Disk) -> Step:
+    """Take the next step in copying a disk that still has its backing file. Raises VmError."""
+    id, node = _job_id(disk), drive_of(disk).node_name
+    job = await _find_job(qemu, disk)
+    if job is None:
+        options = {"job-id": id, "device": node, "filter-node-name": f"{id}-filter"}
+        options_for_polling = {"auto-dismiss": False, "auto-finalize": False}
+        await qemu.execute(
+            "block-stream", options | options_for_polling, within=DISK_TIMEOUT_SECONDS
+        )
+        return Step(is_new=True)
+    if job["status"] == "pending":
+        # QEMU drops the backing file's name without flushing; a kill would lose the copied data.
+        flush = {"command-line": f'qemu-io {node} "flush"'}
+        if why := await qemu.execute("human-monitor-command", flush, within=DISK_TIMEOUT_SECONDS):
+            raise VmError(f"cannot flush disk {disk.name}", why=why.strip())
+        await qemu.execute("job-finalize", {"id": id}, within=DISK_TIMEOUT_SECONDS)
+    elif job["status"] == "concluded":
+        await qemu.execute("job-dismiss", {"id": id})
+    return Step(job["current-progress"], error=job.get("error", ""))
+
+
+async def dismiss(qemu: Monitor, disk: Disk) -> None:
+    """Remove the job of a disk that has been copied, if this QEMU has it."""
+    if await _find_job(qemu, disk) is not None:
+        await qemu.execute("job-dismiss", {"id": _job_id(disk)})
+
+
+def _job_id(disk: Disk) -> str:
+    return f"restore-{disk.slot}"
+
+
+async def _find_job(qemu: Monitor, disk: Disk) -> dict[str, Any] | None:
+    jobs = await qemu.execute("query-jobs", within=DISK_TIMEOUT_SECONDS)
+    return next((job for job in jobs if job["id"] == _job_id(disk)), None)
+
+
+class Copier:
+    """A confined QEMU that has only the unfinished disks of the stopped VM *id*, and their locks."""
+
+    def __init__(self, hypervisor: Hypervisor, pools: Pools, id: str) -> None:
+        self._hypervisor = hypervisor
+        self._pools = pools
+        self._directory = hypervisor.directory(id)
+        self._launcher_id = f"output-restore-{id}"  # The launcher forgets it when it exits.
+
+    async def is_running(self) -> bool:
+        children = await self._hypervisor.launcher.children()
+        return any(one.id == self._launcher_id and not one.ended for one in children)
+
+    async def start(self, vm: Vm) -> None:
+        disks = backup_chains.restoring_disks(vm)
+        folders = {str(self._pools.get(one.pool).path_of(one.file).parent) for one in disks}
+        launch = Launch(
+            id=self._launcher_id,
+            argv=((await self._hypervisor.qemu()).path, *self._options(vm, disks)),
+            directory=str(self._directory),
+            log=str(self._directory / error_log.FILE_NAME),
+            read_write=(str(self._directory), *folders),
+            bound=True,  # A later launcher could not stop it.
+        )
+        await self._hypervisor.launcher.start(launch)
+
+    def _options(self, vm: Vm, disks: Sequence[Disk]) -> list[str]:
+        options = ["-machine", "none", "-nodefaults", "-no-user-config", "-display", "none"]
+        options += ["-sandbox", command_line.SANDBOX]
+        options += ["-qmp", f"unix:{COPIER_MONITOR},server=on,wait=off"]
+        locking = vm.model_copy(update={"taken": None})
+        for disk in disks:
+            node = drive_of(disk).qemu_blockdev_arguments(locking, self._pools, DiskIo())
+            assert node is not None
+            options += ["-blockdev", command_line.encode_compact_json(node)]
+        return options
+
+    @contextlib.asynccontextmanager
+    async def connected(self) -> AsyncIterator[Monitor]:
+        monitor, failure = await self._open_monitor(self._directory / COPIER_MONITOR), None
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(monitor.listen)
+                try:
+                    yield monitor
+                except VmError as exc:
+                    failure = exc  # The nursery would wrap it in a group.
+                nursery.cancel_scope.cancel()
+        finally:
+            monitor.close()
+        if failure is not None:
+            raise failure
+
+    async def _open_monitor(self, path: Path) -> QmpMonitor:
+        with trio.move_on_after(START_TIMEOUT_SECONDS):
+            while True:
+                with contextlib.suppress(OSError, VmUnresponsiveError):
+                    return await QmpMonitor.open(path, lambda *event: None)
+                if not await self.is_running():
+                    why = await trio.to_thread.run_sync(error_log.last_error, self._directory)
+                    raise VmUnavailableError("the QEMU that copies the disks has exited", why=why)
+                await trio.sleep(POLL_INTERVAL_SECONDS)
+        raise VmUnresponsiveError("the QEMU that copies the disks is not responding")
+
+    async def stop(self) -> None:
+        """End the process, if there is one. With SIGTERM it saves what it has copied."""
+        for number, seconds in ((signal.SIGTERM, QUIT_SECONDS), (signal.SIGKILL, KILL_SECONDS)):
+            try:
+                await self._hypervisor.launcher.kill(self._launcher_id, number)
+            except VmNotFoundError:
+                return
+            with trio.move_on_after(seconds):
+                while await self.is_running():  # noqa: ASYNC110 - no event for this
+                    await trio.sleep(POLL_INTERVAL_SECONDS)
+                return
+        raise VmUnresponsiveError(
+            "cannot stop the QEMU that copies the disks",
+            remedy="check for a hung disk or network file system",
+        )

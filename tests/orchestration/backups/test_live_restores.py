@@ -1,0 +1,211 @@
+"""VMs that start from a backup at once, and whose disks are copied afterwards."""
+
+import os
+import signal
+
+import pytest
+import trio
+
+from novacron.api.operations import responses
+from novacron.orchestration.backups import live_copies
+from novacron.orchestration.backups.holds import HOLDS
+from novacron.orchestration.backups.requests import (
+    AttachBackup,
+    CreateBackup,
+    OfBackup,
+    ReplaceFromBackup,
+    RestoreBackup,
+)
+from novacron.orchestration.migration.requests import MigrateVm
+from novacron.orchestration.requests import DeleteVm, OfVm, StopVm
+from novacron.orchestration.storage.requests import (
+    AddDisk,
+    CloneVm,
+    MoveDisk,
+    ResizeDisk,
+    TakeSnapshot,
+)
+from novacron.vm.errors import VmConflictError
+from novacron.vm.live import disk_stream
+from tests.orchestration.backups.nodes import (
+    assert_no_leftovers,
+    back_up,
+    disks,
+    do,
+    listed,
+    migrate,
+    restored,
+)
+from tests.orchestration.qemu_host import MIB, create, disk_path, failure, layers, state, until
+from tests.orchestration.replicas import write
+from tests.vm.backups.repositories import PASSWORD
+
+pytestmark = pytest.mark.slow
+
+LIVE = RestoreBackup(target="vault", source="db", live=True)
+WRITTEN = b"\x07" * 1024
+
+
+@pytest.fixture
+def copying(monkeypatch):
+    """No copy begins until this event is set."""
+    allowed, advance = trio.Event(), disk_stream.advance
+
+    async def advance_if_allowed(qemu, disk):
+        return await advance(qemu, disk) if allowed.is_set() else disk_stream.Step()
+
+    monkeypatch.setattr(disk_stream, "advance", advance_if_allowed)
+    monkeypatch.setattr(live_copies, "POLL_INTERVAL_SECONDS", 0.05)
+    return allowed
+
+
+async def lose_db(a, *, increments=0, **more):
+    """Back up a VM with two disks and delete it. Returns their content."""
+    vm = await create(a, "db", disk_bytes=24 * MIB, **more)
+    await do(a, a.disks.add, AddDisk(vm="db", name="data", size_bytes=MIB))
+    noise = disk_path(a, vm.disks[0]).with_name("noise")
+    noise.write_bytes(os.urandom(20 * MIB))
+    noise.chmod(0o644)
+    await write(a, f"write -s {noise} 1M 20M")
+    noise.unlink()
+    await write(a, "write -P 1 0 64k", "data")
+    await back_up(a)
+    for number in range(increments):
+        await write(a, f"write -P {number + 2} {number + 2}M 100k")
+        await write(a, f"write -z {number + 8}M 128k")
+        await back_up(a)
+    content = disks(a)
+    await do(a, a.vms.delete, DeleteVm(vm="db", force=True))
+    return content
+
+
+def with_write(content, offset):
+    root = content["root"]
+    return content | {"root": root[:offset] + WRITTEN + root[offset + len(WRITTEN) :]}
+
+
+async def copied(parts):
+    await until(
+        lambda: not any(one.restoring for one in parts.inventory.find_vm("db").disks), "the copy"
+    )
+    await until(lambda: not parts.context.cluster.view(HOLDS), "the release of the backup")
+
+
+async def waiting_for(parts, cause):
+    vm = parts.inventory.find_vm("db")
+    await until(lambda: cause in parts.backups.live_copies.progress(vm)[1], cause)
+
+
+async def test_a_vm_runs_before_its_disks_are_copied_and_needs_them_for_all_else(a, b, copying):
+    content = await lose_db(a, increments=2)
+    result = await do(a, a.backups.restores.restore, LIVE)
+    assert result["vm"]["state"] == "running"
+    await write(a, f"write -P 7 {2 * MIB + 512} 1k")
+    view = responses.Vm.model_validate(await a.vms.view("db"))
+    assert (view.live_restore.disks, view.live_restore.percent) == (["root", "data"], 0)
+    assert sum(disk.used_bytes for disk in view.disks) < 2 * MIB
+    for name in ("cmdline", "environ"):
+        assert PASSWORD.encode() not in await trio.Path(f"/proc/{view.pid}/{name}").read_bytes()
+
+    for parts, action, request in (
+        (a, a.snapshots.create, TakeSnapshot(vm="db", name="early")),
+        (a, a.disks.resize, ResizeDisk(vm="db", disk="root", size_bytes=64 * MIB)),
+        (a, a.storage.disk_moves.move, MoveDisk(vm="db", disk="root", pool="team")),
+        (a, a.clones.clone, CloneVm(vm="db", name="twin")),
+        (a, a.migration.migrate, MigrateVm(vm="db", to="b")),
+        (a, a.backups.creation.create, CreateBackup(vm="db", target="vault")),
+        (a, a.backups.disks.replace, ReplaceFromBackup(vm="db", target="vault")),
+        (
+            b,
+            b.backups.targets.delete_backup,
+            OfBackup(target="vault", backup=view.live_restore.backup),
+        ),
+    ):
+        try:
+            error = await failure(parts, await action(request, "test"))
+        except VmConflictError as exc:
+            error = {"code": exc.code, "why": exc.why}
+        assert (error["code"], "live restore" in error["why"]) == ("vm.conflict", True), request
+    with pytest.raises(VmConflictError, match="live restore"):
+        await b.backups.targets.remove("vault")
+    for earlier in (await listed(b))[:2]:
+        await do(b, b.backups.targets.delete_backup, OfBackup(target="vault", backup=earlier["id"]))
+    await assert_no_leftovers(a)
+
+    copying.set()
+    await copied(a)
+    content = with_write(content, 2 * MIB + 512)
+    assert (disks(a), layers(a, "db")) == (content, ["data", "root"])
+    assert (await a.vms.view("db"))["live_restore"] is None
+    await do(
+        b, b.backups.targets.delete_backup, OfBackup(target="vault", backup=result["backup"]["id"])
+    )
+    await back_up(a)
+    await migrate(a, "b")
+    assert disks(b) == await restored(b) == content
+
+
+async def test_the_copy_goes_on_after_a_kill_with_or_without_a_guest(a, copying):
+    content = await lose_db(a, restart="never")
+    await do(a, a.backups.restores.restore, LIVE)
+    await write(a, f"write -P 7 {3 * MIB} 1k")
+    os.kill(state(a, "db")["pid"], signal.SIGKILL)
+    await until(lambda: a.inventory.find_vm("db").wanted == "stopped", "the exit")
+    copier = disk_stream.Copier(a.hypervisor, a.pools, a.inventory.find_vm("db").id)
+    await wait_for_copier(copier)
+    await do(a, a.vms.start, OfVm(vm="db"))
+    assert not await copier.is_running()
+    await write(a, f"write -P 7 {5 * MIB} 1k")
+    await do(a, a.vms.stop, StopVm(vm="db", force=True))
+
+    copying.set()
+    await copied(a)
+    assert not await copier.is_running()
+    assert disks(a) == with_write(with_write(content, 3 * MIB), 5 * MIB)
+    await assert_no_leftovers(a)
+
+
+async def wait_for_copier(copier):
+    with trio.fail_after(90):
+        while not await copier.is_running():
+            await trio.sleep(0.02)
+
+
+async def test_a_vanished_target_loses_no_write(a, copying, tmp_path):
+    content = await lose_db(a)
+    await do(a, a.backups.restores.restore, LIVE)
+    await write(a, f"write -P 7 {MIB} 1k")
+    (tmp_path / "vault").rename(tmp_path / "away")
+    copying.set()
+    await waiting_for(a, "No such file")
+    await do(a, a.vms.stop, StopVm(vm="db", force=True))
+    assert (await failure(a, await a.vms.start(OfVm(vm="db"), "test")))["code"] == "vm.unavailable"
+
+    (tmp_path / "away").rename(tmp_path / "vault")
+    await do(a, a.vms.start, OfVm(vm="db"))
+    await copied(a)
+    assert disks(a) == with_write(content, MIB)
+
+
+async def test_a_backup_is_released_with_the_vm_that_reads_it(a, b, copying):
+    await lose_db(a)
+    backup = (await do(a, a.backups.restores.restore, LIVE))["backup"]["id"]
+    deletion = OfBackup(target="vault", backup=backup)
+    await do(a, a.backups.disks.attach, AttachBackup(vm="db", target="vault", disk="data"))
+    await create(b, "rescue")
+    await do(b, b.backups.disks.attach, AttachBackup(vm="rescue", source="db", target="vault"))
+    await do(a, a.vms.stop, StopVm(vm="db", force=True))
+    vm = a.inventory.find_vm("db")
+    await wait_for_copier(copier := disk_stream.Copier(a.hypervisor, a.pools, vm.id))
+    await do(a, a.vms.delete, DeleteVm(vm="db"))
+    holds = a.context.cluster.view
+    await until(lambda: [one.vm_name for one in holds(HOLDS).values()] == ["rescue"], "one hold")
+    assert not await copier.is_running()
+    assert not a.hypervisor.directory(vm.id).exists()
+    error = await failure(a, await a.backups.targets.delete_backup(deletion, "test"))
+    assert error["remedy"] == "novacron backup detach rescue"
+
+    await do(b, b.vms.stop, StopVm(vm="rescue", force=True))
+    await until(lambda: not holds(HOLDS), "the release of the backup")
+    await do(a, a.backups.targets.delete_backup, deletion)
+    await assert_no_leftovers(a)
