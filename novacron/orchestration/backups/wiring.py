@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from novacron.orchestration.backups.attachments import BackupAttachments
 from novacron.orchestration.backups.catalog import BackupCatalog
+from novacron.orchestration.backups.cluster_restores import ClusterRestores
 from novacron.orchestration.backups.creation import BackupCreation
 from novacron.orchestration.backups.disks import BackupDisks
 from novacron.orchestration.backups.live_copies import LiveCopies
 from novacron.orchestration.backups.live_restores import LiveRestores
+from novacron.orchestration.backups.restore_nodes import RestoreNodes
 from novacron.orchestration.backups.restores import BackupRestores
 from novacron.orchestration.backups.runner import ScheduleRunner
 from novacron.orchestration.backups.schedules import BackupSchedules
@@ -35,9 +37,13 @@ class BackupServices(FeatureServices):
         storage: StorageServices,
         images: ImageServices,
         networks: NetworkServices,
+        *,
+        cluster_id: Callable[[], str],
     ) -> None:
         cache = context.data.root / "vm" / "restic-cache"
-        catalog = BackupCatalog(context.cluster, host.inventory, nodes.neighbours, cache)
+        catalog = BackupCatalog(
+            context.cluster, host.inventory, nodes.neighbours, cache, cluster_id=cluster_id
+        )
         self.targets = BackupTargets(catalog, host.tasks)
         self.schedules = BackupSchedules(catalog, host.inventory, nodes.neighbours)
         self.runner = ScheduleRunner(catalog, host.inventory, host.tasks)
@@ -46,8 +52,9 @@ class BackupServices(FeatureServices):
         )
         self.live_copies = LiveCopies(host, catalog, Fence(context.hooks))
         live = LiveRestores(host, self.live_copies)
-        self.restores = BackupRestores(
-            host, catalog, images.imports, networks.catalog, networks.networks.create, live
+        self.restores = BackupRestores(host, catalog, images.imports, networks.catalog, live)
+        self.cluster_restores = ClusterRestores(
+            host, catalog, networks, RestoreNodes(host, context.peers, nodes)
         )
         self.attachments = BackupAttachments(host, catalog, cache.with_name("attached-backups"))
         self.disks = BackupDisks(
