@@ -17,6 +17,7 @@ from bench.harness import BenchError, print_progress
 from bench.lab.netns import Lab, LabError, run
 from bench.nodes.lab_nodes import LabNode, NodeSpec, start_nodes
 from bench.processes import find_program, first_line
+from bench.vm.boot_sector import BOOT_SECTOR, HAS_READ
 from bench.vm.migration.node_vm import run_task
 from bench.vm.migration.scale import library_blocks, write_sparse_disk
 from novacron.units import GIB, KIB, MIB
@@ -24,6 +25,9 @@ from novacron.units import GIB, KIB, MIB
 BLOCK_BYTES = 64 * KIB
 CHANGED_SHARE = 0.01
 TIMEOUT_SECONDS = 3600
+BOOT_TIMEOUT_SECONDS = 300
+POLL_SECONDS = 0.005
+COPY_POLL_SECONDS = 0.25
 PASSWORD = "benchmark"
 REACHES = {
     "full_to_restic": 1.1,
@@ -31,12 +35,13 @@ REACHES = {
     "read_to_changed": 1.2,
     "stored_to_changed": 1.2,
     "restore_to_restic": 1.1,
+    "live_to_full_restore": 0.25,
 }
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     for name, default, text in (
-        ("runs", 3, "rounds of a full backup, an increment and a restore"),
+        ("runs", 3, "rounds of a full backup, an increment, a restore and a live restore"),
         ("disk", 10, "the disk's size in GiB"),
         ("data", 2048, "MiB of data on it"),
     ):
@@ -55,6 +60,8 @@ class _Contest:
         # The libraries repeat, so each block gets a mark that defeats deduplication.
         marked = (self._marked(block) for block in library_blocks())
         self._blocks = write_sparse_disk(self._raw, args.disk * GIB, args.data, marked)
+        with self._raw.open("r+b") as disk:
+            disk.write(BOOT_SECTOR)
         spec = {
             "name": "db",
             "memory_bytes": 64 * MIB,
@@ -99,7 +106,8 @@ class _Contest:
         blocks = [
             start + at for start, at in itertools.product(self._blocks, range(0, MIB, BLOCK_BYTES))
         ]
-        offsets = self._random.sample(blocks, max(1, round(len(blocks) * CHANGED_SHARE)))
+        count = max(1, round(len(blocks) * CHANGED_SHARE))
+        offsets = self._random.sample(blocks[1:], count)  # The first has the boot sector.
         with tempfile.TemporaryDirectory() as noise:
             for offset in offsets:
                 Path(noise, str(offset)).write_bytes(self._random.randbytes(BLOCK_BYTES))
@@ -112,6 +120,41 @@ class _Contest:
                     timeout=TIMEOUT_SECONDS,
                 )
         return len(offsets) * BLOCK_BYTES
+
+    def _check_disk(self, vm_id: str) -> None:
+        run(
+            ["qemu-img", "compare", "-f", "raw", str(self._raw), self._disk_of(vm_id)],
+            timeout=TIMEOUT_SECONDS,
+        )
+
+    def _stop(self, vm_id: str) -> None:
+        run_task(self._node, f"vms/{vm_id}/stop", {"force": True})
+
+    def _time_first_read(self, side: str, name: str, path: str, request: dict[str, Any]) -> Any:
+        """Time a task that starts the VM *name*, until its guest has read a MiB; return the VM."""
+        run(["sync"], timeout=TIMEOUT_SECONDS)
+        began = time.monotonic()
+        run_task(self._node, path, request)
+        vm = self._node.request(f"vms/{name}")
+        while HAS_READ not in Path(vm["console_log"]).read_bytes():
+            if time.monotonic() > began + BOOT_TIMEOUT_SECONDS:
+                raise BenchError(f"the guest of {name} did not read its disk")
+            time.sleep(POLL_SECONDS)
+        self.samples[f"first_read_{side}_s"].append(time.monotonic() - began)
+        print_progress(f"first read, {side}: {time.monotonic() - began:.1f} s\n")
+        return vm
+
+    def _restore_live(self, target: str, name: str) -> None:
+        request = {"source": "db", "name": name, "live": True}
+        vm = self._time_first_read("live", name, f"backup-targets/{target}/restore", request)
+        began = time.monotonic() - self.samples["first_read_live_s"][-1]
+        while copy := self._node.request(f"vms/{name}")["live_restore"]:
+            if copy["problem"] or time.monotonic() > began + TIMEOUT_SECONDS:
+                raise BenchError(f"the live restore did not end: {copy}")
+            time.sleep(COPY_POLL_SECONDS)
+        self.samples["live_copy_s"].append(time.monotonic() - began)
+        self._stop(vm["id"])
+        self._check_disk(vm["id"])
 
     def run_round(self, number: int) -> None:
         target = f"vault-{number}"
@@ -132,10 +175,10 @@ class _Contest:
         copy = self._compare("restore", f"backup-targets/{target}/restore", request, *words)["vm"][
             "id"
         ]
-        run(
-            ["qemu-img", "compare", "-f", "raw", str(self._raw), self._disk_of(copy)],
-            timeout=TIMEOUT_SECONDS,
-        )
+        self._check_disk(copy)
+        self._time_first_read("local", f"copy-{number}", f"vms/{copy}/start", {})
+        self._stop(copy)
+        self._restore_live(target, f"live-{number}")
         for folder in (ours, theirs, restored):
             shutil.rmtree(folder)
 
@@ -168,6 +211,8 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
     figures = {name: median(values) for name, values in contest.samples.items()}
     for name in ("full", "incremental", "restore"):
         figures[f"{name}_to_restic"] = figures[f"{name}_novacron_s"] / figures[f"{name}_restic_s"]
+    delay_seconds = figures["first_read_live_s"] - figures["first_read_local_s"]
+    figures["live_to_full_restore"] = delay_seconds / figures["restore_novacron_s"]
     figures["node_growth_mib"] = growth_mib
     return {name: round(one, 3) for name, one in figures.items()} | {
         "runs": args.runs,

@@ -201,7 +201,7 @@ def restore_backup(args: argparse.Namespace) -> int:
     )
 
 
-def _describe_live_restore(name: str, task: Mapping[str, Any]) -> str:
+def _describe_live_restore(name: str, task: Task) -> str:
     progress = f"its disks are being copied; `novacron vm show {name}` shows the progress"
     if task["result"]["vm"]["state"] == "stopped":
         return f"restored {describe_backup(task)}; {start_hint(name, task)}\n{progress}"

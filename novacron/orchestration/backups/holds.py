@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Final, Literal
 
 from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.cluster_records import ClusterRecords
 from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.vm.backups.index import Backup
@@ -84,10 +85,18 @@ class BackupHolds:
         ]
 
     async def _read(self) -> list[Hold]:
-        """Return all holds but those of removed nodes. Raises StateError without a quorum."""
+        """Return the holds that still count. Raises StateError without a quorum.
+
+        A removed node cannot release its own, but another may yet recover its VM from a shared pool.
+        """
         holds = await (await self._cluster.start()).read_all(HOLDS)
         nodes = {self._neighbours.own.id, *(one.node.id for one in self._neighbours.cached())}
-        return [hold for hold in holds.values() if hold.node in nodes]
+        vms = self._cluster.view(VMS)
+        return [
+            hold
+            for key, hold in holds.items()
+            if hold.node in nodes or key.partition(".")[0] in vms
+        ]
 
     async def files(self) -> set[str]:
         return {name for hold in await self._read() for name in hold.files}

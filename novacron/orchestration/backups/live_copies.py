@@ -189,9 +189,10 @@ class LiveCopies:
 
 async def _resume_after_read_error(guest: Guest) -> None:
     """Resume a guest that QEMU has paused for an error other than a full pool."""
-    if guest.state == "paused" and guest.full_disk is None and not guest.freeze_reason:
-        if (await guest.execute("query-status"))["status"] == "io-error":
-            await guest.resume()
+    if guest.state != "paused" or guest.full_disk is not None or guest.freeze_reason:
+        return
+    if (await guest.execute("query-status"))["status"] == "io-error":
+        await guest.resume()
 
 
 def _with_disk_copied(disk_id: str, vm: Vm) -> Vm:

@@ -101,7 +101,8 @@ class DiskServer:
             )
         except OSError as exc:
             raise VmUnavailableError(what, why=f"cannot start its server: {exc}") from exc
-        assert process.stdin is not None and process.stdout is not None
+        assert process.stdin is not None
+        assert process.stdout is not None
         with trio.move_on_after(START_TIMEOUT_SECONDS) as scope:
             with contextlib.suppress(trio.BrokenResourceError):
                 await process.stdin.send_all(orders)
