@@ -21,7 +21,7 @@ import novacron
 from novacron.durable import make_directory
 from novacron.system_calls import memfd_create
 from novacron.vm.backups.location import Location
-from novacron.vm.backups.restic import damaged_error
+from novacron.vm.backups.messages import damaged_error
 from novacron.vm.backups.serving import DAMAGED
 from novacron.vm.errors import VmError, VmUnavailableError
 from novacron.vm.spec import BackupChain
@@ -72,7 +72,7 @@ class DiskServer:
         location.check(what)
         orders = {
             "location": location.model_dump(),
-            "ssh_destination": location.ssh_destination(),
+            "sftp_server": sftp._asdict() if (sftp := location.sftp_server()) else None,
             "snapshots": {name: id for chain in chains for name, id in chain.files.items()},
             "manifest": manifest,
             "socket": self._socket.name,

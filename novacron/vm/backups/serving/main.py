@@ -60,10 +60,10 @@ def _serve_until_failure(orders: dict[str, Any]) -> None:
 
 def _open_storage(orders: dict[str, Any]) -> Storage:
     location = orders["location"]
-    if orders["ssh_destination"]:
+    if orders["sftp_server"]:
         from novacron.vm.backups.serving.sftp import SftpStorage
 
-        return SftpStorage(location, orders["ssh_destination"])
+        return SftpStorage(location, orders["sftp_server"])
     if location["url"].startswith("s3:"):
         from novacron.vm.backups.serving.s3 import S3Storage
 

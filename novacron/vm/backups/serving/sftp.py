@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
-import re
 import select
 import struct
 import subprocess
@@ -28,14 +27,11 @@ _EXTENDED: Final = 1 << 31
 
 
 class SftpStorage:
-    """*location* has the fields of a ``Location``, and *destination* is its ``ssh_destination``."""
+    """*location* has the fields of a ``Location``, and *server* those of its ``SftpServer``."""
 
-    def __init__(self, location: Mapping[str, str], destination: Sequence[str]) -> None:
-        found = re.fullmatch(
-            r"sftp://[^/]+/(.+)|sftp:[^@]+@(?:\[.*?\]|[^:]+):(.+)", location["url"]
-        )
-        assert found is not None
-        self._path = (found[1] or found[2]).rstrip("/")
+    def __init__(self, location: Mapping[str, str], server: Mapping[str, str]) -> None:
+        self._path = server["path"].rstrip("/")
+        destination = "-p", server["port"], "-l", server["user"], server["host"].strip("[]")
         settings = (
             f"IdentityFile={_file_in_memory(location['ssh_key'])}",
             f"UserKnownHostsFile={_file_in_memory(location['ssh_known_hosts'])}",
