@@ -9,6 +9,7 @@ from typing import Final
 
 from novacron.record import Record
 from novacron.vm.storage import volumes
+from novacron.vm.storage.backup_chains import UNCOPIED
 from novacron.vm.storage.pool import Pool
 
 TRASH: Final = "trash"
@@ -24,7 +25,9 @@ class Overlay(Record):
     @property
     def backing_overlay(self) -> str:
         """The name of the backing file if that belongs to the same VM."""
-        return "" if self.backing_image_name else base_name(self.backing)
+        return (
+            "" if self.backing_image_name or self.backing == UNCOPIED else base_name(self.backing)
+        )
 
     @property
     def backing_image_name(self) -> str:

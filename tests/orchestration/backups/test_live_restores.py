@@ -23,6 +23,7 @@ from novacron.orchestration.storage.requests import (
     CloneVm,
     MoveDisk,
     ResizeDisk,
+    RestoreTrashEntry,
     TakeSnapshot,
 )
 from novacron.vm.errors import VmConflictError
@@ -183,6 +184,21 @@ async def test_a_vanished_target_loses_no_write(a, copying, tmp_path):
 
     (tmp_path / "away").rename(tmp_path / "vault")
     await do(a, a.vms.start, OfVm(vm="db"))
+    await copied(a)
+    assert disks(a) == with_write(content, MIB)
+
+
+async def test_the_copy_goes_on_in_a_vm_from_the_trash(a, copying):
+    content = await lose_db(a)
+    earlier = {entry.id for entry in a.trash_store.entries()}
+    await do(a, a.backups.restores.restore, LIVE)
+    await write(a, f"write -P 7 {MIB} 1k")
+    await do(a, a.vms.delete, DeleteVm(vm="db", force=True))
+    [entry] = {entry.id for entry in a.trash_store.entries()} - earlier
+    await do(a, a.trash.restore, RestoreTrashEntry(entry=entry, name="db"))
+    await assert_no_leftovers(a)
+
+    copying.set()
     await copied(a)
     assert disks(a) == with_write(content, MIB)
 
