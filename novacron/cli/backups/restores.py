@@ -32,6 +32,7 @@ def register(actions: Subparsers) -> None:
         "Restore a backup as a new, stopped VM. An existing VM is changed only with --replace.",
         [
             ("novacron backup restore web --at yesterday --name web-2", "a copy"),
+            ("novacron backup restore web --live", "start it at once, and copy afterwards"),
             ("novacron backup restore web --replace", "its current disks go to the trash"),
             ("novacron backup restore --all --dry-run", "the plan for an empty cluster"),
             ("novacron backup restore --all --skip-deleted", "the cluster as it last was"),
@@ -50,7 +51,7 @@ def register(actions: Subparsers) -> None:
         "attach",
         attach_backup,
         "Attach a backup's disk to a VM, to copy single files",
-        "Download a backup's disk, and attach it read-only to a running VM until it is detached or the VM\nstops. Meanwhile the VM cannot migrate.",
+        "Attach a backup's disk read-only to a running VM, until it is detached or the VM stops. The guest\nreads it from the target. Meanwhile the VM cannot migrate.",
         [("novacron backup attach web --disk data --to rescue", "")],
     )
     for parser in (restore, verify, attach):
@@ -73,6 +74,9 @@ def register(actions: Subparsers) -> None:
         )
     restore.add_argument(
         "--name", type=parse_name, metavar="NAME", help="the VM to create or replace"
+    )
+    restore.add_argument(
+        "--live", action="store_true", help="start the VM at once, and copy its disks while it runs"
     )
     restore.add_argument(
         "--replace",
@@ -115,7 +119,7 @@ def register(actions: Subparsers) -> None:
         "detach",
         detach_backup,
         "Detach a backup's disk",
-        "Detach a backup's disk from a VM, and free its space. Unmount it in the guest first.",
+        "Detach a backup's disk from a VM. Unmount it in the guest first.",
         [("novacron backup detach rescue", "")],
     )
     detach.add_argument("vm", metavar="VM", help="VM name or id")
@@ -166,6 +170,8 @@ def restore_backup(args: argparse.Namespace) -> int:
         )
     if args.all and (args.name or args.replace or args.at_node):
         raise ArgumentError("--all cannot be combined with --name, --replace or --node")
+    if args.live and (args.all or args.replace):
+        raise ArgumentError("--live restores one new VM", remedy="leave out --all and --replace")
     if not args.all and (args.skip_deleted or args.cluster or args.dry_run):
         raise ArgumentError("--skip-deleted, --cluster and --dry-run need --all")
     if args.replace and args.pool:
@@ -178,6 +184,8 @@ def restore_backup(args: argparse.Namespace) -> int:
         if args.replace:
             return f"replaced the disks of {cell(result['name'])} with {describe_backup(task)}"
         name = cell(result["vm"]["name"])
+        if args.live:
+            return _describe_live_restore(name, task)
         return f"restored {describe_backup(task)}; {start_hint(name, task)}"
 
     if args.replace:
@@ -188,7 +196,16 @@ def restore_backup(args: argparse.Namespace) -> int:
             key: getattr(args, key) or None for key in ("skip_deleted", "cluster", "dry_run")
         }
         return _run_task(args, "restore-all", describe, "", pool=args.pool, **options)
-    return _run_task(args, "restore", describe, name=args.name, pool=args.pool)
+    return _run_task(
+        args, "restore", describe, name=args.name, pool=args.pool, live=args.live or None
+    )
+
+
+def _describe_live_restore(name: str, task: Task) -> str:
+    progress = f"its disks are being copied; `novacron vm show {name}` shows the progress"
+    if task["result"]["vm"]["state"] == "stopped":
+        return f"restored {describe_backup(task)}; {start_hint(name, task)}\n{progress}"
+    return f"started {name} from {describe_backup(task)}\n{progress}"
 
 
 def verify_backup(args: argparse.Namespace) -> int:

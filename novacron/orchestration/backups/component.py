@@ -43,6 +43,7 @@ class Backups(Feature["BackupServices"]):
         self._images = images
         self._networks = networks
         self._security = security
+        orchestration.hooks.live_restores.provide(self, lambda services: services.live_copies)
 
     def build(self) -> BackupServices:
         from novacron.orchestration.backups.wiring import BackupServices

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from novacron.orchestration.backups.attachments import BackupAttachments
 from novacron.orchestration.backups.catalog import BackupCatalog
 from novacron.orchestration.backups.cluster_restores import ClusterRestores
 from novacron.orchestration.backups.creation import BackupCreation
 from novacron.orchestration.backups.disks import BackupDisks
+from novacron.orchestration.backups.live_copies import LiveCopies
+from novacron.orchestration.backups.live_restores import LiveRestores
 from novacron.orchestration.backups.locks import TargetLocks, restic_node
 from novacron.orchestration.backups.probes import TargetProbes
 from novacron.orchestration.backups.restore_nodes import RestoreNodes
@@ -52,12 +55,26 @@ class BackupServices(FeatureServices):
         self.creation = BackupCreation(
             host, catalog, storage.temporary_snapshots, Fence(context.hooks), networks.catalog
         )
-        self.restores = BackupRestores(host, catalog, images.imports, networks.catalog)
+        self.live_copies = LiveCopies(host, catalog, Fence(context.hooks))
+        live = LiveRestores(host, self.live_copies)
+        self.restores = BackupRestores(host, catalog, images.imports, networks.catalog, live)
         self.cluster_restores = ClusterRestores(
             host, catalog, networks, RestoreNodes(host, context.peers, nodes)
         )
-        self.disks = BackupDisks(host, catalog, storage.restores, storage.vms.trash_store)
+        self.attachments = BackupAttachments(host, catalog, cache.with_name("attached-backups"))
+        self.disks = BackupDisks(
+            host, catalog, storage.restores, storage.vms.trash_store, self.attachments
+        )
         self.verification = BackupVerification(host, catalog, storage.vms.provisioner)
 
+    async def open(self) -> None:
+        await self.attachments.open()
+
     def background_work(self) -> Sequence[BackgroundWork]:
-        return self.locks.controller, self.runner.controller, self.runner.result_controller
+        return (
+            self.locks.controller,
+            self.live_copies.controller,
+            self.attachments.controller,
+            self.runner.controller,
+            self.runner.result_controller,
+        )

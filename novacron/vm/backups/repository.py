@@ -7,7 +7,7 @@ import json
 import re
 import subprocess
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
 import trio
@@ -142,27 +142,35 @@ class Repository:
         return await self._restic.run(*arguments, action="read", stdout=descriptor, reads_only=True)
 
     async def delete(
-        self, index: Index, backups: Sequence[Backup], *, is_full: bool = False
+        self,
+        index: Index,
+        backups: Sequence[Backup],
+        *,
+        is_full: bool = False,
+        held: Callable[[], Awaitable[set[str]]] | None = None,
     ) -> None:
         """Delete *backups*, and free what only they or interrupted backups have stored.
 
         *is_full*: a backup has run out of space, and may have left data without a snapshot.
+        *held* returns the files that VMs are reading; it is asked once the manifests are gone.
         """
         try:
-            if await self._forget_backups(index, backups) or is_full:
+            if await self._forget_backups(index, backups, held) or is_full:
                 await self._prune()
         except VmCapacityError:
-            await self._delete_without_space(backups)
+            await self._delete_without_space(backups, held)
         await reserve.fill(self._restic.files)
 
-    async def _delete_without_space(self, backups: Sequence[Backup]) -> None:
+    async def _delete_without_space(
+        self, backups: Sequence[Backup], held: Callable[[], Awaitable[set[str]]] | None
+    ) -> None:
         try:
             await reserve.release(self._restic.files)
             try:
-                await self._forget_backups(await self.index(), backups)
+                await self._forget_backups(await self.index(), backups, held)
             except VmCapacityError:
                 # There was no reserve. Removing snapshots yields the room for a lock.
-                await self._forget_backups(await self.index(), backups, locks=False)
+                await self._forget_backups(await self.index(), backups, held, locks=False)
             # A plain prune copies what it keeps of a pack before it deletes anything.
             await self._prune("--max-repack-size=0")
             await self._repack_in_steps()
@@ -197,7 +205,12 @@ class Repository:
             raise undeleted_error(f"cannot free space in backup target {self.name}", found[0])
 
     async def _forget_backups(
-        self, index: Index, backups: Sequence[Backup], *, locks: bool = True
+        self,
+        index: Index,
+        backups: Sequence[Backup],
+        held: Callable[[], Awaitable[set[str]]] | None,
+        *,
+        locks: bool = True,
     ) -> bool:
         """Remove *backups* and all snapshots that no backup needs; return whether there were any."""
         await self._forget(_manifests(index, backups), locks=locks)
@@ -207,7 +220,8 @@ class Repository:
             raise damaged_error(
                 f"cannot free space in backup target {self.name}", index.unreadable[0]
             )
-        garbage = index.garbage(backups, time.time())
+        spared = await held() if held else set()
+        garbage = [one for one in index.garbage(backups, time.time()) if one.name not in spared]
         await self._forget([file.snapshot for file in garbage], locks=locks)
         return bool(backups or garbage)
 
