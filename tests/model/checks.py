@@ -6,11 +6,12 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.model.model import Model, differences
+from tests.model.model import Model, differences, with_backup_id
 from tests.model.mounts import CEPH, POOLS
 from tests.model.nodes import Cluster, Node, wait_for
 from tests.model.observation import Observation
 from tests.model.operations.power import Start
+from tests.model.vault import TARGET
 
 UNEXPECTED_CODES = ("task.unexpected", "api.incident")
 
@@ -24,6 +25,7 @@ class Checks:
         self._cluster = cluster
         self._started_with: dict[str, object] = {}
         self._clean_with: dict[str, object] = {}
+        self._listed_with: set[str] = set()
         self._waiting_for = ""
         self._repaired = False
         self.merges_postponed: set[str] = set()
@@ -43,6 +45,7 @@ class Checks:
         for name, node in self._cluster.nodes.items():
             self._check_trash(name, node, model)
             node.check_log()
+        self._check_backup_list(model)
         return model, seen
 
     def settle(self, model: Model) -> None:
@@ -72,6 +75,10 @@ class Checks:
             if vm["state"] not in reached and not is_blocked:
                 self._waiting_for = f"the wanted state of {vm}"
                 return False
+        for vm in node.records("machine").values():
+            if any(disk.get("restoring") for disk in vm["disks"]):
+                self._waiting_for = f"the live restore of {vm}"
+                return False
         return True
 
     def _match(self, possible: Sequence[Model]) -> tuple[Model, Observation]:
@@ -83,10 +90,12 @@ class Checks:
         assert not wrong, f"the nearest of {len(possible)} possible states:\n" + "\n".join(wrong)
         model.images, model.displaced, model.discarded = seen.model.images, [], []
         model.deleted = seen.model.deleted
+        model.backups = with_backup_id(model.backups, seen.model)
         for name, vm in model.vms.items():
             # Only these have the ids of new disks and trash entries.
             found = seen.model.vms[name]
             vm.state, vm.snapshots, vm.trash = found.state, found.snapshots, found.trash
+            vm.id = found.id
         return model, seen
 
     def _start_changed_vms(self, model: Model, seen: Observation) -> bool:
@@ -134,6 +143,16 @@ class Checks:
         owners = (*model.vms.values(), *model.deleted.values())
         kept = {id for vm in owners if vm.node == name for id in vm.trash}
         assert listed == kept, f"{node.name} lists the trash entries {listed}, but has {kept}"
+
+    def _check_backup_list(self, model: Model) -> None:
+        if self._listed_with == self._cluster.vault.stored:
+            return
+        self._listed_with = self._cluster.vault.stored
+        expected = [(id, backup.vm.id, True) for id, backup in model.backups.items()]
+        for node in self._cluster.nodes.values():
+            listed = node.get(f"backup-targets/{TARGET}/backups")["backups"]
+            found = [(one["id"], one["vm_id"], one["complete"]) for one in listed]
+            assert found == expected, f"{node.name} lists the backups {found}, not {expected}"
 
 
 def _listing(directory: Path) -> list[tuple[str, int]]:

@@ -61,7 +61,13 @@ class VmMachine(StepMachine):
 
     @rule(
         trouble=st.sampled_from(
-            [Steps.kill_node, Steps.kill_qemu, Steps.change_space, Steps.change_mount]
+            [
+                Steps.kill_node,
+                Steps.kill_qemu,
+                Steps.change_space,
+                Steps.change_mount,
+                Steps.change_target_space,
+            ]
         ),
         kind=KIND,
         random=RANDOM,

@@ -56,6 +56,8 @@ class Vm:
     saved_marks: dict[str, int] = field(default_factory=dict)
     trash: dict[str, State] = field(default_factory=dict)
     """By id."""
+    id: str = field(default="", compare=False, repr=False)
+    """Empty until the VM has been observed."""
 
     @property
     def running(self) -> bool:
@@ -93,6 +95,17 @@ class Image(NamedTuple):
     content: Content
 
 
+@dataclass(frozen=True)
+class Backup:
+    disks: dict[str, Content]
+    vm: Vm | None = field(default=None, compare=False, repr=False)
+    """As it was. Only the model has it, and a restore shows whether the backup does."""
+
+
+NEW_BACKUP = "new"
+"""Stands for the id of the backup that a step makes, which the node chooses."""
+
+
 class Displaced(NamedTuple):
     """Disks that a step took from a VM. The node chooses the id of their trash entry."""
 
@@ -105,6 +118,8 @@ class Model:
     vms: dict[str, Vm] = field(default_factory=dict)
     images: dict[tuple[str, str], Image] = field(default_factory=dict)
     """By node and name."""
+    backups: dict[str, Backup] = field(default_factory=dict)
+    """By id, the oldest first."""
     displaced: list[Displaced] = field(default_factory=list)
     discarded: list[dict[str, Disk]] = field(default_factory=list)
     """Disks that the operator gave up in this step."""
@@ -116,6 +131,7 @@ class Model:
     """Nodes whose small pool is full."""
     unmounted: set[tuple[str, str]] = field(default_factory=set)
     """Node and pool."""
+    target_is_full: bool = False
 
     def is_full(self, node: str, pools: set[str]) -> bool:
         return node in self.full and "small" in pools
@@ -149,6 +165,7 @@ def differences(expected: Model, found: Model) -> list[str]:
         if key in expected.images or image.content not in expected.known_images
     }
     wrong += _differing("images", images, expected.images)
+    wrong += _differing("backups", found.backups, with_backup_id(expected.backups, found))
     known = expected.deleted | expected.vms
     for name, vm in (deleted | found.vms).items():
         displaced = [_contents(one.disks) for one in expected.displaced if one.vm == name]
@@ -166,6 +183,12 @@ def differences(expected: Model, found: Model) -> list[str]:
             if content.blocks and content.blocks not in {one.blocks for _, one in kept}
         ]
     return wrong
+
+
+def with_backup_id(backups: dict[str, Backup], found: Model) -> dict[str, Backup]:
+    """*backups*, in which a new one has the id that was found."""
+    new_id = min(found.backups.keys() - backups.keys(), default=NEW_BACKUP)
+    return {new_id if id == NEW_BACKUP else id: backup for id, backup in backups.items()}
 
 
 def _contents(disks: dict[str, Disk]) -> set[tuple[str, Content]]:

@@ -1,4 +1,4 @@
-"""The file systems of a run, all in its own mount namespace: pools, and the guests' firmware."""
+"""The file systems of a run, all in its own mount namespace: pools, the backup target, and the guests' firmware."""
 
 from __future__ import annotations
 
@@ -25,6 +25,17 @@ def _run(*command: str | Path) -> None:
 def mount_tmpfs(directory: Path) -> None:
     directory.mkdir(parents=True, exist_ok=True)
     _run("mount", "-t", "tmpfs", "-o", f"{_ROOMY},mode=755", "tmpfs", directory)
+
+
+def fill_tmpfs(directory: Path, free_bytes: int) -> None:
+    """Shrink it, which costs less than writing to it."""
+    usage = os.statvfs(directory)
+    used_bytes = (usage.f_blocks - usage.f_bfree) * usage.f_frsize
+    _run("mount", "-o", f"remount,size={max(used_bytes + free_bytes, usage.f_frsize)}", directory)
+
+
+def free_tmpfs(directory: Path) -> None:
+    _run("mount", "-o", f"remount,{_ROOMY}", directory)
 
 
 def mount_firmware(root: Path) -> None:
@@ -75,11 +86,7 @@ class PoolMounts:
         _run("umount", "--lazy", self.mount_point(node, pool))
 
     def fill(self, node: str, free_bytes: int) -> None:
-        """Shrink the small pool, which costs less than writing to it."""
-        usage = os.statvfs(self.storage(node, "small"))
-        used_bytes = (usage.f_blocks - usage.f_bfree) * usage.f_frsize
-        size = max(used_bytes + free_bytes, usage.f_frsize)
-        _run("mount", "-o", f"remount,size={size}", self.storage(node, "small"))
+        fill_tmpfs(self.storage(node, "small"), free_bytes)
 
     def free(self, node: str) -> None:
-        _run("mount", "-o", f"remount,{_ROOMY}", self.storage(node, "small"))
+        free_tmpfs(self.storage(node, "small"))

@@ -14,11 +14,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import psutil
+
 from novacron.data_directory import DataDirectory
 from tests.ceph import ceph_cluster
 from tests.integration.joining_nodes import Machine
 from tests.integration.node_process import ANY_HOST, DEADLINE, NodeProcess
-from tests.model.mounts import CEPH, NODES, POOLS, PoolMounts
+from tests.model.mounts import CEPH, NODES, POOLS, PoolMounts, mount_tmpfs
+from tests.model.vault import TARGET, Vault
 from tests.vm.backups.repositories import PASSWORD, quick_repository
 from tests.vm.launching import end_processes
 from tests.waiting import wait_until
@@ -127,10 +130,18 @@ def _readable(line: str) -> str:
     return f"{text}\n{record.get('exception', {}).get('traceback', '')}".rstrip() + "\n"
 
 
+def _reap_restic() -> None:
+    """That of a killed node may still change the target, and its lock counts while it is a zombie."""
+    for child in psutil.Process().children():
+        if child.name() == "restic":
+            child.wait(DEADLINE)
+
+
 class Cluster:
     def __init__(self, root: Path, plant: str | None) -> None:
         self.mounts = PoolMounts(root)
-        self._vault = quick_repository(root / "vault")
+        mount_tmpfs(root / TARGET)
+        self.vault = Vault(quick_repository(root / TARGET))
         self.nodes = {name: Node(root, name, self.mounts, plant) for name in NODES}
         self.pools: tuple[str, ...] = POOLS
         """To choose from for a disk."""
@@ -145,7 +156,7 @@ class Cluster:
             node.settings["network.seeds"] = json.dumps([seed.peer])
         second.boot()
         self.wait_connected()
-        target = {"name": "vault", "location": str(self._vault), "password": PASSWORD}
+        target = {"name": TARGET, "location": str(self.vault.repository), "password": PASSWORD}
         first.call("POST", "backup-targets", target)
 
     def add_ceph(self) -> None:
@@ -187,6 +198,7 @@ class Cluster:
         node.check_log()
         node.kill()
         node.boot()
+        _reap_restic()
         self.wait_connected()
 
     def close(self) -> None:

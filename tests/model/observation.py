@@ -23,7 +23,7 @@ class Observation:
         cluster.copy_ceph()
         self._mounts = cluster.mounts
         self._reader = Reader(cluster.mounts.in_storage)
-        self.model = Model()
+        self.model = Model(backups=cluster.vault.backups())
         self.views: dict[str, Any] = {}
         self.files: dict[str, dict[str, Path]] = {}
         """By VM and disk, the file that is written to."""
@@ -88,6 +88,7 @@ class Observation:
             enforced = enforced_limits(view["sockets"]["monitor"])
             assert enforced == limits, f"QEMU of {name} enforces {enforced}, not {limits}"
         vm = Vm(node, pool, state, view["restart"], view["protect"], view["state"] == "paused")
+        vm.id = record["id"]
         shown = {one["name"]: one["size_bytes"] for one in view["disks"] if one["kind"] == "disk"}
         sizes = {disk_name: disk.content.size_bytes for disk_name, disk in state.disks.items()}
         assert shown == sizes, f"{name} shows disks of {shown} bytes, but they have {sizes}"

@@ -104,9 +104,25 @@ def early_mirror_end() -> None:
     _replace(mirroring, "wait_ready", and_end)
 
 
+def chain_breaking_deletion() -> None:
+    """Deleting a backup removes the files that it stored, though later increments need them."""
+    from novacron.vm.backups.index import Index
+
+    def own_files(self: Any, deleted: Any, now: float) -> list[Any]:
+        return [file for file in self.files if any(one.id in file.name for one in deleted)]
+
+    _replace(Index, "garbage", own_files)
+
+
 PLANTS = {
     plant.__name__: plant
-    for plant in (stale_undo, shrinking_resize, deleting_migration, early_mirror_end)
+    for plant in (
+        stale_undo,
+        shrinking_resize,
+        deleting_migration,
+        early_mirror_end,
+        chain_breaking_deletion,
+    )
 }
 
 if __name__ == "__main__":

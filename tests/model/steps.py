@@ -19,9 +19,10 @@ from tests.model import disk_bytes, ram
 from tests.model.checks import Checks, check_error
 from tests.model.guest_writes import RacingWriter, write_device
 from tests.model.model import Model, Vm
-from tests.model.mounts import CEPH, NODES, POOLS
+from tests.model.mounts import CEPH, NODES, POOLS, fill_tmpfs, free_tmpfs
 from tests.model.nodes import NO_ANSWER, RESERVED_BYTES, ApiError, Cluster, wait_for
 from tests.model.observation import Observation
+from tests.model.operations.backups import DeleteBackup
 from tests.model.operations.disks import MoveDisk
 from tests.model.operations.images import DeleteImage
 from tests.model.operations.operation import Choice, Operation
@@ -38,7 +39,7 @@ class Steps:
         self._verbose = verbose
         self._checks = Checks(cluster)
         self._numbers = count(1)
-        self._archives: list[tuple[bytes | str, Vm]] = []
+        self._archives: list[tuple[bytes, Vm]] = []
         self._seconds: dict[type[Operation], float] = {}
         """How long each kind took last, to aim interruptions at."""
         self._node_killed_at = 0
@@ -91,16 +92,19 @@ class Steps:
             self._perform(operations, interruption, random)
 
     def _choice(self, random: Random, name: str, ahead: Sequence[Operation] = ()) -> Choice:
-        number, pools = next(self._numbers), self._cluster.pools
-        return Choice(self.model, random, name, number, self._archives, pools, ahead)
+        number, vault, pools = next(self._numbers), self._cluster.vault, self._cluster.pools
+        return Choice(self.model, random, name, number, self._archives, vault, pools, ahead)
 
     def story(
-        self, queues: Sequence[Sequence[type[Operation]]], random: Random, pool: str = ""
+        self,
+        queues: Sequence[Sequence[type[Operation]] | Callable[[Steps], None]],
+        random: Random,
+        pool: str = "",
     ) -> None:
-        """Queue after queue on one VM, if possible one that uses *pool*."""
+        """Queue after queue, or other steps, on one VM, if possible one that uses *pool*."""
         self._focus = (pool and self._vm_using(pool, random)) or self._choose_vm(random)
-        for kinds in queues:
-            self.operate(kinds, random)
+        for queue in queues:
+            queue(self) if callable(queue) else self.operate(queue, random)
         self._focus = ""
 
     def _vm_using(self, pool: str, random: Random) -> str:
@@ -341,6 +345,20 @@ class Steps:
             return
         self._check()
 
+    def change_target_space(self, random: Random) -> None:
+        """Fill the backup target, or free it. A lock takes one page, and a small backup a few."""
+        target = self._cluster.vault.repository
+        if self.model.target_is_full:
+            self._begin("free the backup target")
+            free_tmpfs(target)
+        else:
+            free_bytes = random.choice([0, 0, 4 * KIB, 12 * KIB, 24 * KIB])
+            self._begin(f"fill the backup target but for {free_bytes} bytes")
+            fill_tmpfs(target, free_bytes)
+        self.tally["(free target)" if self.model.target_is_full else "(fill target)", "done"] += 1
+        self.model.target_is_full = not self.model.target_is_full
+        self._check()
+
     def change_mount(self, random: Random) -> None:
         """Unmount a pool that a VM uses, or bring the unmounted one back."""
         used = sorted({(vm.node, pool) for vm in self._vms_in_focus() for pool in vm.pools()})
@@ -378,6 +396,10 @@ class Steps:
                 self._perform([Protect(vm.node, name, False)])
             self._perform([Delete(vm.node, name, True)])
         self._empty_trash()
+        for id in list(self.model.backups):
+            self._perform([DeleteBackup(NODES[0], id, self._cluster.vault)])
+        if self.model.target_is_full:
+            self.change_target_space(Random(0))
         for node, name in list(self.model.images):
             # A shared image goes from both nodes at once.
             if (node, name) in self.model.images:

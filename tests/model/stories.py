@@ -7,8 +7,16 @@ from functools import partial
 from random import Random
 
 from tests.model.operations import WEIGHTS
-from tests.model.operations.copies import BackUp, Import
-from tests.model.operations.disks import LimitDisk, MoveDisk, Resize
+from tests.model.operations.backups import (
+    BackUp,
+    DeleteBackup,
+    ReplaceFromBackup,
+    RestoreBackup,
+    RestoreLive,
+    VerifyBackup,
+)
+from tests.model.operations.copies import Export, Import
+from tests.model.operations.disks import AddDisk, LimitDisk, MoveDisk, Resize
 from tests.model.operations.power import Pause, Resume, Start
 from tests.model.operations.snapshots import DeleteSnapshot, Restore, Snapshot
 from tests.model.operations.trash import PurgeDeleted, ReviveVm
@@ -20,6 +28,16 @@ def _interrupted_moves(steps: Steps, random: Random) -> None:
     """The first one shows how long a move takes, so that the interruptions hit the others."""
     for interruption in "", "cancel", "kill node", "kill qemu":
         steps.operate([MoveDisk], random, interruption)
+
+
+def _full_target(steps: Steps, random: Random) -> None:
+    """It still restores and deletes, and a backup that failed there spoils no later one."""
+    if steps.model.target_is_full:
+        steps.change_target_space(random)
+    restore = random.choice([RestoreBackup, RestoreLive, ReplaceFromBackup, VerifyBackup])
+    before, during = [[BackUp], [BackUp]], [[BackUp], [restore], [DeleteBackup]]
+    change = partial(Steps.change_target_space, random=random)
+    steps.story([*before, change, *during, change, [BackUp]], random)
 
 
 def stories(random: Random) -> Iterator[Callable[[Steps], None]]:
@@ -37,7 +55,11 @@ def stories(random: Random) -> Iterator[Callable[[Steps], None]]:
             story(queues=[[Start], [Snapshot], [Snapshot], [DeleteSnapshot], [DeleteSnapshot]]),
             story(queues=[[Start], [Pause], *anything, [Resume]]),
             story(queues=[[Snapshot], [Restore], *deletion, [ReviveVm]]),
-            story(queues=[[BackUp], *anything, [Migrate], [BackUp], [Import]]),
+            story(queues=[[BackUp], *anything, [Migrate], [BackUp], [ReplaceFromBackup]]),
+            story(queues=[[AddDisk], [MoveDisk], [BackUp], [Delete], [RestoreBackup]]),
+            story(queues=[[AddDisk], [BackUp], [BackUp], [Delete], [RestoreLive], [DeleteBackup]]),
+            story(queues=[[Export], [Import]]),
+            partial(_full_target, random=random),
             story(queues=[[Start], [LimitDisk], [Snapshot], [MoveDisk], *anything, [Restore]]),
             partial(_interrupted_moves, random=random),
             partial(Steps.outage, change=Steps.change_space, phases=phases, random=random),

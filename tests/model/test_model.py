@@ -59,6 +59,7 @@ def test_a_long_run_with_a_pool_in_ceph_keeps_every_disk() -> None:
         ("shrinking_resize", r"AssertionError: this has to be refused: Resize"),
         ("deleting_migration", r"Migrate[\s\S]*FileNotFoundError"),
         ("early_mirror_end", r"writes meanwhile\nTraceback[\s\S]*disks\.\w+ is Disk"),
+        ("chain_breaking_deletion", r"DeleteBackup[\s\S]*which the target has lost"),
     ],
 )
 def test_a_planted_fault_is_found(plant: str, symptom: str) -> None:

@@ -1,6 +1,16 @@
 """Everything that an operator can ask for. A new operation is a class here and an entry in WEIGHTS."""
 
-from tests.model.operations import copies, disks, images, pools, power, snapshots, trash, vms
+from tests.model.operations import (
+    backups,
+    copies,
+    disks,
+    images,
+    pools,
+    power,
+    snapshots,
+    trash,
+    vms,
+)
 from tests.model.operations.operation import Operation
 
 WEIGHTS: dict[type[Operation], int] = {
@@ -29,8 +39,13 @@ WEIGHTS: dict[type[Operation], int] = {
     disks.RemoveDisk: 3,
     copies.Clone: 2,
     copies.Export: 2,
-    copies.BackUp: 4,
-    copies.Import: 3,
+    copies.Import: 2,
+    backups.BackUp: 5,
+    backups.VerifyBackup: 1,
+    backups.RestoreBackup: 2,
+    backups.RestoreLive: 2,
+    backups.ReplaceFromBackup: 3,
+    backups.DeleteBackup: 2,
     images.ImportImage: 1,
     images.DownloadImage: 1,
     images.DeleteImage: 2,

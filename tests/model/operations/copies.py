@@ -1,22 +1,18 @@
-"""Cloning VMs, and copying them through exports and backups."""
+"""Cloning VMs, and copying them through exports."""
 
 from __future__ import annotations
 
 import json
-import tempfile
 from dataclasses import dataclass, field, replace
-from pathlib import Path
 from typing import Any, Self
 
 import trio
 import trio_websocket
 
-from tests.model.disk_bytes import Reader
 from tests.model.model import Model, State, Vm
 from tests.model.mounts import NODES
 from tests.model.nodes import ApiError, Node
 from tests.model.operations.operation import MOST_VMS, Choice, Operation, require
-from tests.vm.backups.repositories import shell
 
 
 @dataclass
@@ -50,7 +46,7 @@ class Clone(Operation):
 @dataclass
 class Export(Operation):
     vm_then: Vm = field(repr=False)
-    archives: list[tuple[bytes | str, Vm]] = field(repr=False)
+    archives: list[tuple[bytes, Vm]] = field(repr=False)
 
     QUEUES = False
 
@@ -86,33 +82,9 @@ class Export(Operation):
 
 
 @dataclass
-class BackUp(Export):
-    def submit(self, node: Node) -> Any:
-        vault = Path(node.get("backup-targets")["targets"][0]["location"])
-        started = node.call("POST", f"vms/{self.name}/backups", {"target": "vault"})
-        if (task := node.ended(started["task"]))["state"] == "done":
-            id = task["result"]["backup"]["id"]
-            self._check_disks(vault, id)
-            self.archives.append((id, self.vm_then))
-        return started
-
-    def _check_disks(self, vault: Path, id: str) -> None:
-        """Few backups are restored later, so read each one now, without the product."""
-        dump = "restic dump --no-lock --path /{0} latest /{0}".format
-        with tempfile.TemporaryDirectory() as folder:
-            stored = {}
-            for disk, files in json.loads(shell(vault, dump(f"{id}.json")))["disks"].items():
-                shell(vault, "\n".join(f"{dump(file)} >{file}" for file in files), Path(folder))
-                stored[disk] = Reader(Path).content(Path(folder, files[-1]))
-        expected = {name: disk.content for name, disk in self.vm_then.state.disks.items()}
-        assert stored == expected, f"the backup has {stored}, not {expected}"
-
-
-@dataclass
 class Import(Operation):
     pool: str
-    archive: bytes | str = field(repr=False)
-    """An export, or the id of a backup."""
+    archive: bytes = field(repr=False)
     exported: Vm = field(repr=False)
 
     NEEDS_VM = False
@@ -127,9 +99,6 @@ class Import(Operation):
         return cls(pick(NODES), f"vm{choice.number}", pick(choice.pools), *pick(copies))
 
     def submit(self, node: Node) -> Any:
-        if isinstance(self.archive, str):
-            request = {"source": self.archive, "name": self.name, "pool": self.pool}
-            return node.call("POST", "backup-targets/vault/restore", request)
         return node.call("PUT", f"vms/import?name={self.name}&pool={self.pool}", self.archive)
 
     def apply(self, model: Model) -> None:

@@ -10,6 +10,7 @@ from typing import Any, ClassVar, NamedTuple, Self
 
 from tests.model.model import Model, Vm
 from tests.model.nodes import Node
+from tests.model.vault import Vault
 
 MOST_VMS = 4
 
@@ -45,7 +46,8 @@ class Choice:
     """Of the VM to work on."""
     number: int
     """Unique in the run, for new names."""
-    archives: list[tuple[bytes | str, Vm]]
+    archives: list[tuple[bytes, Vm]]
+    vault: Vault
     pools: Sequence[str]
     ahead: Sequence[Operation] = ()
     """In the same queue. The model does not know their effects yet."""
@@ -68,7 +70,7 @@ class Operation(ABC):
     node: str
     """The node that is asked."""
     name: str
-    """Of the VM or image."""
+    """Of the VM, image or backup."""
 
     NEEDS_VM: ClassVar[bool] = True
     NEEDS_SPACE: ClassVar[bool] = True
