@@ -89,7 +89,8 @@ class Host(Shell):
         site.cleanup.callback(self.cut_power)
         self.path("/etc/machine-id").write_text(uuid.uuid4().hex + "\n")
         self.path("/etc/hostname").write_text(f"{name}\n")
-        self.path("/etc/hosts").write_text(f"127.0.0.1 localhost\n{address} {name}\n")
+        names = {"localhost": "127.0.0.1", name: address, **site.servers}
+        self.path("/etc/hosts").write_text("".join(f"{at} {one}\n" for one, at in names.items()))
         self.path("/etc/resolv.conf").write_text("")
         self.path("/etc/sudoers.d/operator").write_text(f"{OPERATOR} ALL=(ALL:ALL) NOPASSWD: ALL\n")
         self.path("/var/log/journal").mkdir(exist_ok=True)
@@ -249,6 +250,8 @@ class Site:
         self.hosts: list[Host] = []
         self.members: list[Host] = []
         """The hosts that are in the cluster."""
+        self.servers: dict[str, str] = {}
+        """By name, the addresses outside the LAN that hosts can reach."""
         self.shared_pool = directory / "team"
         self.shared_pool.mkdir()
         self._prefix = f"nc{uuid.uuid4().hex[:8]}"
@@ -268,12 +271,14 @@ class Site:
         self.cleanup.callback(run, "find", cgroup, "-depth", "-type", "d", "-delete")
         return cgroup
 
-    def add_host(self) -> Host:
+    def add_host(self, lan: str = "192.0.2") -> Host:
         """A booted Debian without NovaCron."""
-        name, address = f"node-{'abcdef'[len(self.hosts)]}", f"192.0.2.{10 + len(self.hosts)}"
+        name, address = f"node-{'abcdef'[len(self.hosts)]}", f"{lan}.{10 + len(self.hosts)}"
         host = Host(self, name, address)
         self.hosts.append(host)
         self._plug_in(name, address)
+        for server in self.servers.values():
+            host.network().configure(f"route add {server} dev eth0")
         host.boot()
         return host
 
@@ -282,6 +287,15 @@ class Site:
         namespace = self.add_namespace("client")
         self._plug_in("client", "192.0.2.100")
         return Namespace(namespace)
+
+    def add_server(self, name: str, address: str) -> Namespace:
+        """A machine that the hosts added later find by its name, whatever their LAN."""
+        label = name.partition(".")[0]
+        namespace = Namespace(self.add_namespace(label))
+        self._plug_in(label, address)
+        namespace.configure("link set lo up", "route add default dev eth0")
+        self.servers[name] = address
+        return namespace
 
     def _plug_in(self, name: str, address: str) -> None:
         namespace = f"{self._prefix}-{name}"
@@ -299,9 +313,13 @@ class Site:
         self.wait_for_voters()
 
     def follow(self, heading: str) -> None:
-        """Run a section whose commands name their hosts. Each is given what the one before printed."""
+        """Run a section of the installation guide whose commands name their hosts."""
+        self.run_on_named_hosts(manual.host_commands(heading))
+
+    def run_on_named_hosts(self, lines: list[str]) -> None:
+        """Each command is given what the one before printed. Those for absent hosts are left out."""
         hosts, printed = {host.name: host for host in self.hosts}, ""
-        for line in manual.host_commands(heading):
+        for line in lines:
             command, _, comment = line.partition("# on ")
             if host := hosts.get(comment.split()[0].strip(":,")):
                 printed = host.run(f"echo {shlex.quote(printed)} | {command}")

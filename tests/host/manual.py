@@ -1,4 +1,4 @@
-"""The commands of the installation guide, so that the tests run what operators read."""
+"""The commands of the manual, so that the tests run what operators read."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ COMMAND = re.compile(r"^    ((?![\w-]+:)\S.*)$", re.MULTILINE)
 """An indented line, unless it is YAML."""
 
 
-def sections(checkout: Path = CHECKOUT) -> dict[str, list[str]]:
+def sections(checkout: Path = CHECKOUT, page: str = GUIDE) -> dict[str, list[str]]:
     """The commands under each heading that has some."""
-    _, *parts = re.split(r"^## (.*)$", (checkout / GUIDE).read_text(), flags=re.MULTILINE)
+    _, *parts = re.split(r"^## (.*)$", (checkout / page).read_text(), flags=re.MULTILINE)
     found = zip(parts[::2], map(COMMAND.findall, parts[1::2]), strict=True)
     return {heading: commands for heading, commands in found if commands}
 
