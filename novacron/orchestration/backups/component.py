@@ -26,6 +26,8 @@ class Backups(Feature["BackupServices"]):
         "restore.watch",
         "restore.cancel",
         "restore.relink",
+        "backup.lock_holders",
+        "backup.probe",
     )
 
     def __init__(
@@ -43,6 +45,7 @@ class Backups(Feature["BackupServices"]):
         self._images = images
         self._networks = networks
         self._security = security
+        orchestration.hooks.live_restores.provide(self, lambda services: services.live_copies)
 
     async def has_records(self) -> bool:
         # Targets and schedules are in the cluster state, which starts after READY.

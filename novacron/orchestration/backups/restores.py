@@ -6,6 +6,7 @@ from typing import Literal
 
 from novacron.orchestration.backups.catalog import BackupCatalog, byte_progress
 from novacron.orchestration.backups.lineage import LINEAGE_FIELDS, is_own, lineage_of
+from novacron.orchestration.backups.live_restores import LiveRestores
 from novacron.orchestration.backups.network_definitions import create_command
 from novacron.orchestration.backups.requests import RestoreBackup
 from novacron.orchestration.backups.targets import backup_view
@@ -45,8 +46,14 @@ class BackupRestores:
     """A restored VM gets a new id: the original, its replica or its trash may still exist."""
 
     def __init__(
-        self, host: Host, catalog: BackupCatalog, imports: VmImports, networks: NetworkCatalog
+        self,
+        host: Host,
+        catalog: BackupCatalog,
+        imports: VmImports,
+        networks: NetworkCatalog,
+        live: LiveRestores,
     ) -> None:
+        self._live = live
         self._catalog = catalog
         self._pools = host.pools
         self._tasks = host.tasks
@@ -61,7 +68,8 @@ class BackupRestores:
         name = request.name or request.source
         await self._check_name_free(name)
         arguments = RestoreTask(id=new_id(), request=request)
-        return await self._tasks.enqueue(arguments, name, caller=caller, holds=[arguments.id])
+        task = await self._tasks.enqueue(arguments, name, caller=caller, holds=[arguments.id])
+        return await self._live.start_after(task) if request.live else task
 
     async def _check_name_free(self, name: str) -> None:
         try:
@@ -83,6 +91,8 @@ class BackupRestores:
         reader = await BackupReader.open(repository, index, backup, byte_progress(task))
         await self._check_name_free(request.name or (changes or reader.manifest.vm).name)
         pool = self._imports.pool_choice(task, arguments.id, request.pool)
+        if request.live:
+            await self._live.defer_disks(task, arguments.id, request, reader)
 
         async def unpack(adapt: Adapt) -> UnpackedVm:
             planned = dict(changes or ())

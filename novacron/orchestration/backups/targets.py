@@ -84,6 +84,7 @@ class BackupTargets:
                     f"backup target {name} is in use by schedule {schedule.name}",
                     remedy=f"delete it first: novacron backup schedule {schedule.name} --delete",
                 )
+        await self._catalog.holds.check_unheld(f"cannot remove backup target {name}", target=name)
         await collections.update(TARGETS, name, lambda _: None)
         return {"deleted": name}
 
@@ -109,8 +110,10 @@ class BackupTargets:
                 f"backup target {repository.name} has {len(found) or 'no'} backups with the id {arguments.backup}",
                 remedy=f"see `novacron backup list --from {repository.name}`",
             )
+        holds = self._catalog.holds
+        await holds.check_unheld(f"cannot delete backup {arguments.backup}", backup=found[0].id)
         task.progress("deleting the backup and freeing space")
-        await repository.delete(index, found)
+        await repository.delete(index, found, held=holds.files)
         await task.commit(result={"backup": backup_view(repository.name, found[0])})
 
     async def prune(self, name: str, caller: str) -> Task:
@@ -122,7 +125,7 @@ class BackupTargets:
     async def _run_prune(self, task: TaskContext, arguments: PruneTargetTask) -> None:
         repository, index = await self._catalog.open(task, arguments.target)
         task.progress("freeing space")
-        await repository.delete(index, (), is_full=True)
+        await repository.delete(index, (), is_full=True, held=self._catalog.holds.files)
         await task.commit(result={"free_bytes": await repository.free_bytes()})
 
 
