@@ -22,10 +22,11 @@ from novacron.retry import RetryPolicy
 from novacron.vm.backups.disk_server import DiskServer, problem_error
 from novacron.vm.errors import VmError
 from novacron.vm.live import disk_stream
+from novacron.vm.live.attached_backup import close_chain
 from novacron.vm.live.disk_stream import Copier, Step
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import BackupChain, Disk, Vm
-from novacron.vm.storage.backup_chains import restoring_disks
+from novacron.vm.storage.backup_chains import backing_node, restoring_disks
 
 log = logging.getLogger("novacron.backups")
 
@@ -169,6 +170,7 @@ class LiveCopies:
                 continue
             if (guest := self._power.guests.get(id)) is not None:
                 await disk_stream.dismiss(guest, disk)
+                await close_chain(guest, backing_node(disk))
                 await guest.refresh_disks()
                 await _resume_after_read_error(guest)
             # Before the record lets other tasks open the disks.

@@ -50,9 +50,7 @@ class WritableDisk(Drive):
         if path := node["file"].get("filename"):
             node["file"] |= io.file_options(path)
         if self.disk.restoring is not None:
-            node["backing"] = backup_chains.blockdev(
-                self.disk.restoring, backup_chains.RESTORE_SOCKET
-            )
+            node["backing"] = backup_chains.backing_node(self.disk)
         # Blocks that the guest discards or zeroes take no space on the host.
         return with_failover_options(vm, node | {"discard": "unmap", "detect-zeroes": "unmap"})
 

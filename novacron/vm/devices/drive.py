@@ -10,6 +10,7 @@ from novacron.vm.devices.device import Device, LaunchContext, Sandbox, check_pat
 from novacron.vm.qemu.command_line import Option, encode_compact_json, encode_qemu_key_values
 from novacron.vm.qemu.disk_io import DiskIo
 from novacron.vm.spec import Disk, Hardware, Vm
+from novacron.vm.storage.backup_chains import backing_blockdevs
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
@@ -64,7 +65,8 @@ class Drive(Device):
         devices = self.qemu_controller_arguments(), self.qemu_device_arguments(vm, context.disk_io)
         frontend = [("device", encode(device)) for device in devices if device]
         node = self.qemu_blockdev_arguments(vm, context.pools, context.disk_io)
-        return frontend if node is None else [("blockdev", encode_compact_json(node)), *frontend]
+        nodes = [] if node is None else [*backing_blockdevs(self.disk), node]
+        return [*(("blockdev", encode_compact_json(one)) for one in nodes), *frontend]
 
     def sandbox_directories(self, vm: Vm, context: LaunchContext) -> Sandbox:
         """Return the pool's image directory, which sandboxed QEMU may read for this drive."""

@@ -15,7 +15,7 @@ from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.spec import BackupChain
-from novacron.vm.storage import backup_chains
+from novacron.vm.storage import backup_chains, block_nodes
 
 DEVICE: Final = "attached-backup"
 NODE: Final = "attached-backup-disk"
@@ -39,8 +39,8 @@ async def check_detached(guest: Guest, what: str) -> None:
 
 async def attach(guest: Guest, chain: BackupChain) -> None:
     """Attach a disk whose files are being served."""
-    node = backup_chains.blockdev(chain, backup_chains.ATTACH_SOCKET) | {"node-name": NODE}
-    await guest.execute("blockdev-add", node, within=IO_TIMEOUT_SECONDS)
+    for node in backup_chains.blockdevs(chain, backup_chains.ATTACH_SOCKET, NODE):
+        await guest.execute("blockdev-add", node, within=IO_TIMEOUT_SECONDS)
     device = {"driver": "virtio-blk-pci", "id": DEVICE, "drive": NODE, "serial": SERIAL}
     await guest.execute("device_add", device | {"bus": "pci.0", "addr": f"{BACKUP_SLOT:#x}"})
 
@@ -56,6 +56,13 @@ async def detach(guest: Guest) -> None:
 
 
 async def close_disk(guest: Guest) -> None:
-    await hot_plug.delete_block_node(guest, NODE)
+    await close_chain(guest, NODE)
     with contextlib.suppress(QmpError):
         await guest.execute("remove-fd", {"fdset-id": FD_SET})
+
+
+async def close_chain(guest: Guest, top: str) -> None:
+    """Delete the nodes of a backup's chain, as far as QEMU has them."""
+    names = await block_nodes.query_block_node_names(guest)
+    for name in (top, *sorted((one for one in names if one.startswith(f"{top}.")), reverse=True)):
+        await hot_plug.delete_block_node(guest, name)

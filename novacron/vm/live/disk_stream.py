@@ -135,7 +135,8 @@ class Copier:
         for disk in disks:
             node = drive_of(disk).qemu_blockdev_arguments(locking, self._pools, DiskIo())
             assert node is not None
-            options += ["-blockdev", command_line.encode_compact_json(node)]
+            for one in (*backup_chains.backing_blockdevs(disk), node):
+                options += ["-blockdev", command_line.encode_compact_json(one)]
         return options
 
     @contextlib.asynccontextmanager

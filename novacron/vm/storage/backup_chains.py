@@ -17,14 +17,33 @@ RECONNECT_SECONDS: Final = 20
 """How long a read waits for the server, as during a restart of the node, before it fails."""
 
 
-def blockdev(chain: BackupChain, socket: str) -> dict[str, Any]:
-    """Return the options of a chain's top node. QEMU follows no name in the backup's files."""
+def blockdevs(chain: BackupChain, socket: str, top: str) -> list[dict[str, Any]]:
+    """Return the options of a chain's nodes, from the base to *top*, with which all names begin.
+
+    Only if a backing node is given by its name does QEMU ignore the file name in a header.
+    """
     server = {"driver": "nbd", "server": {"type": "unix", "path": socket}}
-    node: dict[str, Any] = {}
-    for name in sorted(chain.files):
-        file = server | {"export": name, "reconnect-delay": RECONNECT_SECONDS}
-        node = {"driver": "qcow2", "file": file, "backing": node or None}
-    return node | {"read-only": True}
+    names = [*(f"{top}.{depth:03}" for depth in range(len(chain.files) - 1)), top]
+    return [
+        {
+            "driver": "qcow2",
+            "node-name": name,
+            "read-only": True,
+            "file": server | {"export": file, "reconnect-delay": RECONNECT_SECONDS},
+            "backing": backing,
+        }
+        for file, name, backing in zip(sorted(chain.files), names, [None, *names[:-1]], strict=True)
+    ]
+
+
+def backing_node(disk: Disk) -> str:
+    return f"restore-source-{disk.slot}"
+
+
+def backing_blockdevs(disk: Disk) -> list[dict[str, Any]]:
+    """Return the nodes that QEMU must open before a disk; none unless it is being restored."""
+    chain = disk.restoring
+    return [] if chain is None else blockdevs(chain, RESTORE_SOCKET, backing_node(disk))
 
 
 def restoring_disks(hardware: Hardware) -> list[Disk]:

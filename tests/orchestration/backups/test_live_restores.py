@@ -100,7 +100,7 @@ async def waiting_for(parts, cause):
 async def test_a_vm_runs_before_its_disks_are_copied_and_needs_them_for_all_else(a, b, copying):
     content = await lose_db(a, increments=2)
     result = await do(a, a.backups.restores.restore, LIVE)
-    assert result["vm"]["state"] == "running"
+    assert result["vm"]["state"] == "running", result["warning"]
     await write(a, f"write -P 7 {2 * MIB + 512} 1k")
     view = responses.Vm.model_validate(await a.vms.view("db"))
     assert (view.live_restore.disks, view.live_restore.percent) == (["root", "data"], 0)
@@ -147,7 +147,7 @@ async def test_a_vm_runs_before_its_disks_are_copied_and_needs_them_for_all_else
 
 
 async def test_the_copy_goes_on_after_a_kill_with_or_without_a_guest(a, copying):
-    content = await lose_db(a, restart="never")
+    content = await lose_db(a, restart="no")
     await do(a, a.backups.restores.restore, LIVE)
     await write(a, f"write -P 7 {3 * MIB} 1k")
     os.kill(state(a, "db")["pid"], signal.SIGKILL)
