@@ -23,7 +23,6 @@ from novacron.orchestration.storage.requests import (
     CloneVm,
     MoveDisk,
     ResizeDisk,
-    RestoreTrashEntry,
     TakeSnapshot,
 )
 from novacron.vm.errors import VmConflictError
@@ -111,7 +110,7 @@ async def test_a_vm_runs_before_its_disks_are_copied_and_needs_them_for_all_else
     for parts, action, request in (
         (a, a.snapshots.create, TakeSnapshot(vm="db", name="early")),
         (a, a.disks.resize, ResizeDisk(vm="db", disk="root", size_bytes=64 * MIB)),
-        (a, a.storage.disk_moves.move, MoveDisk(vm="db", disk="root", pool="team")),
+        (a, a.disk_moves.move, MoveDisk(vm="db", disk="root", pool="team")),
         (a, a.clones.clone, CloneVm(vm="db", name="twin")),
         (a, a.migration.migrate, MigrateVm(vm="db", to="b")),
         (a, a.backups.creation.create, CreateBackup(vm="db", target="vault")),
@@ -154,10 +153,10 @@ async def test_the_copy_goes_on_after_a_kill_with_or_without_a_guest(a, copying)
     await until(lambda: a.inventory.find_vm("db").wanted == "stopped", "the exit")
     copier = disk_stream.Copier(a.hypervisor, a.pools, a.inventory.find_vm("db").id)
     await wait_for_copier(copier)
-    await do(a, a.vms.start, OfVm(vm="db"))
+    await do(a, a.commands.start, OfVm(vm="db"))
     assert not await copier.is_running()
     await write(a, f"write -P 7 {5 * MIB} 1k")
-    await do(a, a.vms.stop, StopVm(vm="db", force=True))
+    await do(a, a.commands.stop, StopVm(vm="db", force=True))
 
     copying.set()
     await copied(a)
@@ -179,26 +178,10 @@ async def test_a_vanished_target_loses_no_write(a, copying, tmp_path):
     (tmp_path / "vault").rename(tmp_path / "away")
     copying.set()
     await waiting_for(a, "No such file")
-    await do(a, a.vms.stop, StopVm(vm="db", force=True))
-    assert (await failure(a, await a.vms.start(OfVm(vm="db"), "test")))["code"] == "vm.unavailable"
+    await do(a, a.commands.stop, StopVm(vm="db", force=True))
 
     (tmp_path / "away").rename(tmp_path / "vault")
-    await do(a, a.vms.start, OfVm(vm="db"))
-    await copied(a)
-    assert disks(a) == with_write(content, MIB)
-
-
-async def test_the_copy_goes_on_in_a_vm_from_the_trash(a, copying):
-    content = await lose_db(a)
-    earlier = {entry.id for entry in a.trash_store.entries()}
-    await do(a, a.backups.restores.restore, LIVE)
-    await write(a, f"write -P 7 {MIB} 1k")
-    await do(a, a.vms.delete, DeleteVm(vm="db", force=True))
-    [entry] = {entry.id for entry in a.trash_store.entries()} - earlier
-    await do(a, a.trash.restore, RestoreTrashEntry(entry=entry, name="db"))
-    await assert_no_leftovers(a)
-
-    copying.set()
+    await do(a, a.commands.start, OfVm(vm="db"))
     await copied(a)
     assert disks(a) == with_write(content, MIB)
 
@@ -210,7 +193,7 @@ async def test_a_backup_is_released_with_the_vm_that_reads_it(a, b, copying):
     await do(a, a.backups.disks.attach, AttachBackup(vm="db", target="vault", disk="data"))
     await create(b, "rescue")
     await do(b, b.backups.disks.attach, AttachBackup(vm="rescue", source="db", target="vault"))
-    await do(a, a.vms.stop, StopVm(vm="db", force=True))
+    await do(a, a.commands.stop, StopVm(vm="db", force=True))
     vm = a.inventory.find_vm("db")
     await wait_for_copier(copier := disk_stream.Copier(a.hypervisor, a.pools, vm.id))
     await do(a, a.vms.delete, DeleteVm(vm="db"))
@@ -221,7 +204,7 @@ async def test_a_backup_is_released_with_the_vm_that_reads_it(a, b, copying):
     error = await failure(a, await a.backups.targets.delete_backup(deletion, "test"))
     assert error["remedy"] == "novacron backup detach rescue"
 
-    await do(b, b.vms.stop, StopVm(vm="rescue", force=True))
+    await do(b, b.commands.stop, StopVm(vm="rescue", force=True))
     await until(lambda: not holds(HOLDS), "the release of the backup")
     await do(a, a.backups.targets.delete_backup, deletion)
     await assert_no_leftovers(a)

@@ -34,7 +34,8 @@ TAGS = ["novacron", "backup=1", "vm=web", "vm-id=1", "at=1"]
 def disk(tmp_path):
     """A qcow2 file of several blobs, of which only some can be compressed."""
     subprocess.run(["qemu-img", "create", "-qf", "qcow2", tmp_path / NAME, "1G"], check=True)
-    return (tmp_path / NAME).read_bytes() + os.urandom(9 * MIB) + bytes(9 * MIB) + b"the end"
+    header = (tmp_path / NAME).read_bytes().ljust(MIB, b"\0")
+    return header + os.urandom(9 * MIB) + bytes(9 * MIB) + b"last" * 128
 
 
 @pytest.fixture
