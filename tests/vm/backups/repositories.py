@@ -17,7 +17,7 @@ import trio
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.poly1305 import Poly1305
 
-from novacron.vm.backups.s3_files import S3Files
+from novacron.vm.backups.s3_bucket import S3Bucket
 from novacron.vm.errors import VmError
 from tests.listing import matching
 from tests.orchestration.qemu_host import until
@@ -26,7 +26,7 @@ from tests.prerequisites import unavailable
 PASSWORD = "correct horse ünd battery"
 RESTIC = shutil.which("restic")
 SFTP = shutil.which("sftp")
-S3_EXCHANGE = S3Files._exchange
+S3_CONNECT = S3Bucket._connect
 
 
 def quick_repository(path: Path) -> Path:
@@ -82,12 +82,12 @@ def isolate_restic(folder: Path, monkeypatch, namespace=None) -> None:
         wrapper.write_text(f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n')
         wrapper.chmod(0o755)
 
-    def exchange(*arguments):
+    def connect(*arguments):
         assert namespace is not None, "an S3 target needs a namespace"
         with namespace.entered():
-            return S3_EXCHANGE(*arguments)
+            return S3_CONNECT(*arguments)
 
-    monkeypatch.setattr(S3Files, "_exchange", exchange)
+    monkeypatch.setattr(S3Bucket, "_connect", connect)
     monkeypatch.setenv("PATH", f"{folder}/bin:{os.environ['PATH']}")
 
 

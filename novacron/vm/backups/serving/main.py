@@ -65,9 +65,9 @@ def _open_storage(orders: dict[str, Any]) -> Storage:
 
         return SftpStorage(location, orders["sftp_server"])
     if location["url"].startswith("s3:"):
-        from novacron.vm.backups.serving.s3 import S3Storage
+        from novacron.vm.backups.s3_bucket import S3Bucket
 
-        return S3Storage(location)
+        return S3Bucket(location)
     return DirectoryStorage(location["url"])
 
 
