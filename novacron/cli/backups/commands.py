@@ -15,6 +15,7 @@ from novacron.cli.actions import (
 )
 from novacron.cli.backups.targets import add_target_option, chosen_target, target_names, target_path
 from novacron.cli.client import WRITE_TIMEOUT_SECONDS, NodeClient, client_for
+from novacron.cli.cluster_wide import warn
 from novacron.cli.output.failure import print_error
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import cell, print_result, table
@@ -97,6 +98,8 @@ def list_backups(args: argparse.Namespace) -> int:
             listing = client.get(path, timeout_seconds=WRITE_TIMEOUT_SECONDS)
             backups += listing["backups"]
             namesakes += listing.get("namesakes", 0)
+            for warning in listing.get("warnings", ()):
+                warn(f"novacron: warning: {name}: {cell(warning)}")
         except ApiError as error:
             if len(names) == 1:
                 raise

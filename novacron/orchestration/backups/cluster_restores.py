@@ -114,6 +114,7 @@ class ClusterRestores:
         unreadable = [one for one in wanted if one.backup.id in manifests.errors]
         failures = [f"{one.vm.name}: {manifests.errors[one.backup.id]}" for one in unreadable]
         outcome = _Outcome(plan, failures)
+        outcome.notes += index.doubts()
         await self._create_networks(task, plan, outcome, dry_run=request.dry_run)
         if request.dry_run:
             _predict(plan, request, survey, outcome)

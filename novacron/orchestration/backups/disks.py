@@ -16,6 +16,7 @@ from novacron.orchestration.backups.restores import run_subtask
 from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.host import Host
 from novacron.orchestration.storage.restores import VmRestores
+from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.trash.entries import (
     displaced_state,
@@ -165,7 +166,9 @@ class BackupDisks:
             result = await self._apply(task, vm, partial(self._swap_disks, reader, disks))
         backup = backup_view(arguments.target, reader.backup)
         removed = sorted(pools.keys() - {disk.name for disk in disks})
-        await task.commit(result={**result, "backup": backup, "removed_disks": removed})
+        notes = [*reader.doubts, *filter(None, [str(result.get("warning") or "")])]
+        result = {**result, "backup": backup, "removed_disks": removed}
+        await task.commit(result=result | as_warning(notes))
 
     async def _swap_disks(
         self, reader: BackupReader, disks: Mapping[Disk, RestoredDisk], task: TaskContext, vm: Vm

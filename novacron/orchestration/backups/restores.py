@@ -105,7 +105,7 @@ class BackupRestores:
         await self._imports.create_vm(task, arguments.id, request.name or "", pool, unpack, result)
 
     def _notes(self, request: RestoreBackup, index: Index, reader: BackupReader) -> list[str]:
-        notes = [
+        notes = reader.doubts + [
             f"network {one['name']} was created like this: `{create_command(one)}`"
             for one in reader.manifest.networks
             if one["name"] not in self._networks.networks

@@ -95,7 +95,7 @@ class BackupTargets:
                 index = await self._catalog.repository(target).index()
         found, namesakes = self._catalog.match(index, request.source)
         views = (backup_view(target.name, one, whole=not index.missing_files(one)) for one in found)
-        return {"backups": [*views], "namesakes": len(namesakes)}
+        return {"backups": [*views], "namesakes": len(namesakes), "warnings": index.doubts()}
 
     async def delete_backup(self, request: OfBackup, caller: str) -> Task:
         target = await self._catalog.find_target(request.target)

@@ -81,6 +81,9 @@ class BackupVerification:
         try:
             repository, index = await self._catalog.open(task, target.name, vm_id)
             backup = self._catalog.choose(index, target.name, request.source, request.at)
+            # It may be that of a later backup, which an intact older one must not cover up.
+            if index.unreadable and not backup.id.startswith(request.source.lower()):
+                raise repository.damaged(index.unreadable[0])
         except NovaCronError as exc:
             if vm_id:
                 self._log.add_failure(target, vm_id, attempt, exc)

@@ -99,6 +99,13 @@ class Index:
         self.backups = sorted(backups.values(), key=lambda one: one.created_at)
         self.snapshots = {file.name: file.snapshot for file in self.files}
 
+    def doubts(self) -> list[str]:
+        """Return what a user must know who relies on this being all backups."""
+        return [
+            f"the target is damaged, so a later backup may be missing: {one}; see docs/runbook/backup-target.md#the-target-is-damaged"
+            for one in self.unreadable[:1]
+        ]
+
     def missing_files(self, backup: Backup) -> list[str]:
         return [one for one in (backup.manifest_file, *backup.files) if one not in self.snapshots]
 

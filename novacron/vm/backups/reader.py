@@ -63,6 +63,7 @@ class BackupReader:
         self.backup = backup
         self.manifest = manifest
         self.state = {name: base64.b64decode(text) for name, text in manifest.state.items()}
+        self.doubts = index.doubts()
         self.manifest_snapshot = index.snapshots[backup.manifest_file]
         self.deferred: Mapping[str, int] = {}
         """The size of each disk, by name, that :meth:`unpack` leaves for a live restore to copy."""

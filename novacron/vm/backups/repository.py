@@ -26,6 +26,7 @@ from novacron.vm.errors import (
 
 MAX_IDS_PER_CALL: Final = 2000
 MAX_REPACK_ROUNDS: Final = 8
+MAX_RELISTINGS: Final = 3
 
 
 class Repository:
@@ -68,6 +69,17 @@ class Repository:
         return await self._list("--no-lock", "--tag", f"{TAG},vm-id={vm_id}" if vm_id else TAG)
 
     async def _list(self, *options: str) -> Index:
+        """restic also fails to load a snapshot that another node has just deleted, but only once."""
+        index = await self._list_once(options)
+        for _ in range(MAX_RELISTINGS):
+            if not (before := _named_ids(index.unreadable)):
+                break
+            index = await self._list_once(options)
+            if _named_ids(index.unreadable) == before:
+                break
+        return index
+
+    async def _list_once(self, options: Sequence[str]) -> Index:
         listing = await self._restic.run("snapshots", "--json", *options, action="read")
         try:
             index = await trio.to_thread.run_sync(Index, listing)
@@ -247,6 +259,10 @@ class Repository:
                     f"cannot delete from backup target {self.name} on {self.node}",
                     "; ".join([f"snapshot {kept[0][:8]} is still listed", *warnings[:1]]),
                 )
+
+
+def _named_ids(lines: Iterable[str]) -> set[str]:
+    return {id[:8] for line in lines for id in re.findall(r"\b[0-9a-f]{8,64}\b", line)}
 
 
 def _manifests(index: Index, backups: Iterable[Backup]) -> list[str]:

@@ -7,6 +7,7 @@ import pytest
 from novacron.api.operations import responses
 from novacron.orchestration.backups.requests import (
     AttachBackup,
+    ListBackups,
     ReplaceFromBackup,
     RestoreAllBackups,
     RestoreBackup,
@@ -138,6 +139,30 @@ async def test_damage_is_reported_and_leaves_nothing_behind(a, tmp_path):
     line = f"restic forget $(restic snapshots | grep -F '001.{second['id']}.qcow2' | grep /root | cut -c-8)"
     repositories.shell(tmp_path / "vault", line)
     assert [one["complete"] for one in await listed(a)] == [True, False]
+
+
+async def test_an_older_backup_does_not_pass_for_a_later_one_that_is_unreadable(a, b, tmp_path):
+    await create(a, "db", start=False)
+    first, second = (await back_up(a))["backup"], (await back_up(a))["backup"]
+    line = f"restic snapshots | grep -F '/{second['id']}.json' | cut -c-8"
+    (snapshot,) = (tmp_path / "vault/snapshots").glob(
+        repositories.shell(tmp_path / "vault", line).strip() + "*"
+    )
+    snapshot.chmod(0o600)
+    snapshot.write_bytes(bytes(snapshot.stat().st_size))
+
+    verify = b.backups.verification.verify
+    for node in (a, b):  # Only a has the entry in its cache.
+        task = await node.backups.verification.verify(VerifyBackup(source="db", **VAULT), "test")
+        assert "damaged" in (await failure(node, task))["why"]
+    await do(b, verify, VerifyBackup(source=first["id"][:8], **VAULT))
+    assert (await b.backups.targets.list_backups(ListBackups(**VAULT)))["warnings"]
+    for action, request in (
+        (b.backups.restores.restore, RestoreBackup(source="db", name="copy", **VAULT)),
+        (b.backups.disks.replace, ReplaceFromBackup(vm="copy", source="db", **VAULT)),
+        (b.backups.cluster_restores.restore_all, RestoreAllBackups(dry_run=True, **VAULT)),
+    ):
+        assert "a later backup may be missing" in (await do(b, action, request))["warning"]
 
 
 async def test_a_frozen_guest_is_booted_from_its_backup_and_reads_a_file_from_it(a, b):

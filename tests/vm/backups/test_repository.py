@@ -155,6 +155,24 @@ def namespace(tmp_path, monkeypatch):
         yield found
 
 
+async def test_a_snapshot_that_is_deleted_during_a_listing_is_no_damage(vault, monkeypatch):
+    first, run, warnings = (
+        await back_up(vault, "first"),
+        vault._restic.run,
+        ["0123abcd", "4567cdef"],
+    )
+
+    async def run_during_deletions(*arguments, **more):
+        output = await run(*arguments, **more)
+        if warnings:
+            vault._restic.warnings = f'Ignoring "{warnings.pop()}", could not load snapshot'
+        return output
+
+    monkeypatch.setattr(vault._restic, "run", run_during_deletions)
+    index = await vault.index()
+    assert (index.backups, index.unreadable) == ([first], [])
+
+
 @needs_lab
 @pytest.mark.slow
 @pytest.mark.parametrize(

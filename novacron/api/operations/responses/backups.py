@@ -52,6 +52,7 @@ class VmBackupList(Response):
     namesakes: int = Field(
         0, description="How many backups of other VMs that had the name of `source` are left out."
     )
+    warnings: list[str] = Field([], description="Why the list may lack backups.")
 
 
 class BackupVerificationResult(Response):
