@@ -16,6 +16,16 @@ T = TypeVar("T")
 DEADLINE = 120.0
 
 
+def poll(condition: Callable[[], T], *, is_last: bool = False) -> T | None:
+    """A file may vanish between a condition's listing and its reading. That only means not yet."""
+    try:
+        return condition()
+    except FileNotFoundError:
+        if is_last:
+            raise
+        return None
+
+
 def wait_until(
     condition: Callable[[], T],
     what: object = "the condition",
@@ -30,7 +40,7 @@ def wait_until(
     With *up_to*, the pauses grow to that length.
     """
     deadline = time.monotonic() + within
-    while not (result := condition()):
+    while not (result := poll(condition, is_last=time.monotonic() >= deadline)):
         assert time.monotonic() < deadline, f"timed out after {within:g} s waiting for {what}"
         time.sleep(every)
         every = max(every, min(every * 1.5, up_to))
@@ -47,7 +57,7 @@ async def until(
     """The same on Trio's clock, or in *real_time* for a worker thread while that clock is stopped."""
     now = time.monotonic if real_time else trio.current_time
     deadline = now() + within
-    while not (result := condition()):
+    while not (result := poll(condition, is_last=now() >= deadline)):
         assert now() < deadline, f"timed out after {within:g} s waiting for the condition"
         if real_time:
             await trio.to_thread.run_sync(time.sleep, every)

@@ -29,6 +29,7 @@ from novacron.vm.errors import VmUnavailableError
 from tests.orchestration.twins import Switchboard
 from tests.real_node import running_node
 from tests.vm.launching import end_processes
+from tests.waiting import poll
 
 MIB = 1024**2
 FEATURES = [one for one in component_classes() if issubclass(one, Feature)]
@@ -194,7 +195,7 @@ async def create(parts, name, **more):
 async def until(condition, what="it"):
     """Wait for what happens in its own time."""
     with trio.move_on_after(90):
-        while not condition():
+        while not poll(condition):
             await trio.sleep(0.02)
         return
     raise AssertionError(f"{what} did not happen")
