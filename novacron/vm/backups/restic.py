@@ -50,6 +50,10 @@ _FUTILE_RETRY: Final = re.compile(
     r"|Stat\(<config.*retrying).*\n".encode()
 )
 """restic would retry these for 15 minutes. The last is its first request, as with a wrong key."""
+_VANISHED_LOCK: Final = r"Load\(<lock/.*retrying.*(no such file|does not exist).*\n"
+"""restic 0.14 spends 45 s on a lock that another process removes after it has been listed."""
+_FUTILE_OR_VANISHED: Final = re.compile(_FUTILE_RETRY.pattern + f"|{_VANISHED_LOCK}".encode())
+MAX_VANISHED_LOCKS: Final = 10
 _ANY_RETRY: Final = re.compile(rb"retrying.*\n")
 
 Send = Callable[[bytes | memoryview], Awaitable[None]]
@@ -96,7 +100,7 @@ class Restic:
         what = self._describe(action)
         deadline, delay_seconds = trio.current_time() + LOCK_WAIT_SECONDS, 0.25
         while True:
-            code, output, errors = await self._run_once(arguments, stdin, stdout, what)
+            code, output, errors = await self._run_past_vanished(arguments, stdin, stdout, what)
             if code == 0:
                 self.warnings = errors
                 return output
@@ -118,6 +122,20 @@ class Restic:
             self._notify(f"waiting for a lock on {self.name}{held and f', held by {held}'}")
             await trio.sleep(random.uniform(delay_seconds / 2, delay_seconds))
             delay_seconds = min(2 * delay_seconds, MAX_LOCK_DELAY_SECONDS)
+
+    async def _run_past_vanished(
+        self, arguments: Sequence[str], stdin: bytes | Feed, stdout: int, what: str
+    ) -> tuple[int, bytes, str]:
+        """restic reads the locks before it does anything else, so it can begin again."""
+        for _ in range(MAX_VANISHED_LOCKS):
+            code, output, errors = await self._run_once(
+                arguments, stdin, stdout, what, _FUTILE_OR_VANISHED
+            )
+            if code == 0 or not re.search(_VANISHED_LOCK, errors):
+                return code, output, errors
+            # It may have written its own lock already.
+            await self._blocking(arguments[0], reads_only=True)
+        return await self._run_once(arguments, stdin, stdout, what)
 
     async def _blocking(self, command: str, reads_only: bool) -> Sequence[Holder]:
         """Remove the locks of ended processes, and return the others that *command* must await."""

@@ -86,6 +86,16 @@ async def test_an_unreadable_lock_stops_no_restore_and_can_be_removed(vault, tmp
     assert await vault.locks.holders() == []
 
 
+async def test_a_lock_that_vanishes_while_restic_reads_it_is_not_waited_for(vault, tmp_path):
+    wrapper, once = tmp_path / "bin/restic", tmp_path / "once"
+    said = "Load(<lock/4754280cbd>, 0, 0) returned error, retrying after 552ms: no such file"
+    stall = f"mkdir {once} 2>/dev/null && echo '{said}' >&2 && exec sleep infinity"
+    wrapper.write_text(wrapper.read_text().replace("\nexec", f"\n{stall}\nexec"))
+    await back_up(vault, "first")
+    assert once.exists()
+    assert await vault.read(await vault.index(), "first.raw") == b"data"
+
+
 async def test_a_folder_that_cannot_be_listed_does_not_pass_for_empty(vault, tmp_path):
     files = vault._restic.files
     assert await files.sizes("absent") == {}
