@@ -32,6 +32,7 @@ def shut_down_host_guests(args: argparse.Namespace) -> int:
     import trio
 
     from novacron.lock import DataDirectoryBusyError, DataDirectoryLock, DataDirectoryUnusableError
+    from novacron.orchestration.backups.host_shutdown import serve_backup
     from novacron.orchestration.vms.host_shutdown import shut_down_guests
 
     node = StoredNode(args, change=True)
@@ -63,6 +64,7 @@ def shut_down_host_guests(args: argparse.Namespace) -> int:
             settings.orchestration,
             node.directory,
             report_guest_shutdown,
+            serve_backup,
         )
     if args.json:
         print(as_json({"vms": [outcome._asdict() for outcome in outcomes]}))

@@ -10,10 +10,13 @@ import logging
 import sqlite3
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Final
 
 from novacron.durable import make_directory
 
 logger = logging.getLogger("novacron.state")
+
+REPLICA_FILE: Final = "collections.db"  # in the directory of the cluster state
 
 
 class ReplicaFile:

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import trio
 
+from novacron.cluster.collections.local_copy import REPLICA_FILE
 from novacron.cluster.collections.service import Collections
 from novacron.cluster.members import CERTIFICATES, MemberSync
 from novacron.cluster.state.backup import ClusterBackups
@@ -116,7 +117,7 @@ class ClusterStateService:
         self.store = HybridStore(consensus, self._gossip, self.mode)
         self.collections = Collections(
             self.store,
-            directory.state / "collections.db",
+            directory.state / REPLICA_FILE,
             lambda: bool(self.external) or self.is_voter(node_id),
         )
         self.members = MemberSync(network, self.collections)

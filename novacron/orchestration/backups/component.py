@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, ClassVar
 
+import trio
+
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature
 from novacron.orchestration.images.component import VmImages
@@ -11,6 +13,7 @@ from novacron.orchestration.networks.component import GuestNetworks
 from novacron.orchestration.nodes.component import Nodes
 from novacron.orchestration.storage.component import Storage
 from novacron.security import Security
+from novacron.vm.storage.backup_chains import ATTACHMENTS_DIRECTORY, restoring_disks
 
 if TYPE_CHECKING:
     from novacron.orchestration.backups.wiring import BackupServices
@@ -26,8 +29,6 @@ class Backups(Feature["BackupServices"]):
         "restore.watch",
         "restore.cancel",
         "restore.relink",
-        "backup.lock_holders",
-        "backup.probe",
     )
 
     def __init__(
@@ -48,8 +49,12 @@ class Backups(Feature["BackupServices"]):
         orchestration.hooks.live_restores.provide(self, lambda services: services.live_copies)
 
     async def has_records(self) -> bool:
-        # Targets and schedules are in the cluster state, which starts after READY.
-        return False
+        # Targets and schedules are in the cluster state, which starts after READY. But a QEMU
+        # that reads from a backup is waiting for its server.
+        if any(map(restoring_disks, self.host.inventory.vms.values())):
+            return True
+        attachments = self.context.data.root / ATTACHMENTS_DIRECTORY
+        return await trio.to_thread.run_sync(lambda: any(attachments.glob("*.json")))
 
     def build(self) -> BackupServices:
         from novacron.orchestration.backups.wiring import BackupServices

@@ -32,6 +32,7 @@ from novacron.orchestration.images.wiring import ImageServices
 from novacron.orchestration.networks.wiring import NetworkServices
 from novacron.orchestration.nodes.wiring import NodeServices
 from novacron.orchestration.storage.wiring import StorageServices
+from novacron.vm.storage.backup_chains import ATTACHMENTS_DIRECTORY
 
 
 class BackupServices(FeatureServices):
@@ -69,7 +70,9 @@ class BackupServices(FeatureServices):
         self.cluster_restores = ClusterRestores(
             host, catalog, networks, RestoreNodes(host, context.peers, nodes)
         )
-        self.attachments = BackupAttachments(host, catalog, cache.with_name("attached-backups"))
+        self.attachments = BackupAttachments(
+            host, catalog, context.data.root / ATTACHMENTS_DIRECTORY
+        )
         self.disks = BackupDisks(
             host, catalog, storage.restores, storage.vms.trash_store, self.attachments
         )

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from pathlib import Path
 from typing import Final, Literal
 
 import trio
@@ -26,6 +27,7 @@ from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu import processes
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
+from novacron.vm.storage.backup_chains import restoring_disks
 from novacron.vm.storage.pools import Pools
 
 log = logging.getLogger("novacron.vm")
@@ -49,8 +51,12 @@ async def shut_down_guests(
     settings: OrchestrationSettings,
     data: DataDirectory,
     report: Callable[[ShutdownOutcome], None],
+    serve_backup: Callable[[DataDirectory, Vm, Path], Awaitable[None]],
 ) -> None:
-    """Shut down every VM of the stopped node in *data*, calling *report* as each one exits."""
+    """Shut down every VM of the stopped node in *data*, calling *report* as each one exits.
+
+    *serve_backup* runs meanwhile for each VM in a live restore, and gets its run directory.
+    """
     hypervisor = Hypervisor(vm_settings, data, Pools(vm_settings, data), lambda guest: None)
     vms = await _read_records(data)
     guests = {
@@ -81,8 +87,14 @@ async def shut_down_guests(
             report(ShutdownOutcome(guest.name, "powered_off" if why else "shut_down", why))
         done[guest.id].set()
 
+    async def serve_backup_of(vm: Vm) -> None:
+        with contained("serve the backup of a live restore", vm.name):
+            await serve_backup(data, vm, hypervisor.directory(vm.id))
+
     async with trio.open_nursery() as nursery:
         for guest in guests.values():
+            if guest.id in vms and restoring_disks(vms[guest.id]):
+                nursery.start_soon(serve_backup_of, vms[guest.id])
             nursery.start_soon(guest.supervise)
             nursery.start_soon(shut_down_guest, guest)
         for event in done.values():

@@ -8,6 +8,7 @@ from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import BackupChain, Disk, Hardware, Vm
 
 RESTORE_SOCKET, ATTACH_SOCKET = "backup-restore", "backup-attach"
+ATTACHMENTS_DIRECTORY: Final = "vm/attached-backups"  # in the data directory
 UNCOPIED: Final = "../../unfinished-live-restore"
 """The backing file that a disk names until its copy has ended, when QEMU removes the name.
 

@@ -12,6 +12,7 @@ from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.lock import DataDirectoryLock
 from novacron.orchestration.requests import OfVm
+from novacron.orchestration.backups.host_shutdown import serve_backup
 from novacron.orchestration.vms.host_shutdown import dependents, shut_down_guests
 from novacron.tasks.record import TaskArguments
 from novacron.vm.qemu import processes
@@ -24,7 +25,7 @@ async def shut_down(host, timeout_seconds):
     outcomes = []
     settings = OrchestrationSettings(shutdown_timeout=timeout_seconds)
     await shut_down_guests(
-        VmSettings(**host.vm), settings, DataDirectory(host.root), outcomes.append
+        VmSettings(**host.vm), settings, DataDirectory(host.root), outcomes.append, serve_backup
     )
     return [(outcome.name, outcome.result) for outcome in outcomes]
 

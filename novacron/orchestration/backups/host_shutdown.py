@@ -1,0 +1,41 @@
+"""Serves a live restore's backup while the host shuts down, after the node has stopped.
+
+A guest reads programs to shut down that it has not read before, and even a write may need the rest
+of its block. Without the backup it would be powered off with its caches unwritten.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from pathlib import Path
+
+import trio
+
+from novacron.cluster.collections.local_copy import REPLICA_FILE, ReplicaFile
+from novacron.data_directory import DataDirectory
+from novacron.orchestration.backups.records import TARGETS
+from novacron.vm.backups.disk_server import DiskServer
+from novacron.vm.backups.location import Location
+from novacron.vm.errors import VmNotFoundError
+from novacron.vm.spec import Vm
+from novacron.vm.storage.backup_chains import RESTORE_SOCKET
+
+
+async def serve_backup(data: DataDirectory, vm: Vm, run_directory: Path) -> None:
+    """Serve the disks that *vm* has not copied yet, until cancelled. Raises VmError."""
+    chains = [disk.restoring for disk in vm.disks if disk.restoring]
+    location = await trio.to_thread.run_sync(_saved_location, data, chains[0].target)
+    server = DiskServer(run_directory / RESTORE_SOCKET)
+    try:
+        await server.start(location, chains)
+        await trio.sleep_forever()
+    finally:
+        await server.stop()
+
+
+def _saved_location(data: DataDirectory, target: str) -> Location:
+    with contextlib.closing(ReplicaFile(data.state / REPLICA_FILE)) as replica:
+        stored = replica.load_records().get(TARGETS.prefix + target)
+    if stored is None:
+        raise VmNotFoundError(f"this node has no record of backup target {target}")
+    return TARGETS.decode(stored).location
