@@ -11,6 +11,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
+import trio
+
 from novacron.errors import NovaCronError
 from novacron.orchestration.backups.catalog import BackupCatalog
 from novacron.orchestration.backups.sources import BackupSources
@@ -31,6 +33,8 @@ from novacron.vm.storage.backup_chains import backing_node, restoring_disks
 log = logging.getLogger("novacron.backups")
 
 POLL_INTERVAL_SECONDS = 0.25
+FLUSH_INTERVAL_SECONDS: Final = 10.0
+"""Of a stopped VM's disk. A kill loses what was copied since, and no guest flushes it."""
 RETRY: Final = RetryPolicy(delay=0.5, max_delay=10.0)
 
 
@@ -46,8 +50,8 @@ class LiveCopies:
         self._sources = BackupSources("restore", catalog, host.hypervisor)
         self._positions: dict[str, int] = {}
         self._problems: dict[str, str] = {}
-        self._copiers: set[str] = set()
-        """The VMs for which this run of the node has started a copier, and not stopped it."""
+        self._copiers: dict[str, float] = {}
+        """The copiers that this run of the node has started, by VM, with their next flush."""
         self._without_copier: set[str] = set()
         """The VMs that are known to have none, not even from an earlier run."""
         self.controller = Controller(
@@ -72,13 +76,18 @@ class LiveCopies:
         """Return how far the copy of the first unfinished disk has come in bytes, and its problem."""
         return self._positions.get(vm.id, 0), self._problems.get(vm.id, "")
 
-    async def begin(
-        self, id: str, vm_name: str, chains: Sequence[BackupChain], manifest: str
-    ) -> DiskServer:
-        """Hold and serve a backup for the VM that the calling task is about to create."""
+    async def expect(self, id: str, target: str) -> None:
+        """Launch the server of the VM that the calling task is about to create. Raises VmError."""
         async with self._sources.locked(id):
             self._without_copier.add(id)
             self.controller.enqueue(id)
+            await self._sources.launch(id, target)
+
+    async def begin(
+        self, id: str, vm_name: str, chains: Sequence[BackupChain], manifest: str
+    ) -> DiskServer:
+        """Hold and serve a backup for the VM that was expected."""
+        async with self._sources.locked(id):
             await self._catalog.holds.take("restore", id, vm_name, chains)
             return await self._sources.serve(id, vm_name, chains, manifest)
 
@@ -153,12 +162,15 @@ class LiveCopies:
             await self._fence.confirm_owner(vm.id, starting=True)
             self._without_copier.discard(vm.id)
             await copier.start(vm)
-            self._copiers.add(vm.id)
+            self._copiers[vm.id] = trio.current_time() + FLUSH_INTERVAL_SECONDS
         async with copier.connected() as monitor:
+            if trio.current_time() >= self._copiers[vm.id]:
+                await disk_stream.flush(monitor, disk)
+                self._copiers[vm.id] = trio.current_time() + FLUSH_INTERVAL_SECONDS
             return await disk_stream.advance(monitor, disk)
 
     async def _stop_copier(self, id: str) -> None:
-        self._copiers.discard(id)
+        self._copiers.pop(id, None)
         if id not in self._without_copier:
             await self._copier(id).stop()
             self._without_copier.add(id)

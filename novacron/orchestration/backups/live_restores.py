@@ -35,6 +35,10 @@ class LiveRestores:
             arguments, restore.subject, caller=restore.caller, resumes=True
         )
 
+    async def prepare(self, id: str, request: RestoreBackup) -> None:
+        """Let the server of the new VM *id* derive its key while restic finds the backup."""
+        await self._copies.expect(id, request.target)
+
     async def defer_disks(
         self, task: TaskContext, id: str, request: RestoreBackup, reader: BackupReader
     ) -> None:

@@ -83,6 +83,8 @@ class BackupRestores:
 
     async def _run_restore(self, task: TaskContext, arguments: RestoreTask) -> None:
         request, changes = arguments.request, arguments.changes
+        if request.live:
+            await self._live.prepare(arguments.id, request)
         repository, index = await self._catalog.open(task, request.target)
         # A copy overwrites nothing, and the result says whose backup it is.
         backup = self._catalog.choose(

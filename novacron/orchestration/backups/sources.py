@@ -46,13 +46,20 @@ class BackupSources:
             del self._locks[id]
             lock.release()
 
+    def _server(self, id: str) -> DiskServer:
+        if id not in self._servers:
+            self._servers[id] = DiskServer(self._hypervisor.directory(id) / _SOCKETS[self._use])
+        return self._servers[id]
+
+    async def launch(self, id: str, target: str) -> None:
+        """Start the VM's server before its files are known. Raises VmError."""
+        await self._server(id).launch((await self._catalog.find_target(target)).location, target)
+
     async def serve(
         self, id: str, vm_name: str, chains: Sequence[BackupChain], manifest: str = ""
     ) -> DiskServer:
         """Start the VM's server unless it runs with the target's present keys. Raises VmError."""
-        if id not in self._servers:
-            self._servers[id] = DiskServer(self._hypervisor.directory(id) / _SOCKETS[self._use])
-        server = self._servers[id]
+        server = self._server(id)
         self._catalog.holds.keep(self._use, id, vm_name, chains)
         location = (await self._catalog.find_target(chains[0].target)).location
         if not server.serves(location, chains):

@@ -48,9 +48,12 @@ class DiskServer:
         self._disk_bytes: dict[str, int] = {}
 
     def serves(self, location: Location, chains: Sequence[BackupChain]) -> bool:
-        is_running = self._process is not None and self._process.poll() is None
         has_files = all(name in self._disk_bytes for chain in chains for name in chain.files)
-        return is_running and has_files and location == self._location
+        return has_files and self._runs_for(location)
+
+    def _runs_for(self, location: Location) -> bool:
+        is_running = self._process is not None and self._process.poll() is None
+        return is_running and location == self._location
 
     def disk_bytes(self, chain: BackupChain) -> int:
         """Return the size of the disk that a served chain holds."""
@@ -63,34 +66,15 @@ class DiskServer:
             return ""
         return os.pread(self._problem_file, MAX_PROBLEM_BYTES, 0).decode(errors="replace").strip()
 
-    async def start(
-        self, location: Location, chains: Sequence[BackupChain], manifest: str = ""
-    ) -> None:
-        """Serve *chains* of one target, if it still has the snapshot *manifest*. Raises VmError."""
+    async def launch(self, location: Location, target: str) -> None:
+        """Have a process derive the target's key ahead of :meth:`start`. Raises VmError."""
         await self.stop()
-        what = f"cannot read backup target {chains[0].target}"
+        what = f"cannot read backup target {target}"
         location.check(what)
-        orders = {
-            "location": location.model_dump(),
-            "sftp_server": sftp._asdict() if (sftp := location.sftp_server()) else None,
-            "snapshots": {name: id for chain in chains for name, id in chain.files.items()},
-            "manifest": manifest,
-            "socket": self._socket.name,
-        }
         try:
-            headers = await self._launch(json.dumps(orders).encode() + b"\n", what)
-            self._disk_bytes = _check_headers(chains, headers, what)
-        except BaseException:
-            await self.stop()
-            raise
-        self._location = location
-
-    async def _launch(self, orders: bytes, what: str) -> dict[str, str]:
-        """Start the process, and return the first bytes of each file in hexadecimal."""
-        self._problem_file, response = memfd_create("backup-server"), b""
-        try:
+            self._problem_file = memfd_create("backup-server")
             await trio.to_thread.run_sync(make_directory, self._socket.parent, 0o770)
-            process = self._process = await trio.lowlevel.open_process(
+            self._process = await trio.lowlevel.open_process(
                 [sys.executable, "-I", "-c", _MAIN, str(Path(novacron.__file__).parents[1])],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
@@ -101,12 +85,44 @@ class DiskServer:
             )
         except OSError as exc:
             raise VmUnavailableError(what, why=f"cannot start its server: {exc}") from exc
-        assert process.stdin is not None
-        assert process.stdout is not None
+        sftp = location.sftp_server()
+        await self._send(
+            {"location": location.model_dump(), "sftp_server": sftp and sftp._asdict()}
+        )
+        self._location = location
+
+    async def start(
+        self, location: Location, chains: Sequence[BackupChain], manifest: str = ""
+    ) -> None:
+        """Serve *chains* of one target, if it still has the snapshot *manifest*. Raises VmError."""
+        what = f"cannot read backup target {chains[0].target}"
+        orders = {
+            "snapshots": {name: id for chain in chains for name, id in chain.files.items()},
+            "manifest": manifest,
+            "socket": self._socket.name,
+        }
+        try:
+            if self._disk_bytes or not self._runs_for(location):
+                await self.launch(location, chains[0].target)
+            self._disk_bytes = _check_headers(chains, await self._open_files(orders, what), what)
+        except BaseException:
+            await self.stop()
+            raise
+
+    async def _send(self, orders: object) -> None:
+        assert self._process is not None
+        assert self._process.stdin is not None
+        with contextlib.suppress(trio.BrokenResourceError):  # Its problem says why.
+            await self._process.stdin.send_all(json.dumps(orders).encode() + b"\n")
+
+    async def _open_files(self, orders: object, what: str) -> dict[str, str]:
+        """Return the first bytes of each file in hexadecimal, once the process listens."""
+        assert self._process is not None
+        assert self._process.stdout is not None
+        response = b""
         with trio.move_on_after(START_TIMEOUT_SECONDS) as scope:
-            with contextlib.suppress(trio.BrokenResourceError):
-                await process.stdin.send_all(orders)
-            async for piece in process.stdout:
+            await self._send(orders)
+            async for piece in self._process.stdout:
                 if (response := response + piece).endswith(b"\n"):
                     return dict(json.loads(response))
         why = f"no response in {START_TIMEOUT_SECONDS:g} s" if scope.cancelled_caught else ""
@@ -114,6 +130,7 @@ class DiskServer:
 
     async def stop(self) -> None:
         process, self._process, self._disk_bytes = self._process, None, {}
+        self._location = None
         if self._problem_file >= 0:
             os.close(self._problem_file)
             self._problem_file = -1

@@ -77,13 +77,18 @@ async def advance(qemu: Monitor, disk: Disk) -> Step:
         return Step(is_new=True)
     if job["status"] == "pending":
         # QEMU drops the backing file's name without flushing; a kill would lose the copied data.
-        flush = {"command-line": f'qemu-io {node} "flush"'}
-        if why := await qemu.execute("human-monitor-command", flush, within=DISK_TIMEOUT_SECONDS):
-            raise VmError(f"cannot flush disk {disk.name}", why=why.strip())
+        await flush(qemu, disk)
         await qemu.execute("job-finalize", {"id": id}, within=DISK_TIMEOUT_SECONDS)
     elif job["status"] == "concluded":
         await qemu.execute("job-dismiss", {"id": id})
     return Step(job["current-progress"], error=job.get("error", ""))
+
+
+async def flush(qemu: Monitor, disk: Disk) -> None:
+    """Make what has been copied durable. Raises VmError."""
+    line = {"command-line": f'qemu-io {drive_of(disk).node_name} "flush"'}
+    if why := await qemu.execute("human-monitor-command", line, within=DISK_TIMEOUT_SECONDS):
+        raise VmError(f"cannot flush disk {disk.name}", why=why.strip())
 
 
 async def dismiss(qemu: Monitor, disk: Disk) -> None:

@@ -52,9 +52,9 @@ class Blobs:
     Every method may raise DamageError or OSError.
     """
 
-    def __init__(self, storage: Storage, password: str, snapshots: Mapping[str, str]) -> None:
+    def __init__(self, storage: Storage, key: bytes, snapshots: Mapping[str, str]) -> None:
         self._storage = storage
-        self._key = self._open_master_key(password)
+        self._key = key
         self._reloading = threading.Lock()
         trees = {name: self._tree_of(name, id) for name, id in snapshots.items()}
         index = self._read_index()
@@ -77,24 +77,6 @@ class Blobs:
                     self._located = self._locate(self._read_index(), set(located))
             return self._read_blob(self._located[id])
 
-    def _ids(self, directory: str) -> list[str]:
-        return [one for one in self._storage.names(directory) if re.fullmatch("[0-9a-f]{64}", one)]
-
-    def _open_master_key(self, password: str) -> bytes:
-        if not (ids := self._ids("keys")):
-            raise OSError("the location holds no restic repository")
-        for id in ids:
-            key = json.loads(self._storage.read(f"keys/{id}"))
-            cost = {"n": key["N"], "r": key["r"], "p": key["p"], "maxmem": MAX_SCRYPT_BYTES}
-            derived = hashlib.scrypt(password.encode(), salt=base64.b64decode(key["salt"]), **cost)
-            try:
-                master = json.loads(_decrypt(derived, base64.b64decode(key["data"]), id))
-            except DamageError:
-                continue
-            parts = master["encrypt"], master["mac"]["k"], master["mac"]["r"]
-            return b"".join(map(base64.b64decode, parts))
-        raise WrongPasswordError("wrong password")
-
     def _tree_of(self, name: str, snapshot: str) -> str:
         try:
             stored = self._storage.read(f"snapshots/{snapshot}")
@@ -113,7 +95,7 @@ class Blobs:
         attempts = 0
         with ThreadPoolExecutor(PARALLEL_READS) as pool:
             while True:
-                names = [f"index/{id}" for id in self._ids("index")]
+                names = [f"index/{id}" for id in _ids(self._storage, "index")]
                 try:
                     return list(pool.map(self._storage.read, names))
                 except FileNotFoundError:  # A prune has replaced it.
@@ -143,6 +125,27 @@ class Blobs:
         if hashlib.sha256(data).hexdigest() != blob.id:
             raise DamageError(f"{name} has the wrong content for blob {blob.id[:8]}")
         return data
+
+
+def _ids(storage: Storage, directory: str) -> list[str]:
+    return [one for one in storage.names(directory) if re.fullmatch("[0-9a-f]{64}", one)]
+
+
+def open_master_key(storage: Storage, password: str) -> bytes:
+    """Slow by design: restic chooses a cost of about half a second."""
+    if not (ids := _ids(storage, "keys")):
+        raise OSError("the location holds no restic repository")
+    for id in ids:
+        key = json.loads(storage.read(f"keys/{id}"))
+        cost = {"n": key["N"], "r": key["r"], "p": key["p"], "maxmem": MAX_SCRYPT_BYTES}
+        derived = hashlib.scrypt(password.encode(), salt=base64.b64decode(key["salt"]), **cost)
+        try:
+            master = json.loads(_decrypt(derived, base64.b64decode(key["data"]), id))
+        except DamageError:
+            continue
+        parts = master["encrypt"], master["mac"]["k"], master["mac"]["r"]
+        return b"".join(map(base64.b64decode, parts))
+    raise WrongPasswordError("wrong password")
 
 
 def _decrypt(key: bytes, stored: bytes, name: str) -> bytes:

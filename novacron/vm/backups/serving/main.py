@@ -1,7 +1,7 @@
 """The server's process, which :mod:`novacron.vm.backups.disk_server` starts.
 
-It reads its orders as a line of JSON, answers with one when it listens, and exits when its input
-ends, and so with the node. Its standard error is a file that holds only the present problem.
+It reads two lines of JSON, the target and then the files, answers with one when it listens, and exits
+when its input ends, and so with the node. Its standard error is a file with only the present problem.
 """
 
 from __future__ import annotations
@@ -13,10 +13,16 @@ import socket
 import sys
 import threading
 from pathlib import Path
+from queue import SimpleQueue
 from typing import Any, Final
 
 from novacron.vm.backups.serving import DAMAGED
-from novacron.vm.backups.serving.blobs import Blobs, DamageError, WrongPasswordError
+from novacron.vm.backups.serving.blobs import (
+    Blobs,
+    DamageError,
+    WrongPasswordError,
+    open_master_key,
+)
 from novacron.vm.backups.serving.files import Files
 from novacron.vm.backups.serving.nbd import NbdServer
 from novacron.vm.backups.serving.storage import DirectoryStorage, Storage
@@ -26,19 +32,23 @@ OOM_SCORE_ADJUSTMENT: Final = "500"  # It can be started again, unlike a guest.
 
 
 def main() -> None:
-    orders = json.loads(sys.stdin.readline())
+    lines: SimpleQueue[str] = SimpleQueue()
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text(OOM_SCORE_ADJUSTMENT)
-    threading.Thread(target=_serve_until_failure, args=[orders], daemon=True).start()
-    sys.stdin.read()
+    threading.Thread(target=_serve_until_failure, args=[lines], daemon=True).start()
+    for line in sys.stdin:
+        lines.put(line)
     # Threads that wait for a dead server would keep Python from exiting.
     os._exit(0)
 
 
-def _serve_until_failure(orders: dict[str, Any]) -> None:
+def _serve_until_failure(lines: SimpleQueue[str]) -> None:
     try:
+        orders = json.loads(lines.get())
         storage = _open_storage(orders)
-        files = Files(Blobs(storage, orders["location"]["password"], orders["snapshots"]), _report)
+        key = open_master_key(storage, orders["location"]["password"])
+        orders = json.loads(lines.get())
+        files = Files(Blobs(storage, key, orders["snapshots"]), _report)
         if orders["manifest"] and orders["manifest"] not in storage.names("snapshots"):
             raise OSError("the backup has just been deleted")
         headers = {
