@@ -10,11 +10,13 @@ from pathlib import Path
 import pytest
 
 from bench.servers.tls import Tls
+from novacron.vm.backups.index import Index
 from tests.ceph import Ceph, ceph_cluster
 from tests.host import builds, guests, manual
 from tests.host.guests import boot_id, in_guest
 from tests.host.hosts import Host, Site, wait_for
 from tests.orchestration import tpm_guest
+from tests.vm.backups.damage import flip_a_bit, middle_of_disk
 
 UNITS = sorted(
     unit.name for unit in manual.CHECKOUT.glob("configs/systemd/*") if "@" not in unit.name
@@ -43,6 +45,24 @@ def db(host: Host) -> str:
 def ceph(host: Host) -> Iterator[Ceph]:
     with host.network().entered(), ceph_cluster() as cluster:
         yield cluster
+
+
+@pytest.fixture(scope="module")
+def unfinished_restore(host: Host) -> tuple[Path, int]:
+    """The VM shop runs from its backup. Returns the damaged place at which the copy waits."""
+    guests.start_linux(host, "shop", "--disk 20M --pool nvme --no-start")
+    disk = f"/srv/vms/machines/{host.json('vm show shop')['id']}/root_*.qcow2"
+    host.run(
+        f"head -c 20M /dev/urandom >/shop.raw; qemu-img convert -nOqcow2 /shop.raw {disk}", "root"
+    )
+    host.novacron("backup create shop --to vault")
+    host.novacron("vm delete shop")
+    restic = "sudo restic -r /mnt/backup/vms -p vault.password --no-lock --no-cache"
+    snapshots = Index(host.run(f"{restic} snapshots --json --tag vm=shop").encode()).snapshots
+    halfway = middle_of_disk(host.path("/mnt/backup/vms"), "sesame-open", snapshots)
+    flip_a_bit(*halfway)
+    assert "started shop" in host.novacron("backup restore shop --live")
+    return halfway
 
 
 def root_disk(host: Host, vm: str) -> dict:
@@ -315,16 +335,52 @@ def test_needrestart_leaves_the_launcher_alone(host: Host, db: str) -> None:
     host.run("sudo apt remove needrestart; sudo systemctl reload novacron-launcher")
 
 
+@pytest.mark.usefixtures("unfinished_restore")
+def test_a_vm_runs_from_its_backup_and_its_qemu_lacks_the_password(host: Host) -> None:
+    guests.wait_for_agent(host, "shop")
+    shop = host.json("vm show shop")
+    assert shop["live_restore"]["disks"] == ["root"]
+    last_mib = "dd if={} bs=1M skip=19 2>/dev/null | md5sum"
+    assert in_guest(host, "shop", last_mib.format("/dev/vda")) == host.run(
+        last_mib.format("/shop.raw"), "root"
+    )
+    process, files = f"/proc/{shop['pid']}", Path(shop["console_log"]).parent
+    search = f"sudo grep -rqs sesame-open {process}/cmdline {process}/environ {files}"
+    assert host.attempt(search).returncode == 1
+    [server] = host.run("pgrep -u novacron -f 'backups[.]serving'").split()
+    assert "novacron.service" in host.run(f"cat /proc/{server}/cgroup")
+    records = "grep -rqs sesame-open /var/lib/novacron/state"
+    host.run(f"sudo {records}")
+    as_qemu = "sudo setpriv --reuid novacron-vm --regid novacron --clear-groups"
+    assert host.attempt(f"{as_qemu} {records}").returncode == 2
+
+
+@pytest.mark.usefixtures("unfinished_restore")
 def test_guests_shut_down_with_the_host_and_return(host: Host, db: str) -> None:
+    # The open disk keeps this page in the guest's cache. To store it, QEMU needs the backup.
+    page = "yes late | dd of=/dev/vda bs=4k seek=4700 count=1 iflag=fullblock"
+    in_guest(host, "shop", f"exec 3</dev/vda; sleep 9999 <&3 >/dev/null 2>&1 & {page}")
     booted, shutdowns = boot_id(host, db), host.consoles().count("Power down")
     host.shut_down("reboot")
     shutdowns_since = host.consoles().count("Power down") - shutdowns
     host.boot()
-    assert shutdowns_since == 1
+    assert shutdowns_since == 2
     assert boot_id(host, db) != booted
     assert host.state("copy") == "stopped"
     assert host.run("systemctl list-units --failed --plain --no-legend 'novacron*'") == ""
     assert {"vm", "shutdown", "launcher", "pool nvme"} <= host.passed_checks()
+
+
+def test_a_live_restore_ends_after_the_reboot_with_the_guests_last_write(
+    host: Host, unfinished_restore: tuple[Path, int]
+) -> None:
+    guests.wait_for_agent(host, "shop")
+    flip_a_bit(*unfinished_restore)
+    wait_for(lambda: not host.json("vm show shop")["live_restore"], "the end of the copy")
+    page = "yes late | dd of=/shop.raw bs=4k seek=4700 count=1 iflag=fullblock conv=notrunc"
+    expected = host.run(f"{page}; md5sum </shop.raw", "root")
+    assert in_guest(host, "shop", "md5sum </dev/vda") == expected
+    host.novacron("vm delete shop --force")
 
 
 def test_removal_deletes_no_disk(host: Host, db: str) -> None:

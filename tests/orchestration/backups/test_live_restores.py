@@ -8,6 +8,7 @@ import trio
 
 from novacron.api.operations import responses
 from novacron.orchestration.backups import live_copies
+from novacron.orchestration.backups.component import Backups
 from novacron.orchestration.backups.holds import HOLDS
 from novacron.orchestration.backups.requests import (
     AttachBackup,
@@ -153,6 +154,7 @@ async def test_the_copy_goes_on_after_a_kill_with_or_without_a_guest(a, copying)
     await until(lambda: a.inventory.find_vm("db").wanted == "stopped", "the exit")
     copier = disk_stream.Copier(a.hypervisor, a.pools, a.inventory.find_vm("db").id)
     await wait_for_copier(copier)
+    assert await a.node[Backups].has_records()
     await do(a, a.commands.start, OfVm(vm="db"))
     assert not await copier.is_running()
     await write(a, f"write -P 7 {5 * MIB} 1k")
@@ -161,6 +163,7 @@ async def test_the_copy_goes_on_after_a_kill_with_or_without_a_guest(a, copying)
     copying.set()
     await copied(a)
     assert not await copier.is_running()
+    assert not await a.node[Backups].has_records()
     assert disks(a) == with_write(with_write(content, 3 * MIB), 5 * MIB)
     await assert_no_leftovers(a)
 
@@ -192,8 +195,10 @@ async def test_a_backup_is_released_with_the_vm_that_reads_it(a, b, copying):
     deletion = OfBackup(target="vault", backup=backup)
     await do(a, a.backups.disks.attach, AttachBackup(vm="db", target="vault", disk="data"))
     await create(b, "rescue")
+    assert not await b.node[Backups].has_records()
     await do(b, b.backups.disks.attach, AttachBackup(vm="rescue", source="db", target="vault"))
     await do(a, a.commands.stop, StopVm(vm="db", force=True))
+    assert await b.node[Backups].has_records()
     vm = a.inventory.find_vm("db")
     await wait_for_copier(copier := disk_stream.Copier(a.hypervisor, a.pools, vm.id))
     await do(a, a.vms.delete, DeleteVm(vm="db"))
