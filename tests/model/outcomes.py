@@ -79,7 +79,7 @@ def _following(
     after = _applied(state, operation)
     if outcome.state == "done":
         if after is not None:
-            yield after
+            yield from (after, *operation.other_successes(state))
     elif outcome.state == "refused":
         # When it was submitted, the queue may have been anywhere.
         if interruption or any(_may_fail(one, operation) for one in earlier):
@@ -87,7 +87,7 @@ def _following(
     elif interruption:
         yield from _rolled_back(state, after, operation)
         if after is not None:
-            yield after
+            yield from (after, *operation.other_successes(state))
     elif _may_fail(state, operation):
         yield from _rolled_back(state, after, operation) if operation.excuse(state) else [state]
 

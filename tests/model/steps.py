@@ -26,7 +26,7 @@ from tests.model.observation import Observation
 from tests.model.operations.backups import DeleteBackup
 from tests.model.operations.disks import MoveDisk
 from tests.model.operations.images import DeleteImage
-from tests.model.operations.operation import Choice, Operation
+from tests.model.operations.operation import MOST_VMS, Choice, Operation
 from tests.model.operations.vms import Create, Delete, Migrate, Protect
 from tests.model.outcomes import Outcome, possible_states
 
@@ -108,6 +108,15 @@ class Steps:
             queue(self) if callable(queue) else self.operate(queue, random)
         self._focus = ""
 
+    def make_room(self) -> None:
+        """Delete the newest VM that can go, if there are too many for another."""
+        model = self.model
+        if len(model.vms) < MOST_VMS or model.full or model.unmounted:
+            return
+        names = [name for name, vm in model.vms.items() if not vm.protect and name != self._focus]
+        if names:
+            self._perform([Delete(model.vms[names[-1]].node, names[-1], True)])
+
     def _vm_using(self, pool: str, random: Random) -> str:
         """A new one if there is none. Empty if that cannot be created."""
         if all(pool not in vm.pools() for vm in self.model.vms.values()):
@@ -186,7 +195,9 @@ class Steps:
             outcome.code = error.get("code", "")
             check_error(outcome.code, str(outcome))
         self._note(f"     {outcome}")
-        self.tally[type(outcome.operation).__name__, outcome.state] += 1
+        kind = type(outcome.operation).__name__
+        for aspect in "", *outcome.operation.aspects(self.model):
+            self.tally[f"{kind} {aspect}".rstrip(), outcome.state] += 1
         return outcome
 
     def _interrupt(self, interruption: str, at: str, name: str, position: float) -> None:

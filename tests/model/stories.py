@@ -30,12 +30,19 @@ def _interrupted_moves(steps: Steps, random: Random) -> None:
         steps.operate([MoveDisk], random, interruption)
 
 
+def _interrupted_restores(steps: Steps, random: Random) -> None:
+    steps.story([[AddDisk], [BackUp]], random)
+    for interruption in "", "kill node", "cancel":
+        steps.make_room()
+        steps.operate([RestoreLive], random, interruption)
+
+
 def _full_target(steps: Steps, random: Random) -> None:
     """It still restores and deletes, and a backup that failed there spoils no later one."""
     if steps.model.target_is_full:
         steps.change_target_space(random)
     restore = random.choice([RestoreBackup, RestoreLive, ReplaceFromBackup, VerifyBackup])
-    before, during = [[BackUp], [BackUp]], [[BackUp], [restore], [DeleteBackup]]
+    before, during = [[BackUp], [BackUp]], [[BackUp], Steps.make_room, [restore], [DeleteBackup]]
     change = partial(Steps.change_target_space, random=random)
     steps.story([*before, change, *during, change, [BackUp]], random)
 
@@ -60,6 +67,7 @@ def stories(random: Random) -> Iterator[Callable[[Steps], None]]:
             story(queues=[[AddDisk], [BackUp], [BackUp], [Delete], [RestoreLive], [DeleteBackup]]),
             story(queues=[[Export], [Import]]),
             partial(_full_target, random=random),
+            partial(_interrupted_restores, random=random),
             story(queues=[[Start], [LimitDisk], [Snapshot], [MoveDisk], *anything, [Restore]]),
             partial(_interrupted_moves, random=random),
             partial(Steps.outage, change=Steps.change_space, phases=phases, random=random),

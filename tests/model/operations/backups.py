@@ -2,17 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import os
+import signal
+from collections.abc import Container, Iterator
 from copy import deepcopy
 from dataclasses import astuple, dataclass, field, replace
+from itertools import combinations
 from typing import Any, Self
 
 from tests.model.guest_writes import write_device
 from tests.model.model import NEW_BACKUP, Backup, Displaced, Model, Vm
-from tests.model.mounts import NODES
+from tests.model.mounts import CEPH, NODES, POOLS
 from tests.model.nodes import Node, wait_for
 from tests.model.operations.operation import MOST_VMS, Choice, Operation, require
 from tests.model.vault import TARGET, Vault
+
+HOME = ""
+
+
+def _on_full_target(model: Model) -> list[str]:
+    return ["on a full target"] if model.target_is_full else []
 
 
 class BackUp(Operation):
@@ -29,6 +38,9 @@ class BackUp(Operation):
 
     def excuse(self, model: Model) -> str:
         return "the target is full" if model.target_is_full else super().excuse(model)
+
+    def aspects(self, model: Model) -> Iterator[str]:
+        yield from _on_full_target(model)
 
 
 def _any_backup(choice: Choice) -> str:
@@ -54,6 +66,9 @@ class VerifyBackup(Operation):
 
     def apply(self, model: Model) -> None:
         """It has to succeed, also on a full target."""
+
+    def aspects(self, model: Model) -> Iterator[str]:
+        yield from _on_full_target(model)
 
 
 @dataclass
@@ -92,6 +107,9 @@ class DeleteBackup(Operation):
     def apply(self, model: Model) -> None:
         del model.backups[self.name]
 
+    def aspects(self, model: Model) -> Iterator[str]:
+        yield from _on_full_target(model)
+
 
 @dataclass
 class RestoreBackup(Operation):
@@ -118,21 +136,51 @@ class RestoreBackup(Operation):
     def submit(self, node: Node) -> Any:
         return node.call("POST", f"backup-targets/{TARGET}/restore", self.request())
 
-    def _restored(self, model: Model) -> Vm:
+    def _restored(self, model: Model, evicted: Container[str] = ()) -> Vm:
+        """*evicted*: the disks, or HOME for the VM's directory, that a full pool has no room for."""
         then = model.backups[self.backup].vm
         state = then.state.cold()
+
+        def place(part: str, former: str, otherwise: str) -> str:
+            is_usable = part not in evicted and not model.is_unmounted(self.node, {former})
+            return self.pool or (former if is_usable else otherwise)
+
+        home = place(HOME, then.pool, "local")
         for name, disk in state.disks.items():
-            state.disks[name] = replace(disk, pool=self.pool or disk.pool)
-        return Vm(self.node, self.pool or then.pool, state, then.restart, then.protect)
+            pool = home if disk.pool == then.pool else place(name, disk.pool, home)
+            state.disks[name] = replace(disk, pool=pool)
+        return Vm(self.node, home, state, then.restart, then.protect)
 
     def apply(self, model: Model) -> None:
-        vm = self._restored(model)
+        self._add(model, self._restored(model))
+
+    def _add(self, model: Model, vm: Vm) -> None:
         require(not model.is_unmounted(self.node, vm.pools()), "unmounted")
         model.vms[self.name] = vm
+
+    def other_successes(self, model: Model) -> Iterator[Model]:
+        then = model.backups[self.backup].vm
+        former = {HOME: then.pool} | {name: one.pool for name, one in then.state.disks.items()}
+        cramped = [part for part, pool in former.items() if model.is_full(self.node, {pool})]
+        for count in range(0 if self.pool else len(cramped)):
+            for evicted in combinations(cramped, count + 1):
+                after = deepcopy(model)
+                self._add(after, self._restored(model, evicted))
+                yield after
 
     def pools(self, model: Model) -> set[tuple[str, str]]:
         pools = self._restored(model).pools() | model.image_pools(self.node)
         return {(self.node, pool) for pool in pools}
+
+    def aspects(self, model: Model) -> Iterator[str]:
+        yield from _on_full_target(model)
+        then, vm = model.backups[self.backup].vm, self._restored(model)
+        if vm.pools() != then.pools():
+            yield "into other pools"
+        if len(vm.pools()) > 1:
+            yield "into several pools"
+        if CEPH in vm.pools():
+            yield "into Ceph"
 
 
 @dataclass
@@ -141,9 +189,13 @@ class RestoreLive(RestoreBackup):
 
     block: int
     value: int
+    ending: str
+    """What follows the write: "kill qemu", "force stop", or nothing."""
     start_failure: str | None = None
     """None until the node has answered."""
     written_disk: str = ""
+    wrote_during_copy: bool = False
+    has_ended: bool = False
 
     @classmethod
     def choose(cls, choice: Choice) -> Self | None:
@@ -153,7 +205,10 @@ class RestoreLive(RestoreBackup):
         if (plain := RestoreBackup.choose(choice)) is None:
             return None
         random = choice.random
-        return cls(*astuple(plain), random.randrange(8), random.randint(1, 255))
+        if CEPH in plain._restored(choice.model).pools() and not choice.rarely():
+            plain.pool = random.choice(POOLS)
+        ending = random.choice(["", "kill qemu", "force stop"])
+        return cls(*astuple(plain), random.randrange(8), random.randint(1, 255), ending)
 
     def request(self) -> dict[str, object]:
         return super().request() | {"live": True}
@@ -169,23 +224,49 @@ class RestoreLive(RestoreBackup):
             disk = [one["name"] for one in view["disks"] if one["kind"] == "disk"][-1]
             write_device(view["sockets"]["monitor"], disk, self.block, self.value)
             self.written_disk = disk
-        wait_for(lambda: not node.get(f"vms/{self.name}")["live_restore"], "the live restore")
+            self.wrote_during_copy = self._is_copying(node)
+            self._end_qemu(node, view["pid"])
+        wait_for(lambda: not self._is_copying(node), "the live restore")
         return started
 
-    def apply(self, model: Model) -> None:
-        super().apply(model)
-        vm = model.vms[self.name]
+    def _is_copying(self, node: Node) -> bool:
+        return bool(node.get(f"vms/{self.name}")["live_restore"])
+
+    def _end_qemu(self, node: Node, pid: int) -> None:
+        if self.ending == "kill qemu":
+            os.kill(pid, signal.SIGKILL)
+            self.has_ended = True
+            wait_for(lambda: node.get(f"vms/{self.name}")["pid"] != pid, "the end to be noticed")
+        elif self.ending:
+            stop = node.call("POST", f"vms/{self.name}/stop", {"force": True})["task"]
+            self.has_ended = node.ended(stop)["state"] == "done"
+
+    def _add(self, model: Model, vm: Vm) -> None:
+        super()._add(model, vm)
+        require(all(one.pool != CEPH for one in vm.state.disks.values()), "not an overlay")
         if not self.start_failure:
             vm.boot()
         require(vm.running or "cancel" in self.start_failure, "it has to start")
         if disk := self.written_disk:
             vm.state.disks[disk] = vm.state.disks[disk].written(self.block, self.value)
+        if self.has_ended and (self.ending, vm.restart) != ("kill qemu", "on-failure"):
+            vm.stop()
 
     def partly_applied(self, model: Model) -> Iterator[Model]:
-        """The restore stands if its start is interrupted."""
+        """The restore stands if its start is interrupted, and a stop if its answer is lost."""
         stopped = deepcopy(model)
-        super().apply(stopped)
+        self.apply(stopped)
+        stopped.vms[self.name].stop()
         yield stopped
+
+    def other_successes(self, model: Model) -> Iterator[Model]:
+        if self.ending == "force stop" and self.written_disk and not self.has_ended:
+            yield from self.partly_applied(model)
+
+    def aspects(self, model: Model) -> Iterator[str]:
+        yield from super().aspects(model)
+        if self.wrote_during_copy:
+            yield f"with a write{self.ending and ' and '}{self.ending} during the copy"
 
 
 @dataclass
@@ -223,3 +304,6 @@ class ReplaceFromBackup(Operation):
         vm.state.variables = kept.variables
         if vm.running:
             vm.boot()
+
+    def aspects(self, model: Model) -> Iterator[str]:
+        yield from _on_full_target(model)

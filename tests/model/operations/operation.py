@@ -119,6 +119,14 @@ class Operation(ABC):
         """The states between *model* and a success at which a failure may leave it."""
         yield from ()
 
+    def other_successes(self, model: Model) -> Iterator[Model]:
+        """What may follow from *model* in place of the state that :meth:`apply` makes."""
+        yield from ()
+
+    def aspects(self, model: Model) -> Iterator[str]:
+        """What was special about it, so that the tally shows which cases a run has reached."""
+        yield from ()
+
     def target(self) -> Target | None:
         """The disk or snapshot whose id is looked up when it is submitted."""
         return None
