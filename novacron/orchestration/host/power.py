@@ -40,6 +40,8 @@ STABLE_UPTIME_SECONDS = 600.0
 POLL_INTERVAL_SECONDS = 0.25
 LOCK_INTERVAL_SECONDS = 5.0
 """Retry interval for image locks that a lost node's QEMU still held at fail-over."""
+SETTLE_SECONDS = 10.0
+"""How long a cancellation waits for the clean-up after QEMU's exit, which a lost pool can block."""
 PRESS_INTERVAL_SECONDS = 5.0
 """The power button is pressed repeatedly: a guest that is still booting misses the first press."""
 
@@ -491,8 +493,13 @@ class VmPower:
             # The request resumes a paused guest, which must not run on two nodes.
             check_not_handed_over(vm)
             await _shut_down(guest, timeout_seconds, should_force)
-        if not guest.ended.is_set():
-            await guest.terminate()
+        await trio.lowlevel.checkpoint_if_cancelled()
+        # A rollback would take a QEMU that is still exiting for a running VM, and not start it.
+        with trio.CancelScope(shield=True):
+            if not guest.ended.is_set():
+                await guest.terminate()
+            with trio.move_on_after(SETTLE_SECONDS):
+                await guest.settled.wait()
         await guest.settled.wait()
 
     async def _guest_to_stop(self, vm: Vm) -> Guest | None:
