@@ -36,6 +36,8 @@ class Stay(UndoStep):
     move: Move
     stopped: bool
     """Whether the VM's QEMU, if any, was started only to serve its disks."""
+    offline: bool = False
+    """Whether the migration shuts the guest down."""
 
 
 class Settle(TaskArguments):

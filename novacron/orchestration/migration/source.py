@@ -313,7 +313,8 @@ class MigrationSource:
         began = trio.current_time()
         move = Move(id=id, node=node.id, node_name=node.name, state="leaving")
         stopped = vm.id not in self._power.guests
-        await task.record_undo(Stay(id=vm.id, move=move, stopped=stopped))
+        stay = Stay(id=vm.id, move=move, stopped=stopped, offline=arguments.offline)
+        await task.record_undo(stay)
         if arguments.offline and not stopped:
             # Check again after queueing, so that no guest is shut down for a refused migration.
             trial = await self._build_migration_offer(vm, node, offline=True)
@@ -436,7 +437,9 @@ class MigrationSource:
         with contextlib.suppress(NovaCronError), trio.move_on_after(RETRY_SECONDS):
             request = MigrationRef(move=step.move.id, id=step.id)
             await WITHDRAW.call(self._peers, step.move.node, request)
-        await self._resume_vm_on_source(vm, stopped=step.stopped)
+        # The guest may have shut down before the migration could record that.
+        has_shut_down = step.offline and vm.id not in self._power.guests
+        await self._resume_vm_on_source(vm, stopped=step.stopped or has_shut_down)
 
     async def _resume_vm_on_source(self, vm: Vm, *, stopped: bool) -> None:
         if stopped:

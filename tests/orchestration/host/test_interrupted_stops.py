@@ -3,6 +3,8 @@
 import pytest
 import trio
 
+from novacron.orchestration.host.power import VmPower
+from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.requests import RestartVm
 from novacron.orchestration.storage.requests import RestoreSnapshot
 from novacron.vm.hypervisor import Hypervisor
@@ -44,3 +46,25 @@ async def test_a_vm_runs_again_if_its_task_is_cancelled_while_qemu_exits(host, m
         await until(lambda: not parts.tasks.list("active"), "the rollback")
         cancelled.set()
         await assert_runs_again(parts, pid)
+
+
+async def test_a_vm_runs_again_if_its_node_ends_after_the_shutdown_for_an_offline_migration(
+    hosts, monkeypatch
+):
+    stopped, stop = trio.Event(), VmPower.stop
+
+    async def stop_and_hang(power, vm, **_):
+        monkeypatch.setattr(VmPower, "stop", stop)
+        await stop(power, vm, force=True, timeout_seconds=0)
+        stopped.set()
+        await trio.sleep_forever()
+
+    async with hosts[1].running():
+        async with hosts[0].running() as parts:
+            await create(parts, "web")
+            pid = state(parts, "web")["pid"]
+            monkeypatch.setattr(VmPower, "stop", stop_and_hang)
+            await parts.migration.migrate(MigrateVm(vm="web", to="b", offline=True), "test")
+            await stopped.wait()
+        async with hosts[0].running() as parts:
+            await assert_runs_again(parts, pid)
