@@ -170,7 +170,7 @@ class VmAdmission:
         return refusals
 
     async def admit_stopped(self, vm: Vm) -> None:
-        """Raise VmError unless this node can store *vm*, which comes from a backup or an export.
+        """Raise VmError unless this node can store *vm*, from a backup, an export or the trash.
 
         What it needs only to run must not keep an operator from its data: see :meth:`before_start`.
         """
@@ -408,6 +408,8 @@ class VmAdmission:
                 raise
 
     async def _check_memory_and_vcpus(self, request: _AdmissionRequest) -> None:
+        if request.purpose is Purpose.RESTORE and not request.runs:
+            return  # A VM's data must be recoverable on a host that cannot run it.
         # Each by itself, so that a VM from a larger host can be reduced in two steps.
         if request.runs or request.changes(lambda vm: vm.memory_bytes):
             self._check_memory_size(request.vm, request.purpose)

@@ -9,7 +9,6 @@ import trio
 
 from novacron.database.host_records import Remove
 from novacron.orchestration.host import Host
-from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.storage.restores import VmRestores, vm_at_snapshot
 from novacron.orchestration.vms.blueprint import new_mac
@@ -54,7 +53,7 @@ class FolderRecovery:
         vm = _as_new_vm(entry.vm, vm_id, name or default)
         snapshot = next(one for one in vm.snapshots if one.id == entry.id)
         vm = without_snapshot(vm_at_snapshot(vm, snapshot), entry.id)
-        await self._admission.admit(vm, Purpose.IMPORT)
+        await self._admission.admit_stopped(vm)
         return vm
 
     async def restore_as_vm(

@@ -271,3 +271,13 @@ async def test_a_node_without_a_quorum_calls_no_vm_deleted(members, a, b, monkey
 
     plan = await restore_all(a, dry_run=True)
     assert [(vm["name"], vm["deleted"]) for vm in plan["vms"]] == [("db", False), ("trial", True)]
+
+
+async def test_the_disks_of_a_stopped_vm_that_is_too_large_for_the_host_are_replaced(a):
+    await create(a, "db", start=False)
+    await back_up(a)
+    a.admission.memory_limit_bytes = a.admission.cpu_limit = 0
+    result = await do(a, a.backups.disks.replace, ReplaceFromBackup(vm="db", **VAULT))
+    assert len(result["trash"]) == 1
+    with pytest.raises(VmCapacityError):
+        await a.power.start(a.inventory.find_vm("db"))

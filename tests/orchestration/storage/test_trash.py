@@ -152,6 +152,17 @@ async def test_an_entry_outlives_its_vm_with_its_image_and_becomes_a_new_vm(host
         await ended(parts, await parts.commands.start(OfVm(vm="again"), "test"))
 
 
+async def test_an_entry_becomes_a_stopped_vm_on_a_host_that_is_too_small_for_it(host):
+    async with host.running() as parts:
+        entry = await with_one_entry(parts)
+        await ended(parts, await parts.vms.delete(DeleteVm(vm="web"), "test"))
+        parts.admission.memory_limit_bytes = parts.admission.cpu_limit = 0
+        await bring_back(parts, entry, "again")
+        assert read(parts, vm="again") == 2
+        with pytest.raises(VmCapacityError):
+            await parts.power.start(parts.inventory.find_vm("again"))
+
+
 async def test_what_an_earlier_release_set_aside_is_listed_and_restored(host):
     host.without_work.add("purge expired trash entries")  # It would find half-written files.
     async with host.running() as parts:
