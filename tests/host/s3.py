@@ -1,11 +1,10 @@
-"""An S3 server away from the hosts' LAN: Ceph's gateway with TLS, behind a link that can stall."""
+"""An S3 server away from the hosts' LAN, with TLS and a private CA, and behind a link that can stall."""
 
 from __future__ import annotations
 
 import math
 import os
 import socket
-import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -13,13 +12,12 @@ from pathlib import Path
 
 from bench.lab.netns import Namespace
 from bench.servers.tls import Tls
-from tests.ceph import ceph_cluster
-from tests.host.builds import run
 from tests.host.hosts import Site, wait_for
+from tests.vm.backups.servers import s3_command
 
 NAME, ADDRESS = "s3.example.com", "203.0.113.9"
 ACCESS_KEY_ID, SECRET_KEY = "novacron", "a/secret+for-the-bucket"
-_GATEWAY = "127.0.0.1", 7443
+_SERVER = "127.0.0.1", 7443
 
 
 class Link:
@@ -57,12 +55,12 @@ class Link:
                 threading.Thread(target=self._serve, args=[client], daemon=True).start()
 
     def _serve(self, client: socket.socket) -> None:
-        with client, self._namespace.entered(), socket.create_connection(_GATEWAY) as gateway:
-            for end in client, gateway:
+        with client, self._namespace.entered(), socket.create_connection(_SERVER) as server:
+            for end in client, server:
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            responses = threading.Thread(target=self._relay, args=[gateway, client], daemon=True)
+            responses = threading.Thread(target=self._relay, args=[server, client], daemon=True)
             responses.start()
-            self._relay(client, gateway)
+            self._relay(client, server)
             responses.join()
 
     def _relay(self, source: socket.socket, sink: socket.socket) -> None:
@@ -79,30 +77,23 @@ class Link:
 class S3:
     def __init__(self, site: Site, cleanup: ExitStack) -> None:
         self._namespace = site.add_server(NAME, ADDRESS)
-        tls = Tls(site.directory / "s3")
+        folder = site.directory / "s3"
+        tls = Tls(folder)
         self.ca_certificate = tls.ca_certificate
-        certificate, key = tls.issue("s3", names=[NAME, _GATEWAY[0]])
-        frontend = "beast ssl_endpoint={}:{} tcp_nodelay=1".format(*_GATEWAY)
-        with self._namespace.entered():
-            ceph = cleanup.enter_context(ceph_cluster())
-            # The gateway creates six pools.
-            ceph.ceph("config", "set", "global", "osd_pool_default_pg_num", "1")
-            options = ["-c", ceph.config, "-n", "client.admin", "--rgw-num-control-oids=1"]
-            keys = f"--access-key={ACCESS_KEY_ID}", f"--secret={SECRET_KEY}"
-            run("radosgw-admin", *options, "user", "create", "--uid=u", "--display-name=u", *keys)
-            options += [
-                f"--rgw-frontends={frontend} ssl_certificate={certificate} ssl_private_key={key}",
-                *(f"--rgw-dns-name={NAME}", "--rgw-thread-pool-size=8"),
-                *("--rgw-enable-gc-threads=false", "--rgw-enable-lc-threads=false"),
-                *("--rgw-gc-max-objs=1", "--rgw-lc-max-objs=1", "--rgw-dynamic-resharding=false"),
-            ]
-            command = ["setpriv", "--pdeathsig=KILL", "radosgw", "-f", *options]
-            ceph.daemons.append(gateway := subprocess.Popen(command, stdout=subprocess.DEVNULL))
+        certificate, key = tls.issue("s3", names=[NAME, _SERVER[0]])
+        command = [
+            *("setpriv", "--pdeathsig=KILL", *s3_command(folder, ACCESS_KEY_ID, SECRET_KEY)),
+            *(f"-s3.port={_SERVER[1]}", f"-s3.cert.file={certificate}", f"-s3.key.file={key}"),
+        ]
+        with (folder / "log").open("w") as log:
+            server = self._namespace.spawn(command, cwd=folder, stdout=log, stderr=log)
+        cleanup.callback(server.wait)
+        cleanup.callback(server.kill)
 
         def listens() -> bool:
-            assert gateway.poll() is None, (ceph.root / "client.admin.log").read_text()[-3000:]
+            assert server.poll() is None, (folder / "log").read_text()[-3000:]
             with self._namespace.entered(), socket.socket() as probe:
-                return probe.connect_ex(_GATEWAY) == 0
+                return probe.connect_ex(_SERVER) == 0
 
         wait_for(listens, "the S3 server")
         self.link = Link(self._namespace)
@@ -117,8 +108,8 @@ class S3:
     def _rclone(self, *arguments: str) -> str:
         """Also while the link stalls."""
         options = (
-            *("--config=", f"--ca-cert={self.ca_certificate}", "--s3-provider=Ceph"),
-            "--s3-endpoint=https://{}:{}".format(*_GATEWAY),
+            *("--config=", f"--ca-cert={self.ca_certificate}", "--s3-provider=Other"),
+            "--s3-endpoint=https://{}:{}".format(*_SERVER),
             *(f"--s3-access-key-id={ACCESS_KEY_ID}", f"--s3-secret-access-key={SECRET_KEY}"),
         )
         # Without this machine's proxies and credentials.

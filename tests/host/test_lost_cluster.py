@@ -102,7 +102,7 @@ def root_disk(host: Host, vm: str) -> str:
 
 def nics(host: Host) -> list[Any]:
     listed = host.json("network show backend")["nics"]
-    return sorted((one["vm"], one["mac"], one["ips"]) for one in listed)
+    return sorted((one["vm"], one["mac"], one["addresses"]) for one in listed)
 
 
 @pytest.fixture(scope="module")

@@ -24,25 +24,31 @@ def _wait_for_port(namespace, port: int) -> None:
     wait_until(accepts, f"port {port}")
 
 
-def start_s3(namespace, folder: Path) -> dict[str, str]:
-    """Return the fields of a location in conda-forge's SeaweedFS."""
+def s3_command(folder: Path, access_key_id: str, secret_key: str) -> list[str]:
+    """Return the command that serves S3 from conda-forge's SeaweedFS when run in *folder*."""
     weed = shutil.which("weed") or str(SEAWEEDFS / "bin/weed")
     if not Path(weed).exists():
         if not shutil.which("micromamba"):
             unavailable("neither SeaweedFS (weed) nor micromamba, which would install it, is here")
         options = ["-qy", "-p", str(SEAWEEDFS), "-c", "conda-forge", "seaweedfs"]
         subprocess.run(["micromamba", "create", *options], check=True)
-    key = {"accessKey": "backups", "secretKey": "the-secret-s3-key"}
+    key = {"accessKey": access_key_id, "secretKey": secret_key}
     identity = {"name": "node", "credentials": [key], "actions": ["Admin", "Read", "Write", "List"]}
     (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
     options = ["-ip=127.0.0.1", "-dir=.", "-s3", "-s3.config=s3.json", "-master.peers=none"]
     options += ["-master.volumeSizeLimitMB=64", "-volume.max=30", "-volume.minFreeSpace=0"]
-    namespace.spawn([weed, "server", *options], cwd=folder)
+    return [weed, "server", *options]
+
+
+def start_s3(namespace, folder: Path) -> dict[str, str]:
+    """Return the fields of a location on an S3 server."""
+    access_key_id, secret_key = "backups", "the-secret-s3-key"
+    namespace.spawn(s3_command(folder, access_key_id, secret_key), cwd=folder)
     _wait_for_port(namespace, 8333)
     return {
         "url": "s3:http://127.0.0.1:8333/vault/site",
-        "s3_access_key_id": key["accessKey"],
-        "s3_secret_key": key["secretKey"],
+        "s3_access_key_id": access_key_id,
+        "s3_secret_key": secret_key,
     }
 
 
