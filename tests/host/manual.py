@@ -9,11 +9,13 @@ CHECKOUT = Path(__file__).parents[2]
 GUIDE = "docs/guide/install.md"
 COMMAND = re.compile(r"^    ((?![\w-]+:)\S.*)$", re.MULTILINE)
 """An indented line, unless it is YAML."""
+OUTPUT = re.compile(r"^```text$.*?^```$", re.MULTILINE | re.DOTALL)
 
 
 def sections(checkout: Path = CHECKOUT, page: str = GUIDE) -> dict[str, list[str]]:
     """The commands under each heading that has some."""
-    _, *parts = re.split(r"^## (.*)$", (checkout / page).read_text(), flags=re.MULTILINE)
+    text = OUTPUT.sub("", (checkout / page).read_text())
+    _, *parts = re.split(r"^## (.*)$", text, flags=re.MULTILINE)
     found = zip(parts[::2], map(COMMAND.findall, parts[1::2]), strict=True)
     return {heading: commands for heading, commands in found if commands}
 

@@ -100,6 +100,12 @@ def root_disk(host: Host, vm: str) -> str:
     return f"{machine}/{file.name}"
 
 
+def add_noise(host: Host, vm: str) -> None:
+    """Give a stopped VM data that its next backup must upload."""
+    host.path("/noise").write_bytes(os.urandom(MIB))
+    host.run(f"sudo qemu-io -c 'write -s /noise 0 1M' {root_disk(host, vm)}")
+
+
 def nics(host: Host) -> list[Any]:
     listed = host.json("network show backend")["nics"]
     return sorted((one["vm"], one["mac"], one["addresses"]) for one in listed)
@@ -126,9 +132,7 @@ def lost(site: Site, s3: S3, old: Host) -> Lost:
     backups = {one["vm"]: one["id"] for one in old.json("backup list")["backups"]}
     had = Lost(counts, backups, nics(old))
 
-    old.path("/noise").write_bytes(os.urandom(MIB))
-    disk = root_disk(old, "build")
-    old.run(f"sudo qemu-io -c 'write -s /noise 0 1M' {disk}")
+    add_noise(old, "build")
     with s3.link.stalling_after(MIB // 2):
         old.novacron("backup create build --full --no-wait")
         wait_for(s3.link.is_stalled, "the upload")
@@ -208,6 +212,25 @@ def test_backups_go_on_once_the_lost_hosts_lock_is_removed(hosts: list[Host], s3
         journal = one.run("sudo journalctl -u 'novacron*'")
         assert PASSWORD not in journal
         assert SECRET_KEY not in journal
+
+
+def test_restic_dies_first_without_memory_and_only_its_backup_fails(
+    hosts: list[Host], s3: S3
+) -> None:
+    [host] = [one for one in hosts if one.name == hosts[0].json("vm show build")["node"]]
+    # A container cannot run out of memory by itself, and a signal does not trigger the policy.
+    assert host.run("systemctl show --value --property OOMPolicy novacron") == "continue"
+    survivors = host.main_pid("novacron"), host.qemu_pids()
+    with ThreadPoolExecutor() as pool, s3.link.stalling_after(MIB // 2):
+        add_noise(host, "build")
+        backup = pool.submit(host.attempt, "sudo novacron backup create build --full")
+        wait_for(s3.link.is_stalled, "the upload")
+        scores = host.run("for pid in $(pgrep -x restic); do cat /proc/$pid/oom_score_adj; done")
+        assert set(scores.split()) == {"1000"}
+        host.run("sudo kill -KILL $(pgrep -x restic)")
+    assert backup.result().returncode != 0
+    assert (host.main_pid("novacron"), host.qemu_pids()) == survivors
+    host.novacron("backup create build")
 
 
 def test_every_section_of_the_runbook_with_commands_is_run() -> None:
