@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+from typing import Final
 
 from novacron.vm.devices.registry import drive_of
 from novacron.vm.errors import VmError
@@ -10,10 +11,13 @@ from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import hot_plug
 from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS
 from novacron.vm.qemu.guest import Guest
+from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import block_nodes
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
+
+ATTEMPTS: Final = 10
 
 
 async def insert(hypervisor: Hypervisor, pools: Pools, guest: Guest, vm: Vm, drive: Disk) -> None:
@@ -32,10 +36,22 @@ async def insert(hypervisor: Hypervisor, pools: Pools, guest: Guest, vm: Vm, dri
         await block_nodes.close_unused_files(guest)
         raise
     device = {"id": drive_of(drive).device_id}
-    # Forced: an installer locks the tray.
-    await guest.execute("eject", device | {"force": True}, within=IO_TIMEOUT_SECONDS)
-    await guest.execute("blockdev-insert-medium", device | {"node-name": name})
+    await _replace_medium(guest, device, name)
     await guest.execute("blockdev-close-tray", device)
     await hypervisor.record_drive(vm, drive.id, drive)
     await hot_plug.delete_blockdevs(guest, drive, but=name)
     await guest.refresh_disks()
+
+
+async def _replace_medium(guest: Guest, device: dict[str, str], node: str) -> None:
+    """Try again if the guest closes the tray in between, as every firmware does while it boots."""
+    for attempt in range(1, ATTEMPTS + 1):
+        # Forced: an installer locks the tray.
+        await guest.execute("eject", device | {"force": True}, within=IO_TIMEOUT_SECONDS)
+        try:
+            await guest.execute("blockdev-insert-medium", device | {"node-name": node})
+        except QmpError:
+            if attempt == ATTEMPTS:
+                raise
+        else:
+            return

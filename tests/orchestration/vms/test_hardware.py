@@ -186,3 +186,19 @@ async def test_isos_change_from_any_pool_or_node_and_follow_the_vm(hosts, tmp_pa
         await change_iso(b, "cdrom4", "c")
         await do(b, b.commands.start, START)
         assert await inserted(b) == "-bc"
+
+
+async def test_an_iso_is_inserted_although_the_guest_closes_the_tray(host, tmp_path, monkeypatch):
+    async with host.running() as parts:
+        await bring_isos(parts, tmp_path, "ab")
+        guest = parts.power.guest_of(await create(parts, "web", iso="a"))
+        execute, closings = guest.execute, [1, 2]
+
+        async def close_tray_first(command, arguments=None, **options):
+            if command == "blockdev-insert-medium" and closings and closings.pop():
+                await execute("blockdev-close-tray", {"id": arguments["id"]})
+            return await execute(command, arguments, **options)
+
+        monkeypatch.setattr(guest, "execute", close_tray_first)
+        await change_iso(parts, "cdrom", "b")
+        assert (await inserted(parts), closings) == ("b", [])
