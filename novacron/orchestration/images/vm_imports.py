@@ -24,6 +24,7 @@ from novacron.vm.devices.registry import with_image
 from novacron.vm.errors import (
     VmCapacityError,
     VmConflictError,
+    VmError,
     VmInvalidError,
     VmNotFoundError,
     VmUnavailableError,
@@ -31,6 +32,7 @@ from novacron.vm.errors import (
 from novacron.vm.pool_layout import PoolChoice
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.spec import Image, Publish, Vm
+from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images import store
 from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.incoming import receive
@@ -139,7 +141,7 @@ class VmImports:
         new_images: list[Image] = []
         duplicates = {}
         for image in unpacked_images:
-            if (known := self._find_identical_image(image, vm, new_images)) is not None:
+            if (known := await self._find_identical_image(image, vm, new_images)) is not None:
                 vm = with_image(vm, image.id, known)
                 duplicates[image] = known
             else:
@@ -252,7 +254,9 @@ class VmImports:
         )
         return vm.model_copy(update={"nics": nics})
 
-    def _find_identical_image(self, image: Image, vm: Vm, new: Iterable[Image]) -> Image | None:
+    async def _find_identical_image(
+        self, image: Image, vm: Vm, new: Iterable[Image]
+    ) -> Image | None:
         """Return an image with the same content, to use in place of *image*.
 
         A VM in a shared pool needs it there. A copy under another name serves only if the former
@@ -265,11 +269,21 @@ class VmImports:
             for one in images
             if (one.kind, one.sha256) == (image.kind, image.sha256)
             and (one.pool == image.pool or not shared)
+            and await self._has_file(one)
         ]
         named = [one for one in images if one.name.lower() == image.name.lower()]
         if image.name and not named:
             return None
         return next(iter([one for one in identical if one in named] or identical), None)
+
+    async def _has_file(self, image: Image) -> bool:
+        """A record outlives its file and its pool, whose loss may be the reason for a restore."""
+        try:
+            await self._pools.require_present([image.pool])
+            found = await driver_for(self._pools, image.pool).info(store.image_file(image))
+        except (VmError, OSError):
+            return False
+        return found.stored_bytes == image.file_bytes
 
     async def _remove_unpacked_files(self, step: RemoveImport) -> None:
         # The id is unique to the task, and has a record only if the task succeeded.
