@@ -14,7 +14,11 @@ from novacron.component import JsonObject
 from novacron.config.schema import VmSettings
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.errors import NovaCronError
-from novacron.orchestration.host.failover_checks import check_can_fail_over, failover_blocker
+from novacron.orchestration.host.failover_checks import (
+    check_can_fail_over,
+    check_replicable,
+    failover_blocker,
+)
 from novacron.orchestration.host.guest_networks import Availability, networks_of
 from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.host.inventory import Inventory
@@ -304,8 +308,12 @@ class VmAdmission:
         elif request.purpose in _NEW or request.purpose is Purpose.EDIT:
             # In other operations a VM that loses fail-over is shown as exposed and keeps running.
             policy_changes = request.changes(lambda vm: (vm.on_node_loss, vm.replicate_seconds))
-            if policy_changes or _pools_used_by(vm) - _pools_used_by(request.before):
+            added = _pools_used_by(vm) - _pools_used_by(request.before)
+            if policy_changes or added - {pool.name for pool in pools if pool.shared}:
                 check_can_fail_over(vm, self._inventory.images, pools)
+            elif added:
+                # An exposed VM, as after a restore, reaches a shared pool one disk at a time.
+                check_replicable(vm, pools)
 
     async def _check_pools_usable(self, request: _AdmissionRequest) -> None:
         # A VM whose files are already in a pool must start even if the pool is full.
