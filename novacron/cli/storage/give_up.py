@@ -63,10 +63,15 @@ def give_up_pool(args: argparse.Namespace) -> int:
 
 
 def _format_losses(reports: Sequence[Report]) -> str:
-    rows = []
+    rows, images = [], set()
     for report in reports:
         lost_vms = {one["vm"] for one in report["losses"] if one["kind"] == "vm"}
         for one in report["losses"]:
+            if one["kind"] == "image":
+                # Several nodes report only on a shared pool, where one deletion serves them all.
+                if one["name"] in images:
+                    continue
+                images.add(one["name"])
             with_vm = one["vm"] in lost_vms and one["kind"] != "trash"
             command = _COMMANDS["vm" if with_vm else one["kind"]].format(**one, node=report["node"])
             rows.append(

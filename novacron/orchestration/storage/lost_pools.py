@@ -55,8 +55,8 @@ class LostPools:
         name, others = request.pool, []
         self._check_known(name)
         if name not in self._pools.given_up:
-            others = await self._other_nodes_without(name)
             await self._check_gone(name)
+            others = await self._other_nodes_without(name)
             self._check_no_vm_runs(name)
         losses = [loss._asdict() for loss in self.losses() if loss.pool == name]
         if not request.dry_run:

@@ -3,6 +3,7 @@
 import pytest
 import trio
 
+from novacron.cli.storage.give_up import _format_losses
 from novacron.orchestration.requests import DeleteVm, OfVm, StopVm
 from novacron.orchestration.storage.disks import UndoAddDisk
 from novacron.orchestration.storage.requests import (
@@ -230,13 +231,20 @@ async def test_a_shared_pool_is_given_up_once_no_node_reaches_it(new_data_direct
         vm = await create(a.parts, "db", pool="team", image="base", disk_bytes=None, start=False)
         await b.is_indexed(vm)
         await until(lambda: b.parts.inventory.images, "the image on the other node")
-        (tmp_path / "mount").unlink()
-        with pytest.raises(VmConflictError):
+        with pytest.raises(VmConflictError) as present:
             await give_up(a.parts, "team")
+        (tmp_path / "mount").unlink()
+        with pytest.raises(VmConflictError) as disconnected:
+            await give_up(a.parts, "team")
+        assert ["connection" in one.value.remedy for one in (present, disconnected)] == [
+            False,
+            True,
+        ]
         unplug(tmp_path / "team")
         await b.parts.pools.refresh(b.parts.pools.get("team"))
         assert (await a.parts.lost_pools.give_up(GiveUpPool(pool="team")))["other_nodes"] == ["b"]
-        await give_up(b.parts, "team")
+        reports = [await one.parts.lost_pools.give_up(GiveUpPool(pool="team")) for one in (a, b)]
+        assert _format_losses(reports).count("novacron image delete") == 1
         await do(a.parts, a.parts.vms.delete, DeleteVm(vm="db"))
         await until(lambda: vm.id not in b.catalog.view(), "the end of the VM's record")
         await a.parts.cluster_images.deletion.delete_everywhere("base", ANN)
