@@ -154,6 +154,34 @@ async def test_backups_stay_incremental_even_after_a_kill(pair, ceph, tmp_path, 
     assert ceph.images() == set()
 
 
+async def test_a_restore_spans_ceph_and_directories(pair, ceph, tmp_path, monkeypatch):
+    a, b = pair
+
+    async def restore(name, **more):
+        request = RestoreBackup(target="vault", source="db", name=name, **more)
+        await do(b, b.backups.restores.restore, request)
+        assert (await mebibytes(b, name), await mebibytes(b, name, "data")) == ([1, 0, 0], [2])
+        vm = b.inventory.find_vm(name)
+        return [vm.pool, *(disk.pool for disk in vm.disks if disk.kind == "disk")]
+
+    isolate_restic(tmp_path, monkeypatch)
+    vault = str(quick_repository(tmp_path / "vault"))
+    await a.backups.targets.add(AddBackupTarget(name="vault", location=vault, password=PASSWORD))
+    await bring_isos(a, tmp_path, "a", "fast")
+    await filled(a, firmware="uefi", user_data="#cloud-config\n{}", iso="a")
+    await do(a, a.disks.add, AddDisk(vm="db", name="data", size_bytes=MIB, pool="local"))
+    await write(a, "write -P 2 0 1M", "data")
+    await back_up(a)
+    assert await restore("former") == ["fast", "fast", "local"]
+    assert await restore("inside", pool="fast") == ["fast"] * 3
+    await do(b, b.commands.start, OfVm(vm="inside"))
+    assert await restore("outside", pool="team") == ["team"] * 3
+    assert b.inventory.users(b.inventory.image("a").id) == ["former", "inside"]
+    for parts in pair:
+        await delete_all(parts)
+    assert [name.split("-")[1] for name in ceph.images()] == ["images"]
+
+
 async def test_removed_rbd_snapshots_cost_one_full_read_and_no_data(
     pair, ceph, tmp_path, monkeypatch
 ):
