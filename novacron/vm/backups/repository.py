@@ -67,6 +67,10 @@ class Repository:
         """List the backups of all VMs, or of one, without waiting for a lock."""
         return await self._list("--no-lock", "--tag", f"{TAG},vm-id={vm_id}" if vm_id else TAG)
 
+    async def uncached_index(self) -> Index:
+        """List all backups from the target's own snapshot files, whose damage the cache would hide."""
+        return await self._list("--no-lock", "--no-cache", "--tag", TAG)
+
     async def _list(self, *options: str) -> Index:
         listing = await self._restic.run("snapshots", "--json", *options, action="read")
         try:
