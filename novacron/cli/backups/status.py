@@ -54,8 +54,15 @@ def as_text(status: Mapping[str, Any]) -> str:
     vms, targets = status["vms"], status["targets"]
     rows = [row for vm in vms for row in _vm_rows(vm)]
     notes = [f"{vm['name']}: {text}" for vm in vms for text in vm["problems"]] + status["problems"]
-    if status["uncovered"]:
-        notes.append(f"no schedule covers {', '.join(status['uncovered'])}")
+    notes += [
+        f"backup target {one['name']} is slow, so its list of backups is partly from the node's cache"
+        for one in targets
+        if one["cached"]
+    ]
+    for paused, text in ((False, "no schedule covers"), (True, "only a paused schedule covers")):
+        uncovered = (vm for vm in vms if not vm["schedules"])
+        if names := [vm["name"] for vm in uncovered if bool(vm["paused_schedules"]) == paused]:
+            notes.append(f"{text} {', '.join(names)}")
     if vms:
         notes.append(f"VMs that are ok: {sum(vm['state'] == 'ok' for vm in vms)} of {len(vms)}")
     parts = [
@@ -80,11 +87,12 @@ def _last(held: Mapping[str, Any]) -> tuple[str, str]:
     if not held["reachable"]:
         return "unknown", "unknown"
     backup, read = held["last_good_backup"], held["last_verification"]
+    gone = " (backup gone)" if read and read["backup_gone"] else ""
     return (
         f"{format_time(backup['created_at'])} {backup['id'][:SHORT_ID_LENGTH]}"
         if backup
         else "none",
-        f"{format_time(read['verified_at'])} {read['outcome']}" if read else "never",
+        f"{format_time(read['verified_at'])} {read['outcome']}{gone}" if read else "never",
     )
 
 

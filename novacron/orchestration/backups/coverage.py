@@ -12,7 +12,7 @@ from typing import Final
 from novacron.component import JsonObject
 from novacron.orchestration.backups import core, findings
 from novacron.orchestration.backups.records import BackupStatus, Finding, Schedule, Target
-from novacron.orchestration.backups.schedules import is_overdue
+from novacron.orchestration.backups.schedules import OVERDUE_SECONDS, is_overdue
 from novacron.orchestration.backups.targets import backup_view
 from novacron.record import Record
 from novacron.vm.backups.index import Backup, Index, plausible
@@ -37,6 +37,7 @@ class Listing(Record):
     by_vm: Mapping[str, Sequence[Backup]]
     free_bytes: int | None
     problems: Sequence[str]
+    is_cached: bool = False
 
 
 def listing_of(
@@ -65,13 +66,13 @@ def vm_view(
         if listing.listed is None:
             # Old records only choose the targets to mention; they never stand in for a listing.
             if name in expected or name in status.latest or not has_backup:
-                copies.append(_copy_view(name, None, (), reachable=False))
+                copies.append(_copy_view(name, None, (), (), reachable=False))
                 problems.append(("unknown", ""))
         elif name in expected or vm.id in listing.by_vm:
             own = listing.by_vm.get(vm.id, ())
             whole = [one for one in own if not listing.listed.missing_files(one)]
             good = findings.last_good(whole, found)
-            copies.append(_copy_view(name, good, found, reachable=True))
+            copies.append(_copy_view(name, good, whole, found, reachable=True))
             if own and own[-1] not in whole:
                 problems.append(("damaged", f"its last backup in {name} lacks files"))
             if failure := findings.failure(found, schedules):
@@ -112,26 +113,37 @@ def _lateness(
     elif schedule.verify != "never":
         due_at = findings.verification_due_at(schedule, found, now)
         asked_at = core.next_run(schedule, max(schedule.verify_since, schedule.resumed_at))
-        if max(due_at, asked_at, own[0].created_at) < now - VERIFICATION_OVERDUE_SECONDS:
+        # A VM may have joined the schedule lately. Its oldest backup says so only for hours,
+        # because a short retention leaves no older one.
+        has_waited = due_at > 0 or any(
+            one.schedule == schedule.name and one.created_at < now - OVERDUE_SECONDS for one in own
+        )
+        if has_waited and max(due_at, asked_at) < now - VERIFICATION_OVERDUE_SECONDS:
             yield "overdue", f"its verification by schedule {schedule.name} is overdue"
 
 
 def _copy_view(
-    target: str, good: Backup | None, found: Sequence[Finding], *, reachable: bool
+    target: str,
+    good: Backup | None,
+    whole: Sequence[Backup],
+    found: Sequence[Finding],
+    *,
+    reachable: bool,
 ) -> JsonObject:
     return {
         "target": target,
         "reachable": reachable,
         "last_good_backup": backup_view(target, good) if good else None,
-        "last_verification": _finding_view(found[-1]) if found else None,
+        "last_verification": _finding_view(found[-1], whole) if found else None,
     }
 
 
-def _finding_view(finding: Finding) -> JsonObject:
+def _finding_view(finding: Finding, whole: Sequence[Backup]) -> JsonObject:
     return {
         "verified_at": finding.at,
         "outcome": finding.outcome,
         "backup": finding.backup or None,
+        "backup_gone": bool(finding.backup) and all(one.id != finding.backup for one in whole),
         "booted": finding.booted,
         "error": finding.error,
     }

@@ -25,6 +25,8 @@ from novacron.orchestration.nodes.neighbours import Neighbours
 from novacron.tasks.references import find
 
 MAX_LISTINGS_PER_TARGET: Final = 2  # not in all, or a dead target would make others seem so
+UNCACHED_SECONDS = 12.0  # of the 22 s in which a target must respond
+NODE_SECONDS: Final = 3.0  # a node that is merely busy must not fail `--check`
 
 
 class BackupOverview:
@@ -46,7 +48,7 @@ class BackupOverview:
     async def read(self, request: ReadBackupStatus) -> JsonObject:
         """Raises VmNotFoundError for an unknown VM. A target's failure is part of the response."""
         await self._catalog.cluster.load()
-        await self._neighbours.query_all()
+        await self._neighbours.query_all(NODE_SECONDS)
         vms = self._vms()
         if request.source is not None:
             one = find(request.source, vms, lambda vm: vm.name, "VM", "novacron vm list")
@@ -117,11 +119,15 @@ class BackupOverview:
 
     async def _list(self, target: Target) -> Listing:
         repository, index, free_bytes = self._catalog.repository(target), None, None
-        problems = []
+        problems, is_cached = [], False
         try:
             with responding(target, self._catalog.restic_node.name):
                 async with self._slots[target.name]:
-                    index = await repository.index()
+                    with trio.move_on_after(UNCACHED_SECONDS):
+                        index = await repository.uncached_index()
+                    if index is None:
+                        # Thousands of files, far away. The target still says which of them exist.
+                        index, is_cached = await repository.index(), True
                     free_bytes = await repository.free_bytes()
         except NovaCronError as exc:
             unreachable = (
@@ -132,7 +138,8 @@ class BackupOverview:
             problems.append(f"backup target {target.name} is damaged: {index.unreadable[0]}")
         if free_bytes == 0:
             problems.append(f"backup target {target.name} is full")
-        return coverage.listing_of(target, index, free_bytes, problems, time.time())
+        listing = coverage.listing_of(target, index, free_bytes, problems, time.time())
+        return listing._replace(is_cached=is_cached)
 
     def _backups(self, listings: Sequence[Listing], vm_id: str) -> list[JsonObject]:
         views = [
@@ -149,6 +156,7 @@ def _target_view(listing: Listing) -> JsonObject:
         "name": listing.target.name,
         "location": listing.target.location.url,
         "reachable": listing.listed is not None,
+        "cached": listing.is_cached,
         "free_bytes": listing.free_bytes,
         "backups": len(listing.listed.backups) if listing.listed else None,
     }

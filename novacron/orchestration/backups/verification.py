@@ -81,6 +81,9 @@ class BackupVerification:
         try:
             repository, index = await self._catalog.open(task, target.name, vm_id)
             backup = self._catalog.choose(index, target.name, request.source, request.at)
+            if vm_id and index.unreadable and backup.due_at < int(arguments.run_at):
+                # The backup to verify may be the one that restic has skipped.
+                raise repository.damaged(index.unreadable[0])
         except NovaCronError as exc:
             if vm_id:
                 self._log.add_failure(target, vm_id, attempt, exc)

@@ -18,7 +18,7 @@ WEEKLY = NIGHTLY.model_copy(update={"verify": "weekly"})
 
 
 def backup(day, vm_id="1"):
-    return Backup(f"b{day}", vm_id, "db", day * DAY + 7300, {})
+    return Backup(f"b{day}", vm_id, "db", day * DAY + 7300, {}, "n")
 
 
 def read(*outcomes, **more):
@@ -104,4 +104,9 @@ def test_a_verification_that_never_runs_is_overdue():
     backups = [backup(980), backup(999)]
     assert state(backups, WEEKLY) == state(backups, WEEKLY, read(("intact", 980))) == "overdue"
     assert state(backups, WEEKLY, read(("intact", 995))) == "ok"
+    # All that `--keep-last 1` leaves, on a node whose release does not verify.
+    assert state([backup(999)], WEEKLY) == "overdue"
+    just_made, by_hand = backup(999)._replace(created_at=NOW), backup(999)._replace(schedule="")
+    assert state([by_hand, just_made], WEEKLY) == "ok"
+    assert state([just_made], WEEKLY, read(("intact", 980))) == "overdue"
     assert state(backups, WEEKLY.model_copy(update={"verify_since": NOW - DAY})) == "ok"

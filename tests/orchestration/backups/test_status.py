@@ -1,6 +1,7 @@
 """`backup status` and verification by schedule, on two nodes with real restic."""
 
 import os
+import time
 
 import pytest
 import trio
@@ -10,7 +11,10 @@ from novacron.cli.backups.status import as_text
 from novacron.orchestration.backups import creation, targets, verification_runner
 from novacron.orchestration.backups.records import VERIFICATIONS
 from novacron.orchestration.backups.requests import ReadBackupStatus, RestoreBackup, VerifyBackup
+from novacron.orchestration.backups.verification import VerifyTask
+from novacron.orchestration.controller import WHOLE
 from novacron.orchestration.requests import DeleteVm
+from novacron.stored import new_id
 from novacron.vm.backups.repository import Repository
 from novacron.vm.errors import VmNotFoundError
 from tests.orchestration.backups.nodes import back_up, do, listed
@@ -26,6 +30,16 @@ async def status(parts, source=None):
     found = await parts.backups.overview.read(ReadBackupStatus(source=source))
     responses.BackupOverview.model_validate(found)
     return found
+
+
+def damage(files):
+    for file in files:
+        file.chmod(0o600)
+        file.write_bytes(bytes(file.stat().st_size))
+
+
+async def hang(repository):
+    await trio.sleep_forever()
 
 
 def states(found):
@@ -70,6 +84,7 @@ async def test_only_a_vms_own_backups_count_and_uncovered_vms_are_named(a, b):
     await b.backups.schedules.set_paused("nightly", True)
     found = await status(b, "db")
     assert (states(found), found["uncovered"]) == ({"db": "unscheduled"}, ["db"])
+    assert "only a paused schedule covers db" in as_text(found)
 
 
 async def test_the_target_is_asked_and_records_never_stand_in_for_it(a, tmp_path, monkeypatch):
@@ -90,23 +105,72 @@ async def test_the_target_is_asked_and_records_never_stand_in_for_it(a, tmp_path
         )
         assert "vault is unreachable from a" in as_text(found)
 
-    async def hang(repository):
-        await trio.sleep_forever()
-
     vault.rename(tmp_path / "unmounted")
     await assert_unreachable()
     (tmp_path / "unmounted").rename(vault)
     with monkeypatch.context() as hanging:
         hanging.setattr(targets, "RESPONSE_SECONDS", 0.01)
-        hanging.setattr(Repository, "index", hang)
+        hanging.setattr(Repository, "uncached_index", hang)
         await assert_unreachable()
+
+    with monkeypatch.context() as slow:
+        slow.setattr("novacron.orchestration.backups.status.UNCACHED_SECONDS", 0.01)
+        slow.setattr(Repository, "uncached_index", hang)
+        found = await status(a)
+        assert (found["ok"], found["targets"][0]["cached"]) == (True, True)
+        assert "partly from the node's cache" in as_text(found)
 
     forget = "restic forget $(restic snapshots | grep {} | cut -c-8 | grep '^[0-9a-f]')"
     shell(vault, forget.format("qcow2$"))
     found = await status(a)
     assert (states(found), held(found)["last_good_backup"]) == ({"db": "damaged"}, None)
+    assert held(found)["last_verification"]["backup_gone"]
+    assert "intact (backup gone)" in as_text(found)
     shell(vault, forget.format("json$"))
     assert states(await status(a)) == {"db": "no backup"}
+
+
+async def test_a_damaged_snapshot_file_is_seen_although_the_node_has_cached_it(a, tmp_path):
+    await create(a, "db", start=False)
+    await set_schedule(a, all=True)
+    await back_up(a)
+    assert (await status(a))["ok"]
+    damage((tmp_path / "vault").glob("snapshots/*"))
+    found = await status(a)
+    assert (found["ok"], states(found)) == (False, {"db": "no backup"})
+    assert "vault is damaged" in found["problems"][0]
+
+
+async def test_a_schedule_does_not_verify_an_older_backup_in_place_of_an_unreadable_one(
+    a, b, tmp_path
+):
+    vm = await create(a, "db", start=False)
+    await set_schedule(a, all=True, verify="daily")
+    await back_up(a)
+    older = set((tmp_path / "vault").glob("snapshots/*"))
+    await back_up(a)
+    damage(set((tmp_path / "vault").glob("snapshots/*")) - older)
+    # The other node has nothing in its cache, as after a migration.
+    request = VerifyBackup(target="vault", source=vm.id)
+    arguments = VerifyTask(id=new_id(), request=request, schedule="nightly", run_at=time.time())
+    await b.tasks.wait_ended((await b.tasks.enqueue(arguments, "db", caller="t")).id)
+    assert count(b, "backup.verify", "failed") == 1
+    assert states(await status(b)) == {"db": "failed"}
+
+
+async def test_a_paused_schedule_does_not_verify(a, calendar, monkeypatch):
+    for module in (creation, verification_runner):
+        monkeypatch.setattr(module, "time", calendar)
+    a.stop_work("verify backups by schedule")
+    await create(a, "db", start=False)
+    await set_schedule(a, all=True, verify="daily")
+    calendar.days = 1
+    await run_once(a)
+    for paused in (True, False):
+        await a.backups.schedules.set_paused("nightly", paused)
+        await a.backups.verification_runner._reconcile(WHOLE)
+        assert any(task["kind"] == "backup.verify" for task in a.tasks.list()) != paused
+    await until(lambda: not a.tasks.unfinished())
 
 
 async def test_a_schedule_verifies_weekly_and_damage_stands_until_a_verification_passes(
@@ -136,7 +200,7 @@ async def test_a_schedule_verifies_weekly_and_damage_stands_until_a_verification
         assert (count(a, "backup.verify"), count(a, "backup.verify", "failed")) == expected
 
     await verifications_after(1, (1, 0))
-    assert [*verification_runner._verified.values] == [("db", "vault")]
+    await until(lambda: [*verification_runner._verified.values] == [("db", "vault")])
     healthy = {path: path.read_bytes() for path in (tmp_path / "vault").glob("data/*/*")}
     damage_largest_pack(tmp_path / "vault")
     await verifications_after(7, (1, 0))

@@ -62,6 +62,9 @@ class BackupVerificationResult(Response):
         description="intact, damaged, or failed for another reason, which says nothing about the data."
     )
     backup: str | None = Field(description="The backup's id; null if none could be chosen.")
+    backup_gone: bool = Field(
+        description="Whether that backup has since expired, been deleted or lost files."
+    )
     booted: bool = Field(description="Whether it was also to boot the backup.")
     error: str = Field(description="Why it did not end with intact.")
 
@@ -97,6 +100,9 @@ class CheckedBackupTarget(BackupTarget):
 
     reachable: bool = Field(
         description="Whether its backups could be listed; `problems` says why not."
+    )
+    cached: bool = Field(
+        description="If true, it was too slow: it named its snapshot files, but the node's cache supplied their content."
     )
     free_bytes: int | None = Field(description="Null if it is unreachable or cannot tell, as S3.")
     backups: int | None = Field(description="How many it holds, of any VM; null if unreachable.")

@@ -54,6 +54,7 @@ export class BackupStatus {
     return [
       status.problems.map((text) => warning(text)),
       content(status),
+      status.targets.map((one) => note(one.cached && `${one.name} is slow, so its list of backups is partly from the node's cache.`)),
       row(note(`Checked from ${status.checked_from}, ${dateTime(status.checked_at)}`), button("Check again", again, { disabled: this.#loading })),
     ];
   }
@@ -66,7 +67,7 @@ export function lastGoodBackup({ reachable, last_good_backup: backup }) {
 
 export function lastVerification({ reachable, last_verification: last }) {
   if (!reachable) return "Unknown";
-  return last ? [dateTime(last.verified_at), " ", badge(last.outcome)] : "Never";
+  return last ? [dateTime(last.verified_at), " ", badge(last.outcome), note(last.backup_gone && "That backup is gone")] : "Never";
 }
 
 export const scheduleNames = (vm) => [...vm.schedules, ...vm.paused_schedules.map((name) => `${name} (paused)`)].join(", ") || "None";

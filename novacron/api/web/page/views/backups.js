@@ -121,13 +121,18 @@ const VM_COLUMNS = [
 
 const MAX_NAMED = 10;
 
-function summary({ ok, vms, uncovered }) {
+function summary({ ok, vms }) {
   const troubled = vms.flatMap((vm) => vm.problems.map((text) => `${vm.name}: ${text}`));
   const more = (list) => (list.length > MAX_NAMED ? ` and ${list.length - MAX_NAMED} more` : "");
+  const uncovered = (paused, text) => {
+    const names = vms.filter((vm) => !vm.schedules.length && vm.paused_schedules.length > 0 === paused).map((vm) => vm.name);
+    return names.length > 0 && warning(`${text} ${names.slice(0, MAX_NAMED).join(", ")}${more(names)}.`);
+  };
   return [
     troubled.slice(0, MAX_NAMED).map((text) => warning(text)),
     more(troubled) && warning(`…${more(troubled)}; see each VM's tab Backups.`),
-    uncovered.length > 0 && warning(`No schedule covers ${uncovered.slice(0, MAX_NAMED).join(", ")}${more(uncovered)}.`),
+    uncovered(false, "No schedule covers"),
+    uncovered(true, "Only a paused schedule covers"),
     ok && vms.length > 0 && h("p", { class: "banner good" }, "Every VM is backed up."),
   ];
 }
