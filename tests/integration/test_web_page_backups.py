@@ -52,7 +52,8 @@ def test_backups_need_no_terminal(node, browser, tmp_path):
         "Save",
         {"Name": "nightly", "VMs": "db", "Tags": "prod", "Days": "Sat, sun", "Verify": "Weekly"},
     )
-    browser.wait_for_text("7 daily, 4 weekly Weekly")
+    browser.wait_for_text("Verifies weekly")
+    browser.wait_for_text("7 daily, 4 weekly")
     browser.wait_for_text("db, tag prod")
     browser.wait_for_text("db no backup vault None Never nightly", "#backup-vms")
 

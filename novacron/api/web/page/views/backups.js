@@ -92,9 +92,8 @@ const targetColumns = (checked = []) => [
 const scheduleColumns = (targets) => [
   { title: "Schedule", cell: (one) => [one.name, " ", one.paused && badge("paused"), note(`to ${one.target}`)] },
   { title: "VMs", long: true, value: (one) => (one.all ? "All" : [...one.vms, ...one.tags.map((tag) => `tag ${tag}`)].join(", ")) },
-  { title: "When", cell: (one) => [`${one.days.join(", ") || "Daily"} ${one.at}`, note(one.time_zone)] },
+  { title: "When", cell: (one) => [`${one.days.join(", ") || "Daily"} ${one.at}`, note(one.time_zone), note(one.verify !== "never" && `Verifies ${one.verify}`)] },
   { title: "Keeps", minor: true, value: (one) => retention(one).join(", ") || "All" },
-  { title: "Verifies", minor: true, value: (one) => Object.fromEntries(VERIFY)[one.verify] },
   { title: "Next run", minor: true, cell: (one) => dateTime(one.paused ? null : one.next_run_at) },
   {
     end: true,
