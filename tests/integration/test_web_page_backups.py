@@ -52,7 +52,8 @@ def test_backups_need_no_terminal(node, browser, tmp_path):
         "Save",
         {"Name": "nightly", "VMs": "db", "Tags": "prod", "Days": "Sat, sun", "Verify": "Weekly"},
     )
-    browser.wait_for_text("7 daily, 4 weekly Weekly")
+    browser.wait_for_text("Verifies weekly")
+    browser.wait_for_text("7 daily, 4 weekly")
     browser.wait_for_text("db, tag prod")
     browser.wait_for_text("db no backup vault None Never nightly", "#backup-vms")
 
@@ -73,6 +74,9 @@ def test_backups_need_no_terminal(node, browser, tmp_path):
     browser.wait_for_text("unreachable", "#backup-targets")
     look(browser, "backups-unreachable")
     (tmp_path / "unmounted").rename(vault)
+    browser.click("Pause")
+    submit(browser, "Pause")
+    browser.wait_for_text("Only a paused schedule covers db")
     browser.click("Delete")
     submit(browser, "Delete")
     browser.wait_for_text("No schedules")

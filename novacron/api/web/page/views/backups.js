@@ -92,9 +92,8 @@ const targetColumns = (checked = []) => [
 const scheduleColumns = (targets) => [
   { title: "Schedule", cell: (one) => [one.name, " ", one.paused && badge("paused"), note(`to ${one.target}`)] },
   { title: "VMs", long: true, value: (one) => (one.all ? "All" : [...one.vms, ...one.tags.map((tag) => `tag ${tag}`)].join(", ")) },
-  { title: "When", cell: (one) => [`${one.days.join(", ") || "Daily"} ${one.at}`, note(one.time_zone)] },
+  { title: "When", cell: (one) => [`${one.days.join(", ") || "Daily"} ${one.at}`, note(one.time_zone), note(one.verify !== "never" && `Verifies ${one.verify}`)] },
   { title: "Keeps", minor: true, value: (one) => retention(one).join(", ") || "All" },
-  { title: "Verifies", minor: true, value: (one) => Object.fromEntries(VERIFY)[one.verify] },
   { title: "Next run", minor: true, cell: (one) => dateTime(one.paused ? null : one.next_run_at) },
   {
     end: true,
@@ -121,13 +120,18 @@ const VM_COLUMNS = [
 
 const MAX_NAMED = 10;
 
-function summary({ ok, vms, uncovered }) {
+function summary({ ok, vms }) {
   const troubled = vms.flatMap((vm) => vm.problems.map((text) => `${vm.name}: ${text}`));
   const more = (list) => (list.length > MAX_NAMED ? ` and ${list.length - MAX_NAMED} more` : "");
+  const uncovered = (paused, text) => {
+    const names = vms.filter((vm) => !vm.schedules.length && vm.paused_schedules.length > 0 === paused).map((vm) => vm.name);
+    return names.length > 0 && warning(`${text} ${names.slice(0, MAX_NAMED).join(", ")}${more(names)}.`);
+  };
   return [
     troubled.slice(0, MAX_NAMED).map((text) => warning(text)),
     more(troubled) && warning(`…${more(troubled)}; see each VM's tab Backups.`),
-    uncovered.length > 0 && warning(`No schedule covers ${uncovered.slice(0, MAX_NAMED).join(", ")}${more(uncovered)}.`),
+    uncovered(false, "No schedule covers"),
+    uncovered(true, "Only a paused schedule covers"),
     ok && vms.length > 0 && h("p", { class: "banner good" }, "Every VM is backed up."),
   ];
 }
