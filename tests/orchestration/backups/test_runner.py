@@ -72,6 +72,11 @@ async def test_a_schedule_catches_up_follows_its_vm_and_runs_once(members, a, b,
     calendar.days, members[1].has_quorum = 4, False
     await run_once(b)
     members[1].has_quorum = True
+    # Beyond the partition, a live restore might have been reading the expired backup.
+    *kept, without_quorum = await listed(a)
+    assert (kept, without_quorum["incremental"]) == (before, True)
+    calendar.days = 5
+    await run_once(b)
     by_hand, latest = await listed(a)
     assert (by_hand, latest["incremental"]) == (before[0], True)
     assert await restored(a) == disks(b)
