@@ -58,6 +58,8 @@ ALLOWED_BLOCKING = {
     ("novacron/vm/networks/kernel/commands.py", "subprocess.run"): IN_THE_SERVICE,
     ("novacron/vm/networks/kernel/dnsmasq.py", "subprocess.Popen"): IN_THE_SERVICE,
     ("novacron/vm/networks/kernel/dnsmasq.py", "time.sleep"): IN_THE_SERVICE,
+    ("novacron/vm/backups/serving/files.py", "time.sleep"): "a process without event loop",
+    ("novacron/vm/backups/serving/sftp.py", "subprocess.Popen"): "a process without event loop",
     ("novacron/vm/networks/own_service.py", "subprocess.run"): "a shell that returns at once",
     ("novacron/environment/ports.py", "socket.getaddrinfo"): "numeric, or in a worker thread",
     ("novacron/database/sqlite/connection.py", "time.sleep"): IN_A_WORKER,
@@ -237,6 +239,7 @@ TESTED_ELSEWHERE = {
     "monitoring/alerts": "monitoring/test_rules.py",
     "orchestration/metrics": "orchestration/nodes/test_history.py",
     "orchestration/vms/trash": "orchestration/storage/test_trash.py",
+    "vm/backups/serving": "vm/backups/test_disk_server.py",
     "vm/passthrough": "orchestration/vms/test_pci_passthrough.py",
 }
 

@@ -115,10 +115,9 @@ class ClusterStateService:
         self._gossip = GossipStore(node_id, network)
         self.mode = GossipMode(consensus, self._gossip, forced=settings.mode == "gossip")
         self.store = HybridStore(consensus, self._gossip, self.mode)
+        replica = directory.state / REPLICA_FILE
         self.collections = Collections(
-            self.store,
-            directory.state / REPLICA_FILE,
-            lambda: bool(self.external) or self.is_voter(node_id),
+            self.store, replica, lambda: bool(self.external) or self.is_voter(node_id)
         )
         self.members = MemberSync(network, self.collections)
         self._clusters = security.certificates.cluster_hashes()

@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 from typing import Final, Literal
 
+from novacron.durable import make_directory
 from novacron.stored import Stored, new_id
 
 State = Literal["running", "ended", "unknown"]
@@ -47,7 +48,7 @@ class Processes:
                 process = Process(
                     target=target, host=host, pid=pid, started_at=now, identity=identity
                 )
-                self._folder.mkdir(parents=True, exist_ok=True)
+                make_directory(self._folder)
                 path.write_text(process.model_dump_json())
                 for one in (path, self._folder):
                     _sync(one)
