@@ -18,12 +18,14 @@ import traceback
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
+from random import Random
 
 from tests.model.machine import run_episode
 from tests.model.mounts import mount_firmware, mount_tmpfs
 from tests.model.nodes import Cluster
 from tests.model.plants import PLANTS
 from tests.model.steps import Steps
+from tests.model.stories import backup_tour
 
 UNAVAILABLE = 77
 _CLONE_NEWNS, _CLONE_NEWNET, _PR_SET_CHILD_SUBREAPER = 0x20000, 0x40000000, 36
@@ -51,7 +53,10 @@ def run(cluster: Cluster, args: argparse.Namespace) -> tuple[Steps, bool]:
     steps = Steps(cluster, args.verbose)
     for seed in count(args.seed):
         try:
-            run_episode(steps, seed, args.steps)
+            if args.backups:
+                backup_tour(steps, Random(seed))
+            else:
+                run_episode(steps, seed, args.steps)
         except (Exception, KeyboardInterrupt) as exc:
             for node in cluster.nodes.values():
                 print(f"--- the log of {node.name} ends with\n{node.log_end()}")
@@ -74,6 +79,7 @@ def main() -> int:
     parser.add_argument("--steps", type=int, default=1000)
     parser.add_argument("--plant", choices=PLANTS, help="put this fault into the nodes")
     parser.add_argument("--ceph", action="store_true", help="add a pool in Ceph")
+    parser.add_argument("--backups", action="store_true", help="only back up, restore and delete")
     parser.add_argument("--verbose", action="store_true", help="print each step")
     args = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)

@@ -114,6 +114,32 @@ def chain_breaking_deletion() -> None:
     _replace(Index, "garbage", own_files)
 
 
+def restore_without_increments() -> None:
+    """A restore downloads the increments, but does not apply them."""
+    from novacron.vm.backups import reader
+
+    commit = reader.qemu_img.commit
+
+    async def unless_restoring(*arguments: Any, **options: Any) -> None:
+        if options.get("what") != reader.ACTION:
+            await commit(*arguments, **options)
+
+    _replace(reader.qemu_img, "commit", unless_restoring)
+
+
+def live_restore_without_increments() -> None:
+    """A live restore copies only the full backup with which a disk's chain begins."""
+    from novacron.vm.backups.reader import BackupReader
+
+    chain = BackupReader.chain
+
+    def only_base(self: Any, disk: Any) -> Any:
+        whole = chain(self, disk)
+        return whole.model_copy(update={"files": dict(sorted(whole.files.items())[:1])})
+
+    _replace(BackupReader, "chain", only_base)
+
+
 PLANTS = {
     plant.__name__: plant
     for plant in (
@@ -122,6 +148,8 @@ PLANTS = {
         deleting_migration,
         early_mirror_end,
         chain_breaking_deletion,
+        restore_without_increments,
+        live_restore_without_increments,
     )
 }
 

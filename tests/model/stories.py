@@ -20,7 +20,7 @@ from tests.model.operations.disks import AddDisk, LimitDisk, MoveDisk, Resize
 from tests.model.operations.power import Pause, Resume, Start
 from tests.model.operations.snapshots import DeleteSnapshot, Restore, Snapshot
 from tests.model.operations.trash import PurgeDeleted, ReviveVm
-from tests.model.operations.vms import Delete, Migrate
+from tests.model.operations.vms import Create, Delete, Migrate
 from tests.model.steps import Steps
 
 
@@ -45,6 +45,16 @@ def _full_target(steps: Steps, random: Random) -> None:
     before, during = [[BackUp], [BackUp]], [[BackUp], Steps.make_room, [restore], [DeleteBackup]]
     change = partial(Steps.change_target_space, random=random)
     steps.story([*before, change, *during, change, [BackUp]], random)
+
+
+def backup_tour(steps: Steps, random: Random) -> None:
+    """A whole episode with every kind of restore, which a short run does not reach by chance."""
+    change = partial(Steps.change_target_space, random=random)
+    restores = [[RestoreBackup], [RestoreLive], [ReplaceFromBackup]]
+    before = [[Start], [AddDisk], [BackUp], [BackUp]]
+    steps.operate([Create], random)
+    steps.story([*before, *restores, change, [BackUp], [DeleteBackup], change], random)
+    steps.empty_cluster()
 
 
 def stories(random: Random) -> Iterator[Callable[[Steps], None]]:

@@ -35,6 +35,18 @@ def test_a_short_seeded_run_keeps_every_disk() -> None:
     assert done.returncode == 0, done.stdout
 
 
+def test_every_kind_of_restore_brings_back_the_bytes_of_its_backup() -> None:
+    done = run("--backups", "--seed", "1", "--steps", "1")
+    assert done.returncode == 0, done.stdout
+    for kind in (
+        "RestoreBackup",
+        "RestoreLive",
+        "ReplaceFromBackup",
+        "DeleteBackup on a full target",
+    ):
+        assert re.search(rf"^{kind} +1 done$", done.stdout, re.MULTILINE), done.stdout
+
+
 @soak_only
 @pytest.mark.timeout(4 * 3600)
 @pytest.mark.parametrize("part", range(4))
@@ -67,3 +79,18 @@ def test_a_planted_fault_is_found(plant: str, symptom: str) -> None:
     done = run("--plant", plant, "--steps", "1000")
     assert done.returncode == 1, done.stdout
     assert re.search(symptom, done.stdout), done.stdout
+
+
+@soak_only
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize(
+    ("plant", "operation"),
+    [
+        ("restore_without_increments", "RestoreBackup"),
+        ("live_restore_without_increments", "RestoreLive"),
+    ],
+)
+def test_a_planted_fault_in_a_restore_is_found(plant: str, operation: str) -> None:
+    done = run("--backups", "--plant", plant, "--steps", "200")
+    assert done.returncode == 1, done.stdout
+    assert re.search(rf"{operation}\(.*\nTraceback[\s\S]*\.content is", done.stdout), done.stdout
