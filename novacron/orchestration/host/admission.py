@@ -379,6 +379,11 @@ class VmAdmission:
             added = tuple(nic for nic in vm.nics if nic.network not in networks_of(request.before))
             await self.networks.check(vm.model_copy(update={"nics": added}), what, arriving=True)
             return
+        now = self._inventory.vms.get(vm.id)
+        if request.purpose is Purpose.RESTORE and not request.runs and now is not None:
+            # A network that the VM lacks already must not keep an operator from its data.
+            added = tuple(nic for nic in vm.nics if nic.network not in networks_of(now))
+            vm = vm.model_copy(update={"nics": added})
         await self.networks.check(vm, what, arriving=request.adds_vm)
         # The other operations reserve what they need.
         if request.runs and request.purpose in (Purpose.START, Purpose.MIGRATE, Purpose.FAIL_OVER):

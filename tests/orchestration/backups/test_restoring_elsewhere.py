@@ -281,3 +281,14 @@ async def test_the_disks_of_a_stopped_vm_that_is_too_large_for_the_host_are_repl
     assert len(result["trash"]) == 1
     with pytest.raises(VmCapacityError):
         await a.power.start(a.inventory.find_vm("db"))
+
+
+async def test_the_disks_of_a_stopped_vm_whose_network_is_gone_are_replaced(members, a):
+    await add_network(members[0])
+    await add_vm(members[0], "db", "10.20.0.5")
+    await back_up(a)
+    await delete(members, "db")
+    await members[0].networks.delete("backend")
+    assert (await restore(a))["before_start"]
+    result = await do(a, a.backups.disks.replace, ReplaceFromBackup(vm="db", **VAULT))
+    assert len(result["trash"]) == 1
