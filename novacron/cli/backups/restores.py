@@ -171,7 +171,10 @@ def restore_backup(args: argparse.Namespace) -> int:
     if args.all and (args.name or args.replace or args.at_node):
         raise ArgumentError("--all cannot be combined with --name, --replace or --node")
     if args.live and (args.all or args.replace):
-        raise ArgumentError("--live restores one new VM", remedy="leave out --all and --replace")
+        instead = (
+            "name one VM in place of --all" if args.all else "use --name NEW in place of --replace"
+        )
+        raise ArgumentError("--live restores one new VM", remedy=instead)
     if not args.all and (args.skip_deleted or args.cluster or args.dry_run):
         raise ArgumentError("--skip-deleted, --cluster and --dry-run need --all")
     if args.replace and args.pool:

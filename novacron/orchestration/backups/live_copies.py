@@ -135,14 +135,15 @@ class LiveCopies:
             return
         else:
             step = await self._copy_while_stopped(vm, disks[0])
+        if has_advanced := step.position_bytes > self._positions.get(id, 0):
+            self._positions[id] = step.position_bytes
         assert disks[0].restoring is not None
         if server.problem and (step.error or step.is_new):
             what = f"cannot read backup target {disks[0].restoring.target}"
             raise problem_error(what, server.problem)
         if step.error:
             raise VmError(f"cannot copy disk {disks[0].name} of {vm.name}", why=step.error)
-        if step.position_bytes > self._positions.get(id, 0):
-            self._positions[id] = step.position_bytes
+        if has_advanced:
             self._problems.pop(id, None)
 
     async def _copy_under_guest(self, guest: Guest, disk: Disk, server: DiskServer) -> Step:
