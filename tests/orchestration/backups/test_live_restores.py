@@ -154,7 +154,7 @@ async def test_the_copy_goes_on_after_a_kill_with_or_without_a_guest(a, copying)
     await until(lambda: a.inventory.find_vm("db").wanted == "stopped", "the exit")
     copier = disk_stream.Copier(a.hypervisor, a.pools, a.inventory.find_vm("db").id)
     await wait_for_copier(copier)
-    assert await a.node[Backups].has_records()
+    assert await loads_before_ready(a)
     await do(a, a.commands.start, OfVm(vm="db"))
     assert not await copier.is_running()
     await write(a, f"write -P 7 {5 * MIB} 1k")
@@ -163,9 +163,14 @@ async def test_the_copy_goes_on_after_a_kill_with_or_without_a_guest(a, copying)
     copying.set()
     await copied(a)
     assert not await copier.is_running()
-    assert not await a.node[Backups].has_records()
+    assert not await loads_before_ready(a)
     assert disks(a) == with_write(with_write(content, 3 * MIB), 5 * MIB)
     await assert_no_leftovers(a)
+
+
+async def loads_before_ready(parts):
+    """Not the instance's own method: the fixture loads every feature."""
+    return await Backups.has_records(parts.node[Backups])
 
 
 async def wait_for_copier(copier):
@@ -195,10 +200,10 @@ async def test_a_backup_is_released_with_the_vm_that_reads_it(a, b, copying):
     deletion = OfBackup(target="vault", backup=backup)
     await do(a, a.backups.disks.attach, AttachBackup(vm="db", target="vault", disk="data"))
     await create(b, "rescue")
-    assert not await b.node[Backups].has_records()
+    assert not await loads_before_ready(b)
     await do(b, b.backups.disks.attach, AttachBackup(vm="rescue", source="db", target="vault"))
     await do(a, a.commands.stop, StopVm(vm="db", force=True))
-    assert await b.node[Backups].has_records()
+    assert await loads_before_ready(b)
     vm = a.inventory.find_vm("db")
     await wait_for_copier(copier := disk_stream.Copier(a.hypervisor, a.pools, vm.id))
     await do(a, a.vms.delete, DeleteVm(vm="db"))
