@@ -40,11 +40,11 @@ def count(parts, kind, state="done"):
     return sum((task["kind"], task["state"]) == (kind, state) for task in parts.tasks.list())
 
 
-async def run_once(parts):
-    before = count(parts, "backup.expire")
+async def run_once(parts, retention="done"):
+    before = count(parts, "backup.expire", retention)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(parts.backups.runner.controller.run)
-        await until(lambda: count(parts, "backup.expire") > before, "a scheduled run")
+        await until(lambda: count(parts, "backup.expire", retention) > before, "a scheduled run")
         await trio.sleep(0.2)
         nursery.cancel_scope.cancel()
 
@@ -70,7 +70,7 @@ async def test_a_schedule_catches_up_follows_its_vm_and_runs_once(members, a, b,
 
     await write(b, "write -P 7 0 4k")
     calendar.days, members[1].has_quorum = 4, False
-    await run_once(b)
+    await run_once(b, retention="failed")
     members[1].has_quorum = True
     # Beyond the partition, a live restore might have been reading the expired backup.
     *kept, without_quorum = await listed(a)
