@@ -76,6 +76,8 @@ CHANGES = {
     "backup delete": "3f2a9c1e --from vault",
     "backup attach": "web --from vault",
     "backup detach": "web",
+    "backup target prune": "vault",
+    "backup target unlock": "vault",
     "node drain": "",
     "node undrain": "",
     "rebalance": "",
