@@ -57,7 +57,7 @@ _INERT: Final[dict[str, object]] = {
 class _Schedules(Collection[Schedule]):
     """Stores a paused schedule as one without VMs that keeps every backup.
 
-    Release 3012f1f5 ignores ``paused``, and would otherwise go on. The real values are set aside.
+    Release 3012f1f5 ignores ``paused``, and would otherwise run it. The real values are set aside.
     """
 
     def put(self, key: str, record: Schedule) -> Put:
