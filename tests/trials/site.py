@@ -30,6 +30,7 @@ from tests.trials.counters import Counters, build_image
 from tests.vm.launching import end_processes
 
 PATIENCE = 240.0
+NAMES = tuple(f"node-{letter}" for letter in "abcde")
 SHOWN = ("time", "message", "vm", "peer")
 
 
@@ -37,7 +38,7 @@ class Host(Machine):
     """A node with a network, a disk and a time of day of its own."""
 
     def __init__(self, lab: Lab, router: Namespace, root: Path, number: int, **settings: str):
-        self.name = f"node-{'abcde'[number]}"
+        self.name = NAMES[number]
         self.number = number
         self.namespace = lab.namespace("host")
         cable = lab.veth(router, self.namespace)
@@ -132,15 +133,15 @@ class Host(Machine):
 
 
 class Site:
+    host_type = Host
+
     def __init__(self, stack: ExitStack, count: int, **settings: str) -> None:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="novacron-site-")))
         # QEMU runs as another user.
         root.chmod(0o755)
         self._pool = root / "team"
         self._pool.mkdir()
-        self.image = build_image(root)
-        self.counters = Counters(root)
-        stack.callback(self.counters.close)
+        self._prepare_guests(stack, root)
         lab = stack.enter_context(Lab())
         self._router = lab.namespace("router")
         self._router.sysctl({"net.ipv4.ip_forward": 1})
@@ -152,7 +153,9 @@ class Site:
             "boot.health.failures": "100",
             "api.request_timeout": "120",
         }
-        self.hosts = [Host(lab, self._router, root, number, **settings) for number in range(count)]
+        self.hosts = [
+            self.host_type(lab, self._router, root, number, **settings) for number in range(count)
+        ]
         for host in self.hosts:
             host.data.mkdir()
             run(["mount", "-t", "tmpfs", "-o", "size=4g,mode=700", "tmpfs", str(host.data)])
@@ -160,6 +163,11 @@ class Site:
             stack.callback(host.power_off)
         self.vms: dict[str, str] = {}
         """Ids by name."""
+
+    def _prepare_guests(self, stack: ExitStack, root: Path) -> None:
+        self.image = build_image(root)
+        self.counters = Counters(root)
+        stack.callback(self.counters.close)
 
     def form(self) -> None:
         """The first makes the authority, and the others join it by token."""
@@ -170,8 +178,8 @@ class Site:
             host.settings["network.seeds"] = json.dumps([first.peer])
         boot(others)
 
-    def create(self, at: Host, name: str, *options: str) -> None:
-        at.run("vm", "create", name, "--image", "counter", "--memory", "64M", *options)
+    def create(self, at: Host, name: str, *options: str, image: str = "counter") -> None:
+        at.run("vm", "create", name, "--image", image, "--memory", "64M", *options)
         self.vms[name] = at.json("vm", "show", name)["id"]
 
     @contextmanager
@@ -255,9 +263,9 @@ def boot(hosts: Collection[Host]) -> None:
 
 
 @contextmanager
-def open_site(count: int, **settings: str) -> Iterator[Site]:
+def open_site(count: int, kind: type[Site] = Site, **settings: str) -> Iterator[Site]:
     with ExitStack() as stack:
-        site = Site(stack, count, **settings)
+        site = kind(stack, count, **settings)
         try:
             yield site
         finally:

@@ -6,20 +6,34 @@ import argparse
 import secrets
 import signal
 import statistics
+import subprocess
 import sys
 import traceback
+from collections.abc import Collection
+from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
+from tests.model.cluster.bad_days import WEIGHTS, BadDays
 from tests.model.cluster.machine import FaultMachine
-from tests.model.cluster.steps import HOSTS, WEIGHTS, Steps
+from tests.model.cluster.plants import PLANTS
+from tests.model.cluster.site import WholeSite
+from tests.model.cluster.steps import HOSTS, Steps
 from tests.model.examples import run_example
-from tests.trials.site import open_site
+from tests.trials.site import Site, open_site
+
+SEEDS_PER_JOB = 1000
 
 
-def run(first_seed: int, faults: int, only: list[str]) -> None:
+def run(
+    first_seed: int, faults: int, only: Collection[str] = (), plant: str = "", *, whole: bool = True
+) -> None:
+    """Without *whole*, the cluster has only the VMs in the shared pool, and the steps of steps.py."""
     print(f"seed {first_seed}", flush=True)
-    with open_site(HOSTS, **{"orchestration.fill_to": "0"}) as site:
-        steps = Steps(site, only)
+    kind = WholeSite if whole else Site
+    with open_site(HOSTS, kind, **{"orchestration.fill_to": "0"}) as site:
+        for host in site.hosts if plant else ():
+            host.plant = plant
+        steps = (BadDays if whole else Steps)(site, only)
         steps.populate()
         for seed in count(first_seed):
             run_example(FaultMachine, steps, seed, faults)
@@ -32,17 +46,48 @@ def run(first_seed: int, faults: int, only: list[str]) -> None:
         print(f"fail-over: median {median:.1f} s, longest {max(seconds):.1f} s, n={len(seconds)}")
 
 
+def run_jobs(args: argparse.Namespace) -> int:
+    """Share the faults among independent clusters, each in a process and with a seed of its own."""
+
+    def run_job(job: int) -> int:
+        seed, faults = args.seed + job * SEEDS_PER_JOB, len(range(job, args.faults, args.jobs))
+        options = [f"--seed={seed}", f"--faults={faults}", *(f"--only={one}" for one in args.only)]
+        options += [f"--plant={args.plant}"] if args.plant else []
+        command = [sys.executable, "-m", "tests.model.cluster", *options]
+        with subprocess.Popen(
+            command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        ) as process:
+            processes.append(process)
+            for line in process.stdout:
+                print(f"[{seed}] {line}", end="", flush=True)
+        return process.returncode
+
+    processes: list[subprocess.Popen[str]] = []
+    with ThreadPoolExecutor(args.jobs) as pool:
+        try:
+            failed = sum(map(bool, pool.map(run_job, range(args.jobs))))
+        finally:
+            for process in processes:
+                process.terminate()
+    print(f"FAILED in {failed} of {args.jobs} jobs" if failed else f"{args.faults} faults passed")
+    return int(failed > 0)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.model.cluster", description=__doc__)
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="default: new")
     parser.add_argument("--faults", type=int, default=200)
+    parser.add_argument("--jobs", type=int, default=1, help="clusters that share the faults")
     parser.add_argument("--only", choices=WEIGHTS, action="append", default=[], help="these steps")
+    parser.add_argument("--plant", choices=PLANTS, help="put this fault into the nodes")
     args = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+    if args.jobs > 1:
+        return run_jobs(args)
     try:
-        run(args.seed, args.faults, args.only)
+        run(args.seed, args.faults, args.only, args.plant or "")
     except Exception:
-        print(traceback.format_exc(limit=-4), f"FAILED; repeat with --seed {args.seed}")
+        print(traceback.format_exc(limit=-6), f"FAILED; repeat with --seed {args.seed}")
         return 1
     return 0
 

@@ -25,16 +25,27 @@ UNPROTECTED = "batch"
 OUTAGES = (*faults.FAULTS, faults.wiped_state, faults.restored)
 TAKEOVER_SECONDS = (8, 14)
 """After a fault begins: a VM is frozen, and another node is about to start it."""
+WEIGHTS = {
+    "lose_host": 5,
+    "flap": 7,
+    "interrupt_task": 3,
+    "upgrade": 2,
+    "blackout": 1,
+    "reinstall": 1,
+}
 
 
 class Steps:
+    weights = WEIGHTS
+    protected: tuple[str, ...] = PROTECTED
+
     def __init__(self, site: Site, only: Collection[str] = ()) -> None:
         self.site = site
         self.done = 0
         self.tally: Counter[str] = Counter()
         self.failover_seconds: list[float] = []
         """From the victim's last heartbeat to the guest's first write on another host."""
-        self._weights = {step: n for step, n in WEIGHTS.items() if step in only or not only}
+        self._weights = {step: n for step, n in self.weights.items() if step in only or not only}
 
     def populate(self) -> None:
         site = self.site
@@ -42,23 +53,33 @@ class Steps:
         first = site.hosts[0]
         first.run("image", "import", str(site.image), "--kind", "disk", "--pool", "team")
         site.until_voting(VOTERS)
-        common = ("--pool", "team", "--autostart", "always", "--restart", "always")
-        for name, host in zip((*PROTECTED, UNPROTECTED), site.hosts[::-1], strict=False):
-            policy = "restart" if name in PROTECTED else "wait"
-            site.create(host, name, *common, "--node", host.name, "--on-node-loss", policy)
+        self._create_vms()
         site.until_whole()
         for host in site.hosts:
             with faults.clean_stop(site, [host]):
                 host.back_up()
         self._check_recovered()
 
+    def _create_vms(self) -> None:
+        common = ("--pool", "team", "--autostart", "always", "--restart", "always")
+        for name, host in zip((*PROTECTED, UNPROTECTED), self.site.hosts[::-1], strict=False):
+            policy = "restart" if name in PROTECTED else "wait"
+            options = ("--node", host.name, "--on-node-loss", policy, *self._options(name))
+            self.site.create(host, name, *common, *options)
+
+    def _options(self, name: str) -> list[str]:
+        return []
+
     def take_any(self, random: Random) -> None:
         [step] = random.choices(list(self._weights), list(self._weights.values()))
         began = time.monotonic()
-        getattr(self, step)(random)
+        self._take(step, random)
         self._check_recovered()
         self.done += 1
         print(f"    recovered after {time.monotonic() - began:.0f} s", flush=True)
+
+    def _take(self, step: str, random: Random) -> None:
+        getattr(self, step)(random)
 
     # --- Steps -------------------------------------------------------------------------------------
 
@@ -70,7 +91,7 @@ class Steps:
         trio.run(victim.next_heartbeat, self._voters()[0])
         began = time.monotonic()
         with fault(self.site, [victim]):
-            self.site.until_counting(self.site.without([victim]), PROTECTED)
+            self.site.until_counting(self.site.without([victim]), self.protected)
             if moving and fault in faults.FAULTS:
                 self.failover_seconds.append(time.monotonic() - began)
         self._recover_if_forgotten(fault, [victim])
@@ -80,6 +101,7 @@ class Steps:
         fault = random.choice(OUTAGES)
         count = random.choice((1, 1, 2, 3)) if fault in faults.FAULTS else 1
         victims = list({self._victim(random), *random.sample(self.site.hosts, count - 1)})
+        fault = self._brief(fault, victims)
         seconds = random.uniform(*random.choice((TAKEOVER_SECONDS, (0, 4))))
         self._announce(fault.__name__, victims, f"for {seconds:.1f} s")
         with fault(self.site, victims):
@@ -123,7 +145,7 @@ class Steps:
         with faults.power_cut(site, [late]):
             with faults.power_cut(site, others):
                 pass
-            site.until_counting(others, PROTECTED)
+            site.until_counting(others, self.protected)
 
     def reinstall(self, random: Random) -> None:
         """The data directory is lost. The host joins again under its name."""
@@ -135,7 +157,7 @@ class Steps:
         with faults.split(site, [victim]):
             victim.power_off()
             victim.wipe()
-            site.until_counting(site.without([victim]), PROTECTED)
+            site.until_counting(site.without([victim]), self.protected)
             if removed:
                 site.until(lambda: voter.succeeds("node", "remove", victim.name), "its removal", 2)
             if stranded:
@@ -164,8 +186,12 @@ class Steps:
         hosts = self.site.hosts
         return random.choice([hosts[0], *hosts, *self.site.places().values()])
 
+    def _brief(self, fault: Fault, victims: list[Host]) -> Fault:
+        """What befalls *victims* instead of *fault* if they return before a fail-over."""
+        return fault
+
     def _protected_on(self, host: Host) -> list[str]:
-        return [name for name in PROTECTED if self.site.places()[name] is host]
+        return [name for name in self.protected if self.site.places()[name] is host]
 
     def _voters(self) -> list[Host]:
         names = {row["name"] for row in self.site.hosts[0].ask("cluster")["voters"]}
@@ -200,14 +226,5 @@ class Steps:
             ]
 
         site.until(lambda: all(map(agrees, site.hosts)), "all nodes to list the same", every=1.0)
-        site.until(lambda: all(map(site.has_image_lock, site.vms)), "the image locks")
-
-
-WEIGHTS = {
-    "lose_host": 5,
-    "flap": 7,
-    "interrupt_task": 3,
-    "upgrade": 2,
-    "blackout": 1,
-    "reinstall": 1,
-}
+        shared = (*PROTECTED, UNPROTECTED)
+        site.until(lambda: all(map(site.has_image_lock, shared)), "the image locks")

@@ -1,0 +1,54 @@
+"""``python -m tests.model.cluster.node DIRECTORY NAME SKEW PLANT MODULE …``: a program of one host.
+
+The host has a boot id and a time of day of its own. Its nights fall when the model says so.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import runpy
+import sys
+import time
+from pathlib import Path
+
+from tests.model.cluster.plants import PLANTS
+
+_CLONE_NEWNS, _MS_BIND, _MS_REC_SLAVE = 0x20000, 0x1000, 0x84000
+BACKUP_RETRY_SECONDS = 10.0
+
+
+def _use_boot_id(file: Path) -> None:
+    libc = ctypes.CDLL(None, use_errno=True)
+    if (
+        libc.unshare(_CLONE_NEWNS)
+        or libc.mount(None, b"/", None, _MS_REC_SLAVE, None)
+        or libc.mount(bytes(file), b"/proc/sys/kernel/random/boot_id", None, _MS_BIND, None)
+    ):
+        raise OSError(ctypes.get_errno(), "cannot mount a boot id")
+
+
+def _skew_clock(seconds: int) -> None:
+    """As in tests/trials/skewed_node.py."""
+    true_ns = time.time_ns
+    time.time_ns = lambda: true_ns() + seconds * 10**9
+    time.time = lambda: time.time_ns() / 1e9
+
+
+def _shorten_days(night: Path) -> None:
+    """A schedule runs once a day, and repeats a failed backup after a quarter of an hour."""
+    from novacron.orchestration.backups import core, runner
+
+    core.latest_run = lambda schedule, now: float(night.read_text())
+    runner.RETRY_SECONDS = BACKUP_RETRY_SECONDS
+
+
+if __name__ == "__main__":
+    directory, name, skew, plant, module = sys.argv[1:6]
+    del sys.argv[1:6]
+    _use_boot_id(Path(directory, f"{name}.boot"))
+    _skew_clock(int(skew))
+    if module == "novacron.boot":
+        _shorten_days(Path(directory, "night"))
+    if plant:
+        PLANTS[plant]()
+    runpy.run_module(module, run_name="__main__")
