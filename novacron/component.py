@@ -330,6 +330,9 @@ class NodeView(Protocol):
     def withdraw_warning(self, message: str) -> None:
         """Remove a warning added by :meth:`warn`, if present."""
 
+    def request_stop(self, reason: str) -> None:
+        """Stop the node in order, as the first SIGTERM does."""
+
     def report(self) -> JsonObject:
         """Return the boot report so far; see ``docs/reference/boot-report.md``."""
 

@@ -89,7 +89,7 @@ class BootEngine:
         )
         self.monitor = HealthMonitor(self.runtime, options.health or HealthOptions())
         self.runtime.on_lost = self._on_lost_during_boot
-        view.bind(self.runtime, self.monitor)
+        view.bind(self.runtime, self.monitor, self.request_stop)
         self._boot_scope = trio.CancelScope()
         self._supervision_scope = trio.CancelScope()
         self._drain_scope = trio.CancelScope()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from novacron.boot.events import describe_error
@@ -53,10 +53,12 @@ class EngineView:
         self.configuration_digest = ""
         self._runtime: Runtime | None = None
         self._monitor: HealthMonitor | None = None
+        self._stop: Callable[[str], None] | None = None
         self._units: Mapping[str, Unit] = {}
 
-    def bind(self, runtime: Runtime, monitor: HealthMonitor) -> None:
-        """Connect the view to the engine's component runtime and health monitor."""
+    def bind(self, runtime: Runtime, monitor: HealthMonitor, stop: Callable[[str], None]) -> None:
+        """Connect the view to the engine's component runtime, health monitor and stop."""
+        self._stop = stop
         self._runtime = runtime
         self._monitor = monitor
         self._units = runtime.units
@@ -145,6 +147,11 @@ class EngineView:
         """Remove a message from the node's warnings for the operator, if present."""
         if message in self._warnings:
             self._warnings.remove(message)
+
+    def request_stop(self, reason: str) -> None:
+        """Stop the node in order, as the first SIGTERM does."""
+        assert self._stop is not None
+        self._stop(reason)
 
     def alive(self) -> bool:
         """Return whether the node is running with no critical component permanently down."""

@@ -29,7 +29,11 @@ StartTask = Callable[[NodeClient], Any]  # Sends a request whose response contai
 EXIT_FAILED = 1
 ENDED = frozenset({"done", "failed", "cancelled"})
 SHORT_ID_LENGTH = 8
-_FAILURE_FIELDS = {"node.undrain": "stayed", "cluster.rebalance": "failed"}
+_FAILURE_FIELDS = {
+    "node.undrain": "stayed",
+    "cluster.rebalance": "failed",
+    "cluster.shutdown": "failed",
+}
 
 QUIET_SECONDS = 0.4  # The delay before a progress bar appears; most tasks finish sooner.
 LONG_POLL_SECONDS = 5.0
@@ -143,7 +147,7 @@ def succeeded(task: Task) -> bool:
 
 
 def _failed_migrations(task: Task) -> list[str]:
-    """Return the failed migrations of an undrain or rebalance, which still counts as done."""
+    """Return the failed parts of an undrain, rebalance or cluster shutdown, which still counts as done."""
     member = _FAILURE_FIELDS.get(task["kind"])
     return list((task.get("result") or {}).get(member, ())) if member else []
 

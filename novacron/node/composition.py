@@ -51,6 +51,7 @@ def component_classes() -> list[type[Component]]:
     from novacron.orchestration.peer_access import PeerAccess
     from novacron.orchestration.replication.component import VmReplication
     from novacron.orchestration.scheduler.component import Scheduling
+    from novacron.orchestration.shutdown.component import ClusterShutdown
     from novacron.orchestration.storage.component import Storage
     from novacron.orchestration.vms.component import Vms
     from novacron.security import Security
@@ -82,6 +83,7 @@ def component_classes() -> list[type[Component]]:
         Scheduling,
         Migration,
         Drains,
+        ClusterShutdown,
         VmReplication,
         VmFailover,
         Backups,

@@ -20,6 +20,7 @@ from novacron.api.operations.backups import BackupAdministration, BackupOperatio
 from novacron.api.operations.ceph_pools import CephPoolAdministration
 from novacron.api.operations.cluster import Cluster
 from novacron.api.operations.cluster_activity import ClusterActivity
+from novacron.api.operations.cluster_shutdown import Shutdown
 from novacron.api.operations.images import Images
 from novacron.api.operations.models import Models
 from novacron.api.operations.networks import Firewalls, Networks, Nics
@@ -58,6 +59,7 @@ _GROUPS = (
     Node,
     Cluster,
     ClusterActivity,
+    Shutdown,
     Placement,
     Models,
     SharedState,

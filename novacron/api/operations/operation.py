@@ -45,6 +45,7 @@ REQUEST_MODULES = (
     "novacron.orchestration.networks.requests",
     "novacron.orchestration.migration.requests",
     "novacron.orchestration.drains.requests",
+    "novacron.orchestration.shutdown.requests",
     "novacron.orchestration.metrics.requests",
     "novacron.orchestration.scheduler.requests",
     "novacron.orchestration.replication.requests",

@@ -16,7 +16,7 @@ from novacron.cli.client_errors import (
     NodeRefusedError,
     ResourceMissingError,
 )
-from novacron.cli.cluster import backup, setup
+from novacron.cli.cluster import backup, setup, shutdown
 from novacron.cli.node.status import items_of
 from novacron.cli.output.progress import format_seconds
 from novacron.cli.output.tables import as_json, cell, table
@@ -69,6 +69,7 @@ def register(subparsers: Subparsers) -> None:
     )
     backup.add_backup_commands(actions)
     add_shared_options(actions)
+    shutdown.add_shutdown_command(actions)
     setup.add_cluster_setup_commands(actions)
 
 

@@ -15,6 +15,9 @@ TAKEOVER_MARGIN_SECONDS: Final = 2.0
 """Others wait this long after a lease expires, to allow for clock drift and in-flight writes."""
 SHUTDOWN_LEASE_SECONDS: Final = 600.0
 """The lease of a node that shuts down cleanly and is expected back."""
+EXTENSION_SECONDS: Final = 60.0
+"""How long a node asks for that lease once a voter's shutdown is about to end the quorum. It is
+longer than that voter's stop; if the quorum outlasts it, short leases resume."""
 MAX_POLL_GAP_SECONDS: Final = 2 * HEARTBEAT_SECONDS
 """A longer gap between polls of a heartbeat invalidates the observation."""
 
@@ -25,11 +28,14 @@ class Lease:
     def __init__(self) -> None:
         self._sent_at = float("-inf")
         self._expires_at: float | None = None
+        self.is_long = False
+        """Whether the last confirmed heartbeat asked for more than :data:`LEASE_SECONDS`."""
 
     def renew(self, sent_at: float, seconds: float = LEASE_SECONDS) -> None:
         """Extend the lease by *seconds* from when the confirmed heartbeat was sent, not answered."""
         if sent_at >= self._sent_at:
             self._sent_at, self._expires_at = sent_at, sent_at + seconds - STOP_MARGIN_SECONDS
+            self.is_long = seconds > LEASE_SECONDS
 
     def end(self) -> None:
         """End the lease because another node has taken over."""
@@ -38,6 +44,11 @@ class Lease:
     def seconds_left(self, now: float) -> float:
         """Return the time left on the lease; at 0 or less the node must have stopped."""
         return 0.0 if self._expires_at is None else self._expires_at - now
+
+    def short_seconds_left(self, now: float) -> float:
+        """Return the time that would be left if the lease had the usual length."""
+        short = self._sent_at + LEASE_SECONDS - STOP_MARGIN_SECONDS - now
+        return min(self.seconds_left(now), short)
 
 
 class HeartbeatMonitor:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -90,6 +90,7 @@ class NodeDrainer:
         self._admission = host.admission
         self._migration = migration
         self._neighbours = nodes.neighbours
+        self._departures = nodes.departures
         self._peers = context.peers
         self._fill_to = context.settings.fill_to
         self._retry_seconds = context.settings.drain_retry_timeout
@@ -106,6 +107,8 @@ class NodeDrainer:
             await self._peers.find_node(request.to)
         self._shuts_down |= request.for_shutdown
         self._gateways.shuts_down |= request.for_shutdown
+        if request.for_shutdown:
+            await self._departures.announce()
         for task in self._tasks.list("active"):
             if request.for_shutdown and task["kind"] in (Drain.KIND, Undrain.KIND):
                 # A host that shuts down cannot be asked to try again later.
@@ -153,6 +156,8 @@ class NodeDrainer:
                     await self._tasks.cancel(task["id"])
         await self._admission.uncordon()
         self._gateways.shuts_down = False
+        if self._departures.shuts_down:
+            await self._departures.announce(shuts_down=False)
         return await self._tasks.enqueue(Undrain(), "", caller=caller)
 
     async def plan(self, request: DrainNode) -> JsonObject:
@@ -230,9 +235,15 @@ class NodeDrainer:
             step = f"handing over the gateway of {network.name}"
             context.progress(step, done, len(networks), "gateways")
             outcomes[network.name] = await self._gateways.evacuate(
-                network, await self._find_destination(to)
+                network, await self._find_destination(to), without=self._nodes_without_gateways()
             )
         return outcomes
+
+    def _nodes_without_gateways(self) -> Collection[str]:
+        """Return the ids of the nodes to which a gateway cannot go, because hosts shut down."""
+        if self._departures.has_quorum_gone():
+            return [node.id for node in self._peers.all_nodes()]
+        return self._departures.departed
 
     async def _find_destination(self, to: str | None) -> Node | None:
         return await self._peers.find_node(to) if to else None
@@ -245,7 +256,18 @@ class NodeDrainer:
         )
         if node is None:
             return why, may_change
-        return await self._migrate_vm(vm, node, caller), True
+        why = f"{node.name} is shutting down"
+        async with trio.open_nursery() as nursery:
+
+            async def cancel_if_destination_departs() -> None:
+                await self._departures.wait_departed(node.id)
+                nursery.cancel_scope.cancel()
+
+            nursery.start_soon(cancel_if_destination_departs)
+            why = await self._migrate_vm(vm, node, caller)
+            nursery.cancel_scope.cancel()
+        # The cancellation may have come after the hand-over.
+        return (why if vm.id in self._inventory.vms else ""), True
 
     async def _migrate_vm(self, vm: Vm, node: Node, caller: str) -> str:
         """Migrate a VM to *node*; return the error text, or an empty string on success."""
@@ -276,6 +298,9 @@ class NodeDrainer:
 
     async def _choose_destination(self, vm: Vm, fleet: Fleet) -> _Placement:
         """Choose a node that accepts the VM and reserve its capacity in *fleet*."""
+        departed = self._departures.departed
+        if vm.on_node_loss == "restart" and self._departures.has_quorum_gone():
+            return _Placement(None, "the quorum ends, because most voters are shutting down")
         own = await self._own.status()
         need = need_of(vm, own, runs=vm.id in self._power.guests)
         if vm.id in self._power.guests:
@@ -286,8 +311,9 @@ class NodeDrainer:
             # Ignore anti-affinity during the maintenance: `undrain` migrates the VM back.
             decision = fleet.decide(need._replace(apart=False))
             beside = "violates an anti-affinity rule because no other node fits"
-        refusals = []
-        may_change = any(one.state == "silent" for one in self._neighbours.cached())
+        others = self._neighbours.cached()
+        refusals = [f"{one.node.name}: it shuts down" for one in others if one.node.id in departed]
+        may_change = any(one.state == "silent" and one.node.id not in departed for one in others)
         ids = [one.host.id for one in decision.candidates]
         far = await slow_link_nodes(self._peers, ids, vm.memory_bytes)
         for candidate in sorted(decision.candidates, key=lambda one: one.host.id in far):
@@ -312,6 +338,7 @@ class NodeDrainer:
             host_of_neighbour(one, needs_forwarding=False)
             for one in neighbours
             if only is None or one.node.id == only.id
+            if one.node.id not in self._departures.departed
         ]
         fleet = await fleet_of(hosts, self._fill_to)
         await self._learner.predict(fleet, {one.node.id: one.vms for one in neighbours})

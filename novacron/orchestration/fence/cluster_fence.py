@@ -95,6 +95,11 @@ class ClusterFence:
                     await self.engine.wait_settled(id)
                     return
 
+    async def extend_lease(self) -> None:
+        """Wait until the fail-over VMs may run on for ten minutes without a quorum."""
+        if self.engine is not None:
+            await self.engine.extend_lease()
+
     async def share(self, vm: Vm) -> None:
         """Wait until a fail-over VM's current spec is in the cluster state."""
         if vm.id in self.marked:

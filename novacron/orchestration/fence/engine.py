@@ -13,7 +13,12 @@ from typing import Final, TypeVar
 
 import trio
 
-from novacron.cluster.fence.core import HEARTBEAT_SECONDS, LEASE_SECONDS, SHUTDOWN_LEASE_SECONDS
+from novacron.cluster.fence.core import (
+    EXTENSION_SECONDS,
+    HEARTBEAT_SECONDS,
+    LEASE_SECONDS,
+    SHUTDOWN_LEASE_SECONDS,
+)
 from novacron.cluster.fence.heartbeat import FailureDetector, Heartbeat, boot_time
 from novacron.cluster.fence.owners import UNOWNED, Owner, ResourceOwners
 from novacron.cluster.state.errors import StateError
@@ -90,6 +95,9 @@ class Failover:
         self._heartbeat_lock = trio.Lock()
         self._has_left = False
         self._leave_done = False
+        self._extend_until = float("-inf")
+        """Until when heartbeats ask for the long lease."""
+        self._watchdog_expiry = float("-inf")
         self._owner_lock = trio.Lock()
         """Held while changing which VMs this node owns."""
         self._watchdog_lock = trio.Lock()
@@ -105,12 +113,16 @@ class Failover:
         self._unconfirmed = True
 
     def has_lease(self) -> bool:
-        """Return whether this node holds a confirmed lease to run its VMs."""
-        return not self._unconfirmed and self._heart.lease.seconds_left(self._now()) > 0
+        """Return whether this node may start VMs and change their owners.
+
+        A long lease does not count: it only lets the running VMs go on.
+        """
+        return not self._unconfirmed and self._heart.lease.short_seconds_left(self._now()) > 0
 
     def _lease_expiry(self) -> float:
+        """Return a deadline that is safe without the watchdog's lock, whatever heartbeat follows."""
         now = self._now()
-        return now + self._heart.lease.seconds_left(now)
+        return now + self._heart.lease.short_seconds_left(now)
 
     def deadline(self, id: str, name: str) -> float | None:
         """Return when the VM's lease expires (CLOCK_BOOTTIME seconds), or None if it needs none.
@@ -161,23 +173,39 @@ class Failover:
     async def renew_lease(self) -> None:
         """Send a heartbeat to renew the lease. Raises StateError if no quorum confirms it."""
         async with self._heartbeat_lock:
-            if self._has_left:
+            extends = self._now() < self._extend_until
+            if self._has_left and not extends:
                 return
             if not self.has_lease():
                 await self._reclaim.check()
-            await self._heart.send()
+            await self._heart.send(SHUTDOWN_LEASE_SECONDS if extends else LEASE_SECONDS)
         if self._unconfirmed:
             async with self._owner_lock:
                 await self._confirm_ownership()
         await self._renew_watchdog()
-        self._heart.mark_watchdog_updated()
+        if not self._heart.lease.is_long:
+            self._heart.mark_watchdog_updated()
         self._report_if_freeze_changed(frozen=False)
         self._settled.set()
         self._settled = trio.Event()
 
     async def _renew_watchdog(self) -> None:
         async with self._watchdog_lock:
-            await self._hosted.set_watchdog(list(self._owned), self._lease_expiry())
+            now = self._now()
+            expiry = now + self._heart.lease.seconds_left(now)
+            await self._hosted.set_watchdog(list(self._owned), expiry)
+            self._watchdog_expiry = expiry
+
+    async def extend_lease(self) -> None:
+        """Wait until the running VMs have the long lease; for ever if no quorum confirms it."""
+        self._extend_until = self._now() + EXTENSION_SECONDS
+        while self._hosted.marked_ids() and not self._is_extended():  # noqa: ASYNC110 - no event
+            await trio.sleep(RETRY_SECONDS / 5)
+
+    def _is_extended(self) -> bool:
+        """Return whether the watchdog has a long lease that is at most a minute old."""
+        left = self._watchdog_expiry - self._now()
+        return self._heart.lease.is_long and left >= SHUTDOWN_LEASE_SECONDS - EXTENSION_SECONDS
 
     async def _disarm_watchdog(self, id: str) -> None:
         """Disarm the watchdog of a VM that is no longer owned, after any update in flight."""
@@ -275,6 +303,8 @@ class Failover:
         if self._leave_done or not self.has_lease() or not self._owned:
             return
         self._has_left = True
+        if self._now() < self._extend_until and self._is_extended():
+            return
         failure = "cannot reach a quorum"
         with trio.move_on_after(LEAVE_TIMEOUT_SECONDS):
             while failure:
@@ -381,8 +411,10 @@ class Failover:
         if id not in self._hosted.marked_ids():
             return
         async with self._owner_lock:
-            self.deadline(id, name)
-            token = self._owned.pop(id)
+            async with self._watchdog_lock:
+                # No renewal shortens a long lease of this VM from here on, and the release may fail.
+                await self._hosted.set_watchdog([id], self.deadline(id, name))
+                token = self._owned.pop(id)
             self._published.pop(id, None)
             released = partial(self._owners.release, id, token, Delete(SPEC_PREFIX + id))
             if not await self._apply_change(released):

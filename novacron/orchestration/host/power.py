@@ -19,6 +19,7 @@ from novacron.orchestration.host.guest_networks import Ports
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.locks import acquire_locks, locked_volume
 from novacron.orchestration.host.ports import check_forwarding
+from novacron.orchestration.host.shutdown_hold import HOLD_REASON, ShutdownHold
 from novacron.orchestration.host.tpm_saver import TpmSaver
 from novacron.tasks.queue import Tasks
 from novacron.vm.devices import state_files
@@ -70,6 +71,7 @@ class VmPower:
         self.tpm_saver = TpmSaver(inventory, pools, self._fence)
         self._nursery: trio.Nursery | None = None
         self.connect_port = Ports(context.hooks).connect
+        self.hold = ShutdownHold()
         self.guests: dict[str, Guest] = {}
         self.last_exit: dict[str, str] = {}
         """By VM id: a description of the last exit."""
@@ -247,6 +249,7 @@ class VmPower:
         if vm.id in self._launching:
             raise VmConflictError(f"{vm.name} is already being started")
         check_not_handed_over(vm)
+        self.hold.check_start(vm.name)
         with _mark_in_progress(self._launching, vm.id):
             yield
 
@@ -343,7 +346,7 @@ class VmPower:
             self.restarts.pop(guest.id, None)
         with contained("apply the restart policy of a VM", guest.name):
             self.publish_state(guest)
-            if not only_disks:
+            if not only_disks and guest.id not in self.hold.vms:
                 await self._apply_restart_policy(guest.id, run, clean=clean)
 
     def publish_state(self, guest: Guest) -> None:
@@ -405,9 +408,11 @@ class VmPower:
                     self.last_exit[id] = f"automatic restart failed: {exc}"
                     raise
 
-    async def start_when_possible(self, id: str, slots: trio.CapacityLimiter) -> None:
+    async def start_when_possible(
+        self, id: str, slots: trio.CapacityLimiter, again: bool = False
+    ) -> None:
         """Autostart a VM, if still needed, once no task, rollback or unavailable pool blocks it."""
-        await self._start_vm_once_unblocked(id, 0, slots)
+        await self._start_vm_once_unblocked(id, self._runs[id] if again else 0, slots)
 
     async def _start_vm_once_unblocked(
         self, id: str, run: int, slots: trio.CapacityLimiter
@@ -443,7 +448,9 @@ class VmPower:
 
     def _report_if_blocked(self, vm: Vm) -> bool:
         """Return whether the start of *vm* is blocked, and publish why in :attr:`waiting`."""
-        if absent := self._pools.absence_error(pools_of(vm, self._inventory.images)):
+        if self.hold.is_active:
+            why = HOLD_REASON
+        elif absent := self._pools.absence_error(pools_of(vm, self._inventory.images)):
             why = f"waiting for a storage pool: {absent.what}"
         elif self._admission.networks.is_down_for(vm):
             why = "waiting for the component guest_networks"

@@ -147,10 +147,18 @@ class GatewayHandover:
             )
         return moves
 
-    async def evacuate(self, network: GuestNetwork, to: Node | None) -> JsonObject:
-        """Hand a gateway to the best node that takes it; return the outcome like :meth:`plan`."""
+    async def evacuate(
+        self, network: GuestNetwork, to: Node | None, without: Collection[str] = ()
+    ) -> JsonObject:
+        """Hand a gateway to the best node that takes it; return the outcome like :meth:`plan`.
+
+        *without* has the ids of the nodes that a host shutdown rules out.
+        """
         refusals = []
         for target in self._targets(network, to, []):
+            if target.id in without:
+                refusals.append(f"{target.name}: it shuts down, or loses the quorum")
+                continue
             try:
                 return _move(network, target, await self._hand_over(network, target))
             except NovaCronError as exc:

@@ -15,7 +15,12 @@ if TYPE_CHECKING:
 
 class Nodes(Feature["NodeServices"]):
     name: ClassVar[str] = "nodes"
-    peer_calls: ClassVar[tuple[str, ...]] = ("host.read", "vm.spec_version")
+    peer_calls: ClassVar[tuple[str, ...]] = (
+        "host.read",
+        "host.departure",
+        "host.extend_lease",
+        "vm.spec_version",
+    )
 
     def __init__(
         self, orchestration: Orchestration, vms: Vms, environment: Environment | None

@@ -8,6 +8,7 @@ from novacron.orchestration.controller import BackgroundWork, Loop
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.nodes.departures import Departures
 from novacron.orchestration.nodes.forwarder import Forwarder
 from novacron.orchestration.nodes.names import VmNameRegistry
 from novacron.orchestration.nodes.neighbours import Neighbours
@@ -41,6 +42,7 @@ class NodeServices(FeatureServices):
         self.forwarder = Forwarder(
             peers, self.neighbours, self.names, vms.vms, host.tasks, vms.trash_store
         )
+        self.departures = Departures(context)
         serve_spec_version(peers)
 
     def background_work(self) -> Sequence[BackgroundWork]:
@@ -48,8 +50,12 @@ class NodeServices(FeatureServices):
             Loop("monitor the other nodes", self.neighbours.run),
             Loop("exchange host reports", self._gossip),
             self.names.controller,
+            self.departures.controller,
             follow_renames(self._host.inventory, self.neighbours, self._wait_for_peer),
         )
+
+    async def leave(self) -> None:
+        await self.departures.leave()
 
     async def _gossip(self) -> None:
         if self._state is None:

@@ -53,7 +53,7 @@ class Agent:
         self._power = host.power
         self._tasks = host.tasks
         self._fence = fence
-        self._autostart = Autostart(host, settings, fence)
+        self.autostart = Autostart(host, settings, fence)
         self.started = trio.Event()
         """Set once the interrupted tasks are rolled back, and new ones run."""
         self._out_of_space: dict[str, tuple[float, int]] = {}
@@ -75,14 +75,14 @@ class Agent:
     async def start(self, nursery: trio.Nursery) -> None:
         """Roll back interrupted tasks, then run tasks and automatic starts in *nursery*."""
         # Plan before tasks run: an interrupted task may need a VM that is about to be started.
-        missing = await self._autostart.plan()
+        missing = await self.autostart.plan()
         while True:
             # The rollback of an interrupted task has to be saved.
             with contextlib.suppress(DatabaseFullError):
                 await self._tasks.run(nursery, self._before_task, self._confirm_vm_ownership)
                 break
             await trio.sleep(disk_full.RETRY_SECONDS)
-        nursery.start_soon(self._autostart.start_all, missing)
+        nursery.start_soon(self.autostart.start_all, missing)
         self.started.set()
 
     async def _before_task(self, task: Task) -> None:

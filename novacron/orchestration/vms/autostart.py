@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 
 import trio
@@ -86,8 +86,16 @@ class Autostart:
         with contained("save the list of VMs pending autostart"):
             await self._records.apply(Put("host_boot", "host", None, boot.model_dump_json()))
 
-    async def start_all(self, vms: Sequence[Vm]) -> None:
-        """Start *vms* a few at a time, each once its ``after`` dependencies are ready."""
+    async def defer(self, ids: Collection[str]) -> None:
+        """Have the node's next start bring these VMs back, even if the host has not rebooted."""
+        self._pending.update(ids)
+        await self._save_pending_vms()
+
+    async def start_all(self, vms: Sequence[Vm], *, again: bool = False) -> None:
+        """Start *vms* a few at a time, each once its ``after`` dependencies are ready.
+
+        *again*: also those that have run since the node started.
+        """
         if not vms:
             return
         log.info("starting %d VMs", len(vms))
@@ -96,8 +104,10 @@ class Autostart:
 
         async def autostart_vm(vm: Vm) -> None:
             with contained("autostart a VM", vm.name):
-                await self._start_after_dependencies(vm, ready, slots)
-            self._pending.discard(vm.id)
+                await self._start_after_dependencies(vm, ready, slots, again=again)
+            self._always.discard(vm.id)
+            if vm.id not in self._power.hold.vms:
+                self._pending.discard(vm.id)
             await self._save_pending_vms()
             with contained("check whether a VM is ready", vm.name):
                 await self._wait_until_vm_ready(vm)
@@ -108,7 +118,7 @@ class Autostart:
                 nursery.start_soon(autostart_vm, vm)
 
     async def _start_after_dependencies(
-        self, vm: Vm, ready: dict[str, trio.Event], slots: trio.CapacityLimiter
+        self, vm: Vm, ready: dict[str, trio.Event], slots: trio.CapacityLimiter, *, again: bool
     ) -> None:
         await self._fence.wait_settled(vm.id)
         if vm.id in self._always and vm.wanted != "running" and not self._tasks.busy(vm.id):
@@ -116,7 +126,7 @@ class Autostart:
             await self._inventory.update(vm.id, wanted="running")
         await self._wait_for_dependencies(vm, ready)
         try:
-            await self._power.start_when_possible(vm.id, slots)
+            await self._power.start_when_possible(vm.id, slots, again)
         except NovaCronError as exc:
             self._power.last_exit[vm.id] = f"autostart failed: {exc}"
             self._power.retry_start(vm.id)

@@ -10,7 +10,7 @@ import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from pathlib import Path
-from typing import Final, Literal
+from typing import Final, Literal, Protocol
 
 import trio
 
@@ -75,16 +75,10 @@ async def shut_down_guests(
                 await done[id].wait()
         why = "the guest could not be asked to shut down"
         with contained("shut down a guest", guest.name):
-            why = await _request_shutdown(guest, vms.get(guest.id), timeout_seconds)
+            why = await request_shutdown(guest, vms.get(guest.id), timeout_seconds)
         if why:
-            await _power_off(guest)
-        elif not await _guest_exited_cleanly(guest, hypervisor):
-            why = "QEMU exited before the guest shut down"
-        if not guest.ended.is_set():
-            why = f"{why}, and QEMU (pid {guest.process.pid}) cannot be killed"
-            report(ShutdownOutcome(guest.name, "still_running", why))
-        else:
-            report(ShutdownOutcome(guest.name, "powered_off" if why else "shut_down", why))
+            await power_off(guest)
+        report(await outcome_of(guest, hypervisor, why))
         done[guest.id].set()
 
     async def serve_backup_of(vm: Vm) -> None:
@@ -102,7 +96,28 @@ async def shut_down_guests(
         nursery.cancel_scope.cancel()
 
 
-def dependents(vms: Collection[Vm]) -> dict[str, set[str]]:
+async def outcome_of(guest: Guest, hypervisor: Hypervisor, why: str) -> ShutdownOutcome:
+    """Return how *guest* has ended; *why* is the reason for which it was powered off, if it was."""
+    if not why and not await _guest_exited_cleanly(guest, hypervisor):
+        why = "QEMU exited before the guest shut down"
+    if not guest.ended.is_set():
+        why = f"{why}, and QEMU (pid {guest.process.pid}) cannot be killed"
+        return ShutdownOutcome(guest.name, "still_running", why)
+    return ShutdownOutcome(guest.name, "powered_off" if why else "shut_down", why)
+
+
+class _Ordered(Protocol):
+    @property
+    def id(self) -> str: ...
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def after(self) -> tuple[str, ...]: ...
+
+
+def dependents(vms: Collection[_Ordered]) -> dict[str, set[str]]:
     """Map each VM id to the VMs that transitively start ``after`` it, excluding cycles."""
     by_name = {vm.name: vm for vm in vms}
     needs: dict[str, set[str]] = {}
@@ -141,7 +156,7 @@ def _placeholder_vm(id: str) -> Vm:
     return Vm(id=id, name=id, memory_bytes=0)
 
 
-async def _request_shutdown(guest: Guest, vm: Vm | None, timeout_seconds: float) -> str:
+async def request_shutdown(guest: Guest, vm: Vm | None, timeout_seconds: float) -> str:
     """Press the power button until QEMU exits; return why it did not, or an empty string."""
     if vm is not None and vm.move is not None and vm.move.state != "arrived":
         return f"the VM is being migrated and may be running on {vm.move.node_name}"
@@ -184,7 +199,7 @@ async def _press_power_button(guest: Guest, *, may_resume: bool) -> str:
     return ""
 
 
-async def _power_off(guest: Guest) -> None:
+async def power_off(guest: Guest) -> None:
     """Force QEMU to exit without ever thawing it: a fenced VM must not write again."""
     if not processes.is_frozen(guest.process.pid):
         with trio.move_on_after(EXIT_SECONDS):

@@ -146,6 +146,7 @@ RULES: dict[str, Rule] = {
     "node.drain": Rule(Role.OPERATOR, changes=True),
     "node.doctor": Rule(Role.OPERATOR, changes=True),
     "cluster.rebalance": Rule(Role.OPERATOR, changes=True),
+    "cluster.shutdown": Rule(Role.ADMIN, changes=True),
     "node.remove": Rule(Role.OPERATOR, changes=True),
     "audit.read": Rule(Role.ADMIN),
     "token.read": Rule(Role.ADMIN),
@@ -222,6 +223,14 @@ RULES: dict[str, Rule] = {
     "vm.withdraw": Rule(None, node=True, changes=True),
     "vm.room": Rule(None, node=True),
     "vm.return": Rule(None, node=True, changes=True),
+    # Not audited, so that a full disk cannot keep guests from shutting down cleanly.
+    "host.departure": Rule(None, node=True),
+    "host.extend_lease": Rule(None, node=True),
+    # The steps of `cluster shutdown` on each node.
+    "shutdown.read": Rule(None, node=True),
+    "shutdown.guests": Rule(None, node=True, changes=True),
+    "shutdown.node": Rule(None, node=True, changes=True),
+    "shutdown.cancel": Rule(None, node=True, changes=True),
     # `backup restore --all` has other nodes restore VMs, which an operator may do too.
     "restore.survey": Rule(None, node=True),
     "restore.begin": Rule(None, node=True, changes=True),

@@ -1,0 +1,1 @@
+"""``cluster shutdown``: shuts down all guests in their order, then stops all nodes."""
