@@ -28,6 +28,7 @@ OPERATOR = "olga"
 """An ordinary user with sudo and a home of mode 0700, who types every command."""
 HOME = f"/home/{OPERATOR}"
 SHARED_POOL = "/mnt/team"
+DATA = "/var/lib/novacron"
 REBOOT_STATUS = 133
 SYSTEM_CALLS = "bpf landlock_create_ruleset landlock_add_rule landlock_restrict_self"
 """nspawn forbids them by default. Without bpf, DevicePolicy= would silently do nothing."""
@@ -108,6 +109,15 @@ class Host(Shell):
 
     def path(self, inside: str) -> Path:
         return self.root / inside.lstrip("/")
+
+    def mount_data_disk(self, size: str) -> None:
+        """Give the data directory a file system of its own from the next boot on, or resize that."""
+        data = self.path(DATA)
+        if data.is_mount():
+            run("mount", "-o", f"remount,size={size}", data)
+        else:
+            data.mkdir(parents=True)
+            run("mount", "-t", "tmpfs", "-o", f"size={size},mode=755", "tmpfs", data)
 
     def network(self) -> Namespace:
         """For servers of this machine that the host is to find on its own loopback."""
@@ -271,7 +281,7 @@ class Site:
         self.cleanup.callback(run, "find", cgroup, "-depth", "-type", "d", "-delete")
         return cgroup
 
-    def add_host(self, lan: str = "192.0.2") -> Host:
+    def add_host(self, lan: str = "192.0.2", data_disk: str = "") -> Host:
         """A booted Debian without NovaCron."""
         name, address = f"node-{'abcdef'[len(self.hosts)]}", f"{lan}.{10 + len(self.hosts)}"
         host = Host(self, name, address)
@@ -279,6 +289,8 @@ class Site:
         self._plug_in(name, address)
         for server in self.servers.values():
             host.network().configure(f"route add {server} dev eth0")
+        if data_disk:
+            host.mount_data_disk(data_disk)
         host.boot()
         return host
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shlex
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
@@ -12,9 +13,15 @@ import pytest
 from tests.host import guests
 from tests.host.download import Download
 from tests.host.guests import wait_for_counting
-from tests.host.hosts import Host, Site, wait_for
+from tests.host.hosts import DATA, HOME, Host, Site, wait_for
+from tests.host.witnessed import Witnessed
+from tests.model.cluster.witness import build_image
 
 OUTSIDE_ADDRESS = "192.0.2.80"
+DATA_DISK = "16g"
+"""Of the second host, which a test fills."""
+PAST_THE_LEASE = 40
+"""A witnessed guest needs 13 seconds for that many numbers."""
 POST = """
 import ssl, sys, urllib.request as web
 request = web.Request(sys.argv[1], b"", {"Authorization": "Bearer " + open("api.token").read()})
@@ -25,7 +32,8 @@ web.urlopen(request, context=ssl.create_default_context(cafile="ca.pem"))
 @pytest.fixture(scope="module")
 def hosts(site: Site) -> list[Host]:
     with ThreadPoolExecutor() as pool:
-        list(pool.map(Host.install, [site.add_host() for _ in range(3)]))
+        added = [site.add_host(data_disk=size) for size in ("", DATA_DISK, "")]
+        list(pool.map(Host.install, added))
     site.form_cluster()
     guests.put_counter_image(site.hosts[0], "counter.qcow2")
     site.hosts[0].novacron("image import counter.qcow2 --pool team")
@@ -143,6 +151,117 @@ def test_a_vm_fails_over_when_its_host_loses_power(site: Site, hosts: list[Host]
     assert not lost.qemu_pids()
     heir.novacron("vm stop db --force")
     assert not heir.qemu_pids()
+
+
+def at_once(action: Callable[[Host], object], hosts: list[Host]) -> None:
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(action, hosts))
+
+
+@pytest.fixture(scope="module")
+def witnessed(site: Site, hosts: list[Host]) -> Iterator[Witnessed]:
+    """On the second host a VM with a replica, and on the third one in the shared pool."""
+    first, second, third = hosts
+    first.put(build_image(site.directory), "witness.raw")
+    first.novacron("image import witness.raw --kind disk --pool team")
+    first.novacron("image import witness.raw --kind disk --name local-witness")
+    common = "--memory 64M --on-node-loss restart"
+    first.novacron(
+        f"vm create mail --image local-witness --replicate 2s {common} --on {second.name}"
+    )
+    first.novacron(f"vm create shop --image witness --pool team {common} --on {third.name}")
+    with closing(Witnessed(site, hosts, "mail", "shop")) as found:
+        found.wait_until_protected()
+        yield found
+
+
+def test_a_full_disk_pauses_its_guests_and_allows_the_remedies(
+    hosts: list[Host], witnessed: Witnessed
+) -> None:
+    first, full, _ = hosts
+    before = witnessed.starts()
+    full.novacron("vm create old --disk 16M --memory 64M --on " + full.name)
+    full.mount_data_disk("2g")
+    # The node and etcd write meanwhile, so the last blocks are taken one by one.
+    most = f"$(($(df --output=avail -B1 {DATA} | tail -n1) - {16 * 2**20}))"
+    full.run(f"sudo fallocate -l {most} {DATA}/filler")
+    full.attempt(f"sudo dd if=/dev/zero of={DATA}/rest bs=1M count=32")
+    wait_for(lambda: full.state("mail") == "paused", "the guest to be paused")
+    assert full.name in first.json("vm show mail")["why"]
+
+    full.run("sudo systemctl restart novacron")
+    wait_for(lambda: full.state("old") == "paused", "the node to find its guests")
+    full.novacron("vm stop old --force")
+    full.novacron("vm delete old --force")
+    full.novacron("node drain")
+    wait_for(lambda: witnessed.places()["mail"] != full.name, "the guest to go on elsewhere")
+    audited = full.novacron("audit export")
+    assert all(f'"{action}"' in audited for action in ("vm.stop", "vm.delete", "node.drain"))
+    full.novacron("audit verify")
+
+    full.run(f"sudo rm {DATA}/filler {DATA}/rest")
+    full.mount_data_disk(DATA_DISK)
+    findings = "sudo novacron doctor --json"
+    wait_for(lambda: "disk.full" not in full.attempt(findings).stdout, "the node to see the space")
+    full.novacron("node uncordon")
+    witnessed.wait_until_protected()
+    assert witnessed.starts() == before
+
+
+def test_maintenance_reboots_one_host_after_another_and_no_guest_notices(
+    hosts: list[Host], witnessed: Witnessed
+) -> None:
+    first, *others = hosts
+    before, places = witnessed.starts(), witnessed.places()
+    # The hosts have no sshd: a file asks for the reboot, and 255 is ssh's dropped connection.
+    run = shlex.quote(f"touch {HOME}/{{host}}.reboot; exit 255")
+    names = " ".join(host.name for host in others)
+    with ThreadPoolExecutor() as pool:
+        command = pool.submit(first.json, f"cluster maintain {names} --reboot --run {run}")
+        for host in others:
+            asked = first.home / f"{host.name}.reboot"
+            wait_for(lambda asked=asked: asked.exists() or command.done(), f"{host.name}'s turn")
+            assert asked.exists(), command.result()
+            assert not host.qemu_pids()
+            host.reboot()
+        assert command.result()["maintained"] == [host.name for host in others]
+    witnessed.wait_until_protected()
+    assert (witnessed.starts(), witnessed.places()) == (before, places)
+
+
+def test_one_command_shuts_the_cluster_down_and_each_vm_starts_where_it_was(
+    hosts: list[Host], witnessed: Witnessed
+) -> None:
+    with witnessed.shut_down_and_started_once():
+        hosts[0].novacron("cluster shutdown --yes")
+        for host in hosts:
+            wait_for(lambda host=host: host.main_pid("novacron") == "0", f"{host.name} to stop")
+            assert not host.qemu_pids()
+        at_once(Host.shut_down, hosts)
+        at_once(Host.boot, hosts)
+
+
+def test_guests_shut_down_cleanly_when_all_hosts_power_off_at_once(
+    hosts: list[Host], witnessed: Witnessed
+) -> None:
+    with witnessed.shut_down_and_started_once():
+        at_once(Host.shut_down, hosts)
+        at_once(Host.boot, hosts)
+
+
+def test_the_guest_of_the_last_host_runs_on_without_a_quorum_until_its_own_shutdown(
+    hosts: list[Host], witnessed: Witnessed
+) -> None:
+    [last] = (host for host in hosts if host.name == witnessed.places()["shop"])
+    with witnessed.shut_down_and_started_once():
+        at_once(Host.shut_down, [host for host in hosts if host is not last])
+        number = witnessed.boots()["shop"][-1].number + PAST_THE_LEASE
+        wait_for(lambda: witnessed.boots()["shop"][-1].number > number, "shop to outlast the lease")
+        last.shut_down()
+        at_once(Host.boot, hosts)
+    for vm in witnessed.boots():
+        hosts[0].novacron(f"vm delete {vm} --force")
+    wait_for(lambda: not any(host.qemu_pids() for host in hosts), "the guests to end")
 
 
 def test_the_cluster_outlives_its_first_node(site: Site, hosts: list[Host]) -> None:
