@@ -91,6 +91,11 @@ class DataDirectory(Record):
         return self.root / "run"
 
     @property
+    def reserve(self) -> Path:
+        """The directory of the files that set space aside for a full disk."""
+        return self.root / "reserve"
+
+    @property
     def quarantine_area(self) -> Path:
         """The directory to which corrupt files are moved."""
         return self.root / "quarantine"

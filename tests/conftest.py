@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import shutil
 import signal
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -62,6 +63,24 @@ def pytest_collection_finish() -> None:
     """
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _disk_reserves_removed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """pytest keeps the data directories, and a node with the default settings allocates 256 MiB."""
+    base = tmp_path_factory.getbasetemp()
+    before = set(os.listdir(base))
+    yield
+    for name in set(os.listdir(base)) - before:
+        if not (base / name).is_symlink():
+            _remove_disk_reserves(base / name)
+
+
+def _remove_disk_reserves(top: Path) -> None:
+    for directory, children, files in os.walk(top):
+        if "identity.json" in files:
+            shutil.rmtree(DataDirectory(Path(directory)).reserve, ignore_errors=True)
+            children.clear()
 
 
 @pytest.fixture(autouse=True)

@@ -39,6 +39,7 @@ DEFAULT_SETTINGS: Mapping[str, Any] = {
         ("api.port", "network.port", "monitoring.port", "dwcp.amst.port", "dwcp.ass.port"), 0
     ),
     "resources.enforce": "warn",
+    "resources.disk_reserve_bytes": 0,  # Thousands of nodes share one disk.
     # A node's own deadlines are made for a host of its own, and would end a boot on a busy one.
     **{f"boot.deadlines.{phase}": 120 for phase in (*Phase, "total")},
     "boot.stop.cleanup": 60,

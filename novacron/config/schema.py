@@ -180,6 +180,10 @@ class ResourcesSettings(Section):
         64 * 1024**2,
         description="Free space in the data directory below which the node is degraded and a first boot aborts, in bytes.",
     )
+    disk_reserve_bytes: Size = Field(
+        256 * 1024**2,
+        description="Space that the node sets aside for its audit log, records and etcd, in bytes; at most an eighth of the data directory's file system. With 0 there is no reserve, and VMs are paused only at the last byte.",
+    )
     probe_timeout: Seconds = Field(
         2.0,
         description="Timeout of each host probe in seconds; its fact is then reported as unknown.",

@@ -31,6 +31,7 @@ from novacron.config.schema import (
 )
 from novacron.data_directory import DataDirectory
 from novacron.disk_full import has_been_ready
+from novacron.disk_reserve import DiskReserve
 from novacron.environment.data_access import (
     DataDirectoryFullError,
     check_writable,
@@ -94,7 +95,10 @@ class Resources(ObservableComponent):
         environment: Environment | None,
         identity: Identity | None = None,
     ) -> None:
-        """*identity* is a dependency only so that log records carry the node's id."""
+        """*identity* names the node in messages, and makes log records carry its id."""
+        node_name = "this node" if identity is None else identity.node_name
+        self.reserve = DiskReserve(data_directory, settings.disk_reserve_bytes, node_name)
+        """Kept by the component ``vms``, which can stop the writers first."""
         self._settings = settings
         classes = configuration.settings.boot.criticality
         self._root = data_directory.root
@@ -152,6 +156,9 @@ class Resources(ObservableComponent):
 
     async def health_check(self, depth: HealthDepth) -> Health:
         """Report degraded health while the data directory's disk is full or unresponsive."""
+        if self.reserve.is_full:
+            self._disk = HEALTHY  # An older result must not outlast the shortage.
+            return Health(HealthState.DEGRADED, f"the disk is full: {self.reserve.summary()}")
         if depth is not HealthDepth.SHALLOW:
             self._disk = await self._check_disk_space(depth.deadline / 2)
         return self._disk
@@ -194,6 +201,7 @@ class Resources(ObservableComponent):
             "measured": measured._asdict(),
             "limited_by": dict(self._survey.reasons),
             "free_disk_bytes": self._survey.free_disk_bytes,
+            "disk": self.reserve.describe(),
             "enforce": "strict" if self.strict else "warn",
             "shortfalls": [missing._asdict() for missing in self._shortfalls],
         }
@@ -206,6 +214,7 @@ class Resources(ObservableComponent):
                 raise
         try:
             space = storage.measure_space(str(self._root))
+            self.reserve.measure()
         except OSError as exc:
             raise data_directory_error("measure the data directory", self._root, exc) from exc
         self._check_free_space(self._root, space.free_bytes)

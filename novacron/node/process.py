@@ -27,6 +27,7 @@ from novacron.boot.view import log_event, open_view
 from novacron.component import JsonObject, NodeState, NodeView, Progress, UndoLog
 from novacron.config import LoadedConfiguration
 from novacron.data_directory import DataDirectory
+from novacron.disk_reserve import make_room
 from novacron.durable import write_atomically
 from novacron.environment import Identity
 from novacron.errors import BootError
@@ -76,6 +77,7 @@ class NodeProcess:
                 stack.callback(DataDirectoryLock(self._data, self._node.boot_id).release)
                 # Before anything can fail, but under the lock: the file may be a running node's.
                 ready_file.clear()
+                make_room(self._data)
                 self._state = BootState(self._data, self._node.boot_id)
                 stack.callback(self._state.close)
                 return self._run_boot_engine(ready_file)

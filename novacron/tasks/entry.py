@@ -14,6 +14,7 @@ from novacron.tasks.trace import TaskTrace
 
 class TaskEntry:
     __slots__ = (
+        "cancel_error",
         "cancel_requested",
         "changed",
         "pace",
@@ -37,6 +38,8 @@ class TaskEntry:
         self.changed = trio.Event()
         self.scope: trio.CancelScope | None = None
         self.cancel_requested = False
+        self.cancel_error: dict[str, str] | None = None
+        """Why the node itself has cancelled the task."""
         self.rollback_lock = trio.Lock()
         self.retrying_rollback = False
         """Whether the finished task holds its resources again to retry its rollback."""

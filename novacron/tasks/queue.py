@@ -23,6 +23,7 @@ from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.errors import DatabaseError, NovaCronError, VmConflictError
 from novacron.tasks.entry import TaskEntry
 from novacron.tasks.events import Events
+from novacron.tasks.failures import deadline_error, error_to_dict
 from novacron.tasks.progress import Progress, Speed
 from novacron.tasks.record import Task, TaskArguments, Undo, UndoStep
 from novacron.tasks.references import find, matching_ids
@@ -325,6 +326,12 @@ class Tasks:
             self._start_waiting_tasks()
         return entry.view()
 
+    def fail(self, id: str, error: NovaCronError) -> None:
+        """Cancel a task, if it is running, so that it is rolled back and fails with *error*."""
+        if (entry := self._unfinished.get(id)) and entry.scope and not entry.cancel_requested:
+            entry.cancel_requested, entry.cancel_error = True, error_to_dict(error)
+            entry.scope.cancel()
+
     def busy(self, id: str) -> str:
         """Return the kind of the task that holds the VM or image *id*, or an empty string."""
         return next(
@@ -429,7 +436,7 @@ class Tasks:
             except Exception as exc:
                 cause = _unwrap_group(exc)
                 if isinstance(cause, NovaCronError):
-                    error = _error_to_dict(cause)
+                    error = error_to_dict(cause)
                     retry = cause.retryable and entry.task.attempts < task.most_attempts
                 else:
                     log.exception("task %s (%s) failed unexpectedly", task.id, task.kind)
@@ -462,17 +469,8 @@ class Tasks:
 
     async def _end_cancelled(self, entry: TaskEntry) -> None:
         """Finish a task that was cancelled on request or by its deadline, not by a node stop."""
-        task = entry.task
-        if entry.cancel_requested:
-            await self._mark_task_ended(entry, "cancelled", ())
-        else:
-            error = {
-                "what": f"{task.kind} of {task.subject} timed out",
-                "why": f"the deadline of {task.deadline or 0:g} s was exceeded",
-                "remedy": "",
-                "code": "task.deadline",
-            }
-            await self._mark_task_ended(entry, "failed", (), error=error)
+        error = entry.cancel_error if entry.cancel_requested else deadline_error(entry.task)
+        await self._mark_task_ended(entry, "failed" if error else "cancelled", (), error=error)
 
     async def _finish_rollbacks(self, entry: TaskEntry) -> None:
         """Retry pending rollbacks on the task's resources, newest first. Raises VmConflictError."""
@@ -586,10 +584,6 @@ class Tasks:
 
     def _find_task(self, reference: str) -> TaskEntry:
         return find(reference, self._entries, lambda entry: "", "task", "novacron task list")
-
-
-def _error_to_dict(exc: NovaCronError) -> dict[str, str]:
-    return {"what": exc.what, "why": exc.why, "remedy": exc.remedy, "code": exc.code}
 
 
 def _unwrap_group(exc: Exception) -> Exception:

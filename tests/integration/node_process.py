@@ -66,6 +66,8 @@ class NodeProcess:
         command = [sys.executable, "-m", *module, "--data-dir", str(data), *ports]
         if log_format is not None:
             command += ["--log-format", log_format]
+        if repository == REPOSITORY:  # Thousands of nodes share one disk.
+            environment = {"NOVACRON_RESOURCES__DISK_RESERVE_BYTES": "0", **(environment or {})}
         self.process = subprocess.Popen(
             [*command, *arguments],
             stdin=subprocess.DEVNULL,

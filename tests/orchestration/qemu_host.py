@@ -18,6 +18,8 @@ from guest.build import APPEND, build
 from novacron.cluster.state.component import StateComponent
 from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
+from novacron.disk_reserve import DiskReserve
+from novacron.environment import Resources
 from novacron.node.composition import component_classes
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature
@@ -42,6 +44,7 @@ class Host:
         self.root = root
         self.vm = {"reserved_disk_bytes": 0, "memory_overcommit": 10.0}
         self.orchestration: dict[str, object] = {"restart_delay": 0.05}
+        self.disk_reserve_bytes = 0
         self.peers = Switchboard().node(root.name)
         self.state = None
         """What stands in for the component that has the nodes' shared state."""
@@ -59,6 +62,9 @@ class Host:
             OrchestrationSettings: OrchestrationSettings(**self.orchestration),
             PeerAccess: SimpleNamespace(own=own, peers=self.peers, wait_for_peer=wait_for_peer),
             StateComponent: self.state,
+            Resources: SimpleNamespace(
+                reserve=DiskReserve(DataDirectory(self.root), self.disk_reserve_bytes, own.name)
+            ),
         }
         scopes = {}
         features = [self._observed(kind, scopes) for kind in FEATURES]

@@ -106,6 +106,8 @@ class BackupCreation:
             if (earlier.schedule, earlier.due_at) == (arguments.schedule, arguments.due_at):
                 return earlier, {"read_bytes": 0, "full_reads": {}}
         vm, id = self._inventory.find_vm(arguments.vm), secrets.token_hex(8)
+        if directory := repository.directory:
+            await self._pools.admit_write(directory, 0, f"a backup of {vm.name}")
         writer = BackupWriter(
             self._pools, repository, index, byte_progress(task), full=arguments.full
         )

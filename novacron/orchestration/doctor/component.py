@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, ClassVar
 
+from novacron.environment import Resources
 from novacron.orchestration.backups.component import Backups
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature
@@ -18,11 +19,16 @@ class HostDoctor(Feature["DoctorServices"]):
     peer_calls: ClassVar[tuple[str, ...]] = ("host.versions",)
 
     def __init__(
-        self, orchestration: Orchestration, networks: GuestNetworks | None, backups: Backups | None
+        self,
+        orchestration: Orchestration,
+        networks: GuestNetworks | None,
+        backups: Backups | None,
+        resources: Resources,
     ) -> None:
         super().__init__(orchestration)
         self._networks = networks
         self._backups = backups
+        self._reserve = resources.reserve
 
     async def has_records(self) -> bool:
         return False
@@ -30,4 +36,4 @@ class HostDoctor(Feature["DoctorServices"]):
     def build(self) -> DoctorServices:
         from novacron.orchestration.doctor.wiring import DoctorServices
 
-        return DoctorServices(self.host, self.context, self._networks, self._backups)
+        return DoctorServices(self.host, self.context, self._networks, self._backups, self._reserve)

@@ -6,9 +6,11 @@ from collections.abc import Mapping
 from functools import partial
 
 from novacron.component import JsonObject
+from novacron.disk_reserve import DiskReserve
 from novacron.orchestration.backups.component import Backups
 from novacron.orchestration.containment import contained
 from novacron.orchestration.doctor.backup_targets import target_checks
+from novacron.orchestration.doctor.disk import check_disk
 from novacron.orchestration.doctor.networks import GuestNetworkChecks
 from novacron.orchestration.doctor.pools import check_lost_pool
 from novacron.orchestration.doctor.runner import Check
@@ -27,7 +29,9 @@ class DoctorServices(FeatureServices):
         context: NodeContext,
         networks: GuestNetworks | None,
         backups: Backups | None,
+        reserve: DiskReserve,
     ) -> None:
+        self._reserve = reserve
         self._backups = backups
         self._networks = networks
         self._doctor = Doctor(context, host.hypervisor, host.pools, self._more_checks)
@@ -46,7 +50,8 @@ class DoctorServices(FeatureServices):
         return await self._doctor.run_host_checks(timeout_seconds, targets)
 
     def _more_checks(self) -> Mapping[str, Check]:
-        return {**self._lost_pool_checks(), **self._network_checks()}
+        disk = partial(check_disk, self._reserve)
+        return {"disk": disk, **self._lost_pool_checks(), **self._network_checks()}
 
     def _lost_pool_checks(self) -> Mapping[str, Check]:
         pools, inventory = self._host.pools, self._host.inventory

@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 from novacron.vm.errors import VmUnavailableError
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     import trio
 
     from novacron.component import JsonObject
@@ -187,6 +189,7 @@ class Hooks:
         self.running_vms: Callable[[], Sequence[Vm]] = tuple
         # vms
         self.count_trash_entries: Hook[Callable[[str], int]] = Hook()
+        self.admit_write: Hook[Callable[[Path, int, str], Awaitable[None]]] = Hook()
         # fence
         self.leases: Hook[Leases] = Hook()
         self.ownership: Hook[Ownership] = Hook()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from pathlib import Path
 
 from novacron.database.host_records import HostRecords
 from novacron.orchestration.host import Host
@@ -29,12 +30,16 @@ def build_host(
     def count_trash_entries(pool: str) -> int:
         return count(pool) if (count := hooks.count_trash_entries.loaded) else 0
 
+    async def admit_write(path: Path, size_bytes: int, what: str) -> None:
+        if admit := hooks.admit_write.loaded:
+            await admit(path, size_bytes, what)
+
     records = HostRecords(data.root / "vm" / "state.db", data)
     events = Events()
     inventory = Inventory(records, events.publish)
     tasks = Tasks(records, events, context.settings, missing_handlers)
     evidence = NodeEvidence(inventory, tasks, context.peers)
-    pools = Pools(vm_settings, data, evidence, count_trash_entries)
+    pools = Pools(vm_settings, data, evidence, count_trash_entries, context.own.name, admit_write)
     hypervisor = Hypervisor(
         vm_settings, data, pools, lambda guest: power.publish_state(guest), Ports(hooks)
     )

@@ -383,7 +383,7 @@ class MigrationSource:
                 # The destination may start the VM at once, and a disk allows only one writer.
                 await self._power.stop(vm, force=True, timeout_seconds=0)
             else:
-                held = await overlays.mark_paused(guest)
+                held = await overlays.mark_paused(guest, leaving=True)
                 memory = self._memory.sending(
                     task, guest, node, move, terms, indexes, min(lanes, prepared.lanes), flow
                 )
@@ -397,7 +397,7 @@ class MigrationSource:
             taken = await TAKE.call(self._peers, node.id, take)
             if not stopped:
                 resumed_at = taken.resumed_at(requested_at, trio.current_time())
-                downtime = resumed_at - guest.stopped_at if held else 0.0
+                downtime = resumed_at - max(guest.stopped_at, memory_began) if held else 0.0
                 result["downtime_seconds"] = round(downtime, 3)
                 result["memory_seconds"] = round(resumed_at - memory_began, 3)
         result["seconds"] = round(trio.current_time() - began, 3)

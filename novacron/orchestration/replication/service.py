@@ -30,7 +30,7 @@ from novacron.orchestration.spec_versions import SpecUnsupportedError, check_spe
 from novacron.orchestration.vms.replica_status import Replicated, ReplicationStatus
 from novacron.orchestration.watches import watch_events
 from novacron.tasks.events import Event
-from novacron.vm.errors import VmUnavailableError
+from novacron.vm.errors import VmCapacityError, VmUnavailableError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import point_in_time
 from novacron.vm.spec import Vm
@@ -181,7 +181,10 @@ class Replication:
                 rounds.began, rounds.failing_since = began, inf
                 rounds.failures.clear()
         except ROUND_ERRORS as exc:
-            why = f"{node.name}: {describe_failure(exc)}" if node.id else describe_failure(exc)
+            why = describe_failure(exc)
+            # A lack of space names its node, which may be this one.
+            if node.id and not isinstance(exc, VmCapacityError):
+                why = f"{node.name}: {why}"
             report_error(why, f"replicate {vm.name}")
             if why != self._status.errors.get(id):
                 log.warning(

@@ -16,6 +16,7 @@ from novacron.orchestration.controller import Controller, leave_loop
 from novacron.orchestration.host import Host, unfinished_disks
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.vms.autostart import Autostart
+from novacron.orchestration.vms.disk_guard import DiskGuard, current_task
 from novacron.tasks.queue import Task
 from novacron.units import MIB
 from novacron.vm.errors import VmError
@@ -46,7 +47,10 @@ WITHOUT_GIVEN_UP_POOL = DELETIONS | (
 
 
 class Agent:
-    def __init__(self, host: Host, settings: OrchestrationSettings, fence: Fence) -> None:
+    def __init__(
+        self, host: Host, settings: OrchestrationSettings, fence: Fence, disk_guard: DiskGuard
+    ) -> None:
+        self._disk_guard = disk_guard
         self._pools = host.pools
         self._inventory = host.inventory
         self._hypervisor = host.hypervisor
@@ -88,6 +92,7 @@ class Agent:
     async def _before_task(self, task: Task) -> None:
         """Delay *task* until overtaking tasks and automatic starts of its VMs have finished."""
         leave_loop()
+        current_task.set(task.id)
         if task.overtakes:
             return
         for id in task.holds:
@@ -143,6 +148,8 @@ class Agent:
         try:
             size, free = await self._pools.space(self._pools.get(disk.pool))
         except VmError:
+            return
+        if self._disk_guard.holds_back(vm):
             return
         if free >= min(MIN_FREE_BYTES, size // 20) * 2 ** (times - 1):
             with contextlib.suppress(VmError):

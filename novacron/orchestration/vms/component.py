@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, ClassVar
 
 from novacron.component import Criticality
+from novacron.environment import Resources
 from novacron.orchestration.component import Orchestration
 from novacron.orchestration.feature import Feature
 
@@ -16,8 +17,12 @@ class Vms(Feature["VmServices"]):
     name: ClassVar[str] = "vms"
     criticality: ClassVar[Criticality] = Criticality.CRITICAL
 
-    def __init__(self, orchestration: Orchestration) -> None:
+    def __init__(self, orchestration: Orchestration, resources: Resources) -> None:
         super().__init__(orchestration)
+        self._reserve = resources.reserve
+        orchestration.hooks.admit_write.provide(
+            self, lambda services: services.disk_guard.admit_write
+        )
         orchestration.hooks.count_trash_entries.provide(
             self, lambda services: services.trash_store.count_in
         )
@@ -34,4 +39,5 @@ class Vms(Feature["VmServices"]):
             self.orchestration.nursery,
             self.orchestration.warn,
             self.orchestration.wait_open,
+            self._reserve,
         )

@@ -13,6 +13,7 @@ import trio
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.power import check_not_handed_over
+from novacron.orchestration.vms.disk_guard import DiskGuard
 from novacron.stored import Stored
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
@@ -62,7 +63,8 @@ _MIGRATING = ("vm.migrate", "vm.settle")
 class VmPowerCommands:
     """Sets a VM's desired power state and brings the VM into it."""
 
-    def __init__(self, host: Host, fence: Fence) -> None:
+    def __init__(self, host: Host, fence: Fence, disk_guard: DiskGuard) -> None:
+        self._disk_guard = disk_guard
         self._inventory = host.inventory
         self._power = host.power
         self._tasks = host.tasks
@@ -106,6 +108,7 @@ class VmPowerCommands:
                 why=f"the VM is still migrating here from {vm.move.node_name}",
                 remedy="wait for the migration: novacron task list",
             )
+        self._disk_guard.check_may_resume(vm)
         await guest.resume()
 
     async def _enqueue_power_task(

@@ -9,6 +9,7 @@ from typing import Final
 
 import trio
 
+from novacron.disk_reserve import DiskReserve
 from novacron.errors import NovaCronError
 from novacron.orchestration.containment import contained
 from novacron.orchestration.controller import BackgroundWork, Loop, loop_pass, report_error
@@ -19,6 +20,7 @@ from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.vms.agent import Agent
 from novacron.orchestration.vms.capacity import HostCapacity
+from novacron.orchestration.vms.disk_guard import DiskGuard
 from novacron.orchestration.vms.guest_access import GuestAccess
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.power_commands import VmPowerCommands
@@ -45,6 +47,7 @@ class VmServices(FeatureServices):
         nursery: trio.Nursery,
         warn: Callable[[Iterable[str]], None],
         wait_open: Callable[[], Awaitable[None]],
+        reserve: DiskReserve,
     ) -> None:
         self._host = host
         self._view = context.view
@@ -58,11 +61,12 @@ class VmServices(FeatureServices):
         self.replica_status = ReplicationStatus(host.records)
         self.provisioner = VmProvisioner(host, self.trash_store, reservations)
         self.overlays = Overlays(host)
-        self.commands = VmPowerCommands(host, fence)
+        self.disk_guard = DiskGuard(host, reserve)
+        self.commands = VmPowerCommands(host, fence, self.disk_guard)
         self.access = GuestAccess(host)
         self.vms = VmService(host, context, self.provisioner, self.commands)
         self.capacity = HostCapacity(host)
-        self.agent = Agent(host, context.settings, fence)
+        self.agent = Agent(host, context.settings, fence, self.disk_guard)
         self._is_taking_over = False
         self._settled = trio.Event()
         self._pools_prepared = host.power.tpm_saver.pools_prepared
@@ -106,6 +110,7 @@ class VmServices(FeatureServices):
     def background_work(self) -> Sequence[BackgroundWork]:
         return (
             Loop("monitor the storage pools", self._monitor_pools),
+            self.disk_guard.controller,
             self.agent.space_controller,
             self.agent.log_controller,
             self.overlays.controller,

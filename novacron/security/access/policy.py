@@ -259,6 +259,16 @@ RULES: dict[str, Rule] = {
     "operation.stream": Rule(None, node=True),
 }
 
+FREES_SPACE = frozenset(
+    {"vm.delete", "vm.snapshot.delete", "vm.disk.remove", "image.delete", "trash.purge"}
+    | {"replica.delete", "replica.drop", "backup.delete", "backup.target.prune"}
+    | {"vm.stop", "vm.pause", "task.cancel", "transfer.cancel", "amst.drop"}
+    | {"vm.migrate", "vm.disk.move", "vm.withdraw", "node.cordon", "node.drain"}
+    # A migration sends over a link, which either node may open.
+    | {"amst.link"}
+)
+"""The actions that free space, stop a writer or move VMs away. They may use up the disk reserve."""
+
 
 class Decision(Record):
     allowed: bool

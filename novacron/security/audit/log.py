@@ -21,8 +21,10 @@ from typing import TYPE_CHECKING, Any, Literal
 from novacron import documents
 from novacron.data_directory import DataDirectory
 from novacron.disk_full import has_been_ready, is_disk_full
+from novacron.disk_reserve import make_room
 from novacron.durable import fsync_directory
 from novacron.observe import Counter
+from novacron.security.access.policy import FREES_SPACE
 from novacron.security.audit.denials import DenialBudget
 from novacron.security.audit.head import AuditHead
 from novacron.security.audit.record import GENESIS, AuditEntry, seal
@@ -56,6 +58,11 @@ class _PendingRecord:
         self.entry = entry
         self.written = False
         self.error: StorageFailedError | None = None
+
+    @property
+    def frees_space(self) -> bool:
+        fields = self.entry.fields
+        return fields["action"] in FREES_SPACE and fields["outcome"] != "denied"
 
 
 class AuditLog:
@@ -307,13 +314,15 @@ class AuditLog:
         if self._on_failure == "stop":
             raise AuditUnavailableError(
                 "cannot write the audit log",
-                why=self.failure,
+                why=f"{self.failure} ({self.directory})",
                 remedy="free space on the disk or repair it; until then changes are refused (audit_on_failure: continue allows them); see the runbook audit-broken",
                 key="security.audit_on_failure",
             ) from error
 
     def _write(self, batch: list[_PendingRecord]) -> None:
         """Write a batch of records, setting ``written`` or ``error`` on each instead of raising."""
+        if any(pending.frees_space for pending in batch):
+            make_room(self._data)
         try:
             with file_lock(self._lock_path):
                 if self._is_position_stale():

@@ -8,6 +8,7 @@ import re
 import subprocess
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -46,6 +47,10 @@ class Repository:
             await self._restic.run("init", action="create")
             return True
         return False
+
+    @property
+    def directory(self) -> Path | None:
+        return self._restic.directory
 
     async def probe(self) -> str:
         """Check that this node can read and write the repository, and return the repository's id."""

@@ -83,6 +83,11 @@ class Restic:
         self.warnings = ""  # the error output of the last successful call
         self._ignored: Sequence[Holder] = ()  # whose locks a read has not waited for
 
+    @property
+    def directory(self) -> Path | None:
+        """The repository's path, if it is a directory on this host."""
+        return Path(self._location.url) if self._location.url.startswith("/") else None
+
     async def run(
         self,
         *arguments: str,

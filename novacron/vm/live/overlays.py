@@ -21,9 +21,13 @@ IO_TIMEOUT_SECONDS = 60.0
 PAUSE_MARKER = "held"
 
 
-async def mark_paused(guest: Guest) -> bool:
-    """Record that the node is about to pause the VM; return False if it is already paused."""
-    if not (await guest.execute("query-status"))["running"]:
+async def mark_paused(guest: Guest, *, leaving: bool = False) -> bool:
+    """Record that the node is about to pause the VM; return False if it is already paused.
+
+    A VM that is *leaving* a full disk counts as running, so that it resumes where it arrives.
+    """
+    running = (await guest.execute("query-status"))["running"]
+    if not (running or (leaving and guest.is_out_of_space)):
         return False
     await trio.to_thread.run_sync((guest.directory / PAUSE_MARKER).touch)
     return True

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import os
 import re
 import signal
@@ -97,6 +98,9 @@ class Guest:
         self.full_disk: str | None = None
         """The name of the disk that is out of space, while that pauses the VM."""
         self.full_since = 0.0
+        self.paused_for_space = ""
+        """Why the node has paused the VM for a full disk, until anyone resumes or pauses it."""
+        self.shutdown_requested_at = -math.inf  # by Trio's clock
         self.bridged = bridged
         """Whether a NIC is on a bridge, where other machines reach the guest's :attr:`addresses`."""
         self.user_netdev = user_netdev
@@ -244,6 +248,8 @@ class Guest:
             why = "the guest suspended itself"
         elif status == "internal-error":
             why = "KVM reported an internal error"
+        elif status == "paused":
+            why = self.paused_for_space
         self._set_state_and_notify(_STATES.get(status, "paused"), why)
 
     async def _find_disk_out_of_space(self, monitor: QmpMonitor) -> str | None:
@@ -280,8 +286,9 @@ class Guest:
             case "STOP":
                 self.stopped_at = emitted_at
                 if self.full_disk is None:
-                    self._set_state_and_notify("paused", "")
+                    self._set_state_and_notify("paused", self.paused_for_space)
             case "RESUME":
+                self.paused_for_space = ""
                 self.resumed_at = emitted_at
                 # Without a STOP before it, the guest was restored or has migrated here.
                 if not self.stopped_at or self.resumed_at - self.stopped_at >= LONG_PAUSE_SECONDS:
@@ -316,6 +323,11 @@ class Guest:
         if (state, why) != (self.state, self.why):
             self.state, self.why = state, why
             self._on_change(self)
+
+    @property
+    def is_out_of_space(self) -> bool:
+        """Whether QEMU or the node has paused the VM because a disk is full."""
+        return self.full_disk is not None or bool(self.paused_for_space)
 
     @property
     def started_at(self) -> float:
@@ -388,11 +400,12 @@ class Guest:
         """Connect to a TCP port of the guest. Raises VmUnresponsiveError."""
         return await open_port(self, port, self.addresses, self.user_netdev)
 
-    async def pause(self) -> None:
-        """Pause the VM's vCPUs."""
+    async def pause(self, *, for_space: str = "") -> None:
+        """Pause the VM's vCPUs; *for_space* becomes :attr:`paused_for_space`."""
+        self.paused_for_space = for_space
         await self.execute("stop")
-        if self._status != "suspended":
-            self._set_state_and_notify("paused", "")
+        if self._status != "suspended" and self.full_disk is None:
+            self._set_state_and_notify("paused", for_space)
 
     async def resume(self) -> None:
         """Resume a paused VM, or wake a suspended one. Raises VmConflictError if QEMU refuses."""
@@ -428,6 +441,7 @@ class Guest:
 
     async def request_shutdown(self) -> None:
         """Request a shutdown through both ACPI and the guest agent; guests may ignore either."""
+        self.shutdown_requested_at = trio.current_time()
         if self.state == "paused":
             await self.resume()
         await self.execute("system_powerdown", wait_while_busy=False)

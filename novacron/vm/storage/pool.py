@@ -17,7 +17,8 @@ import trio
 
 from novacron.durable import fsync_directory
 from novacron.record import Record
-from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.text import format_size
+from novacron.vm.errors import VmCapacityError, VmConflictError, VmUnavailableError
 
 LOCAL = "local"
 GIVEN_UP_RECORD = "given_up_pool"  # the kind of host record; its id is the name of the pool
@@ -179,6 +180,22 @@ def pool_unavailable_error(
     remedy: str = "correct the pool's configuration, or remove the pool from it",
 ) -> PoolUnavailableError:
     return PoolUnavailableError(f"cannot use pool {name}", why=why, remedy=remedy, key="vm.pools")
+
+
+async def admit_any_write(path: Path, size_bytes: int, what: str) -> None:
+    """The check of the node's own disk, for pools that are used without a node."""
+
+
+def pool_full_error(
+    what: str, pool: str, size: int, free: int, reserved: int, remedy: str
+) -> VmCapacityError:
+    return VmCapacityError(
+        f"not enough space for {what} in pool {pool}",
+        why=f"{format_size(size)} needed; {format_size(free)} free, of which "
+        f"{format_size(reserved)} is reserved",
+        remedy=remedy,
+        key="vm.reserved_disk_bytes",
+    )
 
 
 def pool_timeout_error(pool: Pool) -> PoolUnavailableError:

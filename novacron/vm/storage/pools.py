@@ -16,7 +16,7 @@ import contextlib
 import errno
 import logging
 import os
-from collections.abc import AsyncIterator, Callable, Container, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Literal, Protocol, TypeVar
@@ -28,8 +28,7 @@ from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory
 from novacron.environment.identity import decode_identity
 from novacron.record import Record
-from novacron.text import format_size
-from novacron.vm.errors import VmCapacityError, VmError, VmNotFoundError, VmUnavailableError
+from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage import mounts, pool_identity
 from novacron.vm.storage.pool import (
@@ -37,11 +36,13 @@ from novacron.vm.storage.pool import (
     Pool,
     PoolServer,
     Space,
+    admit_any_write,
     copy_error,
     ensure_writable_pool_directories,
     give_up_hint,
     given_up_error,
     has_contents,
+    pool_full_error,
     pool_timeout_error,
     pool_unavailable_error,
     read_pool_disk_space,
@@ -91,8 +92,11 @@ class Pools:
         data: DataDirectory,
         evidence: PoolEvidence | None = None,
         trash_entries: Callable[[str], int] = lambda pool: 0,
+        node_name: str = "this node",
+        admit_write: Callable[[Path, int, str], Awaitable[None]] = admit_any_write,
     ) -> None:
-        """*trash_entries* counts the trash entries that take space in a named pool."""
+        """*trash_entries* counts those in a named pool; *admit_write* guards the node's own disk."""
+        self._node_name, self.admit_write = node_name, admit_write
         self._trash_entries = trash_entries
         self._reserved_bytes = settings.reserved_disk_bytes
         self._node_identity = data.identity
@@ -429,13 +433,10 @@ class Pools:
                 await self.require_space(self.get(LOCAL), size, f"a temporary copy of {what}")
             free = (await pool.server.space()).free_bytes
         if size + self._reserved_bytes > free:
-            raise VmCapacityError(
-                f"not enough space for {what} in pool {pool.name}",
-                why=f"{format_size(size)} needed; {format_size(free)} free, of which "
-                f"{format_size(self._reserved_bytes)} is reserved",
-                remedy=self.how_to_free_space(pool),
-                key="vm.reserved_disk_bytes",
-            )
+            where, remedy = f"{pool.name} on {self._node_name}", self.how_to_free_space(pool)
+            raise pool_full_error(what, where, size, free, self._reserved_bytes, remedy)
+        if pool.server is None:
+            await self.admit_write(pool.path, size, what)
 
     def how_to_free_space(self, pool: Pool) -> str:
         """Return the remedy text for a full pool."""

@@ -28,6 +28,7 @@ from novacron.cluster.state.messages import MemberConfig
 from novacron.cluster.state.voters.deny_list import EtcdDenyList
 from novacron.cluster.state.voters.exit_reason import describe_exit
 from novacron.data_directory import DataDirectory
+from novacron.disk_reserve import PIECES, make_room
 from novacron.durable import make_directory, write_durably
 from novacron.record import Record
 from novacron.security import Security
@@ -36,6 +37,8 @@ logger = logging.getLogger("novacron.state")
 
 DEBIAN_PACKAGE: Final = "etcd-server"
 QUOTA_BYTES: Final = 2 * 1024**3
+START_BYTES: Final = 72 * 1024**2
+"""etcd allocates its next log file, of 64 MB, when it starts, and exits later if it could not."""
 START_TIMEOUT_SECONDS: Final = 30.0
 MAX_BACKOFF_SECONDS: Final = 30.0
 STOP_TIMEOUT_SECONDS: Final = 4.0
@@ -83,6 +86,7 @@ class EtcdProcess:
         self.deny_list = EtcdDenyList(directory, data, security)
         self.proxy: Proxy | None = None
         """Takes effect at the next start."""
+        self._data = data
         self._update_deny_list = update_deny_list
         self._woken = trio.Event()
         self.member = Member(Address(f"unix:{directory / _SOCKET}"))
@@ -301,6 +305,8 @@ class EtcdProcess:
             # etcd's gateway would ask the proxy for etcd's own socket, under one of these names.
             environment["NO_PROXY"] = "[unix://client]:1,[unix:client]:1,client"
             authorities += files.proxy.authority
+        # The last pieces are for the commands that free space.
+        make_room(self._data, START_BYTES, keep_pieces=PIECES // 8)
         (self.directory / "ca.pem").write_bytes(authorities)
         self._update_deny_list()
         argv = [os.path.abspath(program), *self._command_line_flags(config, files)]

@@ -1,0 +1,22 @@
+"""The doctor's check of the node's own file system and its reserve."""
+
+from __future__ import annotations
+
+import shlex
+
+from novacron.disk_reserve import REMEDY, DiskReserve
+from novacron.orchestration.doctor.findings import Finding, failed, ok, warning
+
+
+async def check_disk(reserve: DiskReserve) -> Finding:
+    mount_point = shlex.quote(reserve.mount_point)
+    if reserve.is_full:
+        return failed(
+            "disk.full", reserve.summary(), REMEDY, f"df -h {mount_point}; df -i {mount_point}"
+        )
+    if reserve.missing_bytes > reserve.piece_bytes:
+        remedy = (
+            "check the quota of the node's user, and that it owns reserve/ in its data directory"
+        )
+        return warning("disk.no_reserve", reserve.summary(), remedy)
+    return ok(reserve.summary())
