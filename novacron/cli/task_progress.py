@@ -48,6 +48,7 @@ class TaskRunner:
         self._args = args
         self.progress = ProgressDisplay(silent=args.json or args.quiet, lines=False)
         self.follower = RetryingClient(args, self.progress.notify)
+        self.ended: list[Task] = []
 
     @property
     def client(self) -> NodeClient:
@@ -74,6 +75,7 @@ class TaskRunner:
                     remedy=f"when the node is reachable again, run `novacron task watch {id}`",
                 ) from error
         self.progress.close()
+        self.ended.append(task)
         return task
 
     def run(

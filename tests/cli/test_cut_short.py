@@ -115,6 +115,7 @@ WAITING_MODULES = {
     "vm/relays.py": "WATCHES",
     "declarative/cluster.py": "repeats only refused calls: tests/cli/declarative",
     "cluster/backup.py": "a test below",
+    "cluster/maintain/rollout.py": "tests/cli/cluster/test_maintain.py",
     "security/audit.py": "pages through a RetryingClient",
     "node/logs.py": "reads files, whether or not the node runs",
     "cluster/setup.py": "`join` is done when it waits, and warns",

@@ -41,7 +41,11 @@ class Status(Group):
     @operation("status", "GET /status", action="status.read", answer="NodeStatus", gathered=True)
     async def status(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """Get the node's id, state, addresses, degraded components, warnings and VM counts."""
+        # Imported lazily to keep boot fast.
+        from novacron.environment.host_boot import describe_host_boot
+
         found = node_status_to_json(self._services.node, self._services.identity.node_id)
+        found |= describe_host_boot()
         orchestration = self._services.orchestration
         if orchestration is not None and orchestration.available:
             vms, fencing = orchestration.feature(Vms).loaded, orchestration.feature(Fencing).loaded

@@ -16,6 +16,7 @@ from novacron.cli.actions import (
 )
 from novacron.cli.client import client_for
 from novacron.cli.cluster import stop_guests
+from novacron.cli.cluster_wide import warn
 from novacron.cli.output.progress import format_estimate, format_size
 from novacron.cli.output.tables import as_json, cell, pairs, print_result, table
 from novacron.cli.stored import Subparsers
@@ -80,7 +81,7 @@ def register(subparsers: Subparsers) -> None:
         "drain",
         drain_node,
         "Migrate all VMs to other nodes",
-        "Cordon a node and migrate each of its VMs to the best other node. Running VMs are migrated\nlive. VMs that cannot be migrated stay and are listed. Gateways of private networks are handed\nto other nodes first.",
+        "Cordon a node and migrate each of its VMs to the best other node. Running VMs are migrated\nlive. VMs that cannot be migrated stay and are listed. Gateways of private networks are handed\nto other nodes first. With three or more voters, it warns if stopping the node would cost the quorum.",
         [
             ("novacron node drain --dry-run", "show each VM's destination"),
             ("novacron node drain --reason 'new memory'", "before host maintenance"),
@@ -169,16 +170,26 @@ def drain_node(args: argparse.Namespace) -> int:
             print(as_json(plan))
         else:
             print(_format_drain_plan(plan["moves"]) + _format_gateways(plan, "goes to"))
+            _print_warning(plan)
         moves = (*plan["moves"], *plan.get("gateways", ()))
         return 0 if all(move["node"] for move in moves) else EXIT_FAILED
     with TaskRunner(args) as runner:
-        return runner.run(
+        status = runner.run(
             [lambda client: client.post(_node_path(args, "node/drain"), body)],
             lambda task: (
                 f"{_node_display_name(args)} is drained: {_format_migrated_vms(task['result']['moved'])}"
                 + _format_gateways(task["result"], "is now on")
             ),
         )
+    for task in runner.ended:
+        _print_warning(task["result"] or {})
+    return status
+
+
+def _print_warning(drain: Mapping[str, Any]) -> None:
+    """Print the warning of a drain's plan or result, even with --quiet."""
+    if drain.get("warning"):
+        warn(f"warning: {drain['warning']}")
 
 
 def _format_gateways(drain: Mapping[str, Any], verb: str) -> str:
@@ -219,7 +230,12 @@ def _format_migrated_vms(names: Sequence[str]) -> str:
 
 def undrain_node(args: argparse.Namespace) -> int:
     def describe_undrained_node(task: Task) -> str:
-        return f"{_node_display_name(args)} accepts new VMs"
+        line = f"{_node_display_name(args)} accepts new VMs"
+        # Earlier releases do not report these.
+        returned = task["result"].get("returned")
+        if returned is None:
+            return line
+        return f"{line}; migrated back: {cell(returned) if returned else 'no VMs'}"
 
     with TaskRunner(args) as runner:
         return runner.run(

@@ -17,6 +17,7 @@ from novacron.cli.client_errors import (
     ResourceMissingError,
 )
 from novacron.cli.cluster import backup, setup
+from novacron.cli.cluster.maintain.command import add_maintain_command
 from novacron.cli.node.status import items_of
 from novacron.cli.output.progress import format_seconds
 from novacron.cli.output.tables import as_json, cell, table
@@ -69,6 +70,7 @@ def register(subparsers: Subparsers) -> None:
     )
     backup.add_backup_commands(actions)
     add_shared_options(actions)
+    add_maintain_command(actions)
     setup.add_cluster_setup_commands(actions)
 
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from novacron.cluster.maintenance import why_stop_costs_quorum
 from novacron.component import JsonObject
 from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.drains.records import Drain, Undrain
@@ -45,6 +46,7 @@ SHUTDOWN_REASON: Final = "its host shuts down; this ends when the node starts ag
 PEER_WAIT_SECONDS: Final = 60.0
 FIRST_RETRY_SECONDS: Final = 1.0
 MAX_RETRY_SECONDS: Final = 15.0
+QUORUM_CHECK_SECONDS: Final = 10.0
 
 
 class ReturnRequest(PeerMessage):
@@ -82,6 +84,7 @@ class NodeDrainer:
         migration: MigrationSource,
         gateways: GatewayHandover,
     ) -> None:
+        self._context = context
         self._gateways = gateways
         self._own = nodes.own
         self._inventory = host.inventory
@@ -165,7 +168,20 @@ class NodeDrainer:
             moves.append({"vm": vm.name, "node": node.name if node else None, "why": why})
             moves[-1] |= await times.estimate_vm_migration(vm.id, node)
         gateways = await self._gateways.plan(await self._find_destination(request.to))
-        return {"moves": moves} | ({"gateways": gateways} if gateways else {})
+        warning = await self._warn_of_quorum(for_shutdown=request.for_shutdown)
+        return {"moves": moves} | ({"gateways": gateways} if gateways else {}) | warning
+
+    async def _warn_of_quorum(self, *, for_shutdown: bool) -> dict[str, str]:
+        """Return the field ``warning`` if the cluster needs this node for its quorum."""
+        state = self._context.state
+        # A host that is shutting down has no choice, and no time to spare.
+        if for_shutdown or state is None or self._context.is_standalone:
+            return {}
+        why = "cannot tell whether the quorum survives stopping this node; see `novacron cluster status`"
+        with trio.move_on_after(QUORUM_CHECK_SECONDS), contextlib.suppress(NovaCronError):
+            if state.available:
+                why = why_stop_costs_quorum(await state.describe(), self._context.own.id)
+        return {"warning": why} if why else {}
 
     async def _run_drain_task(self, context: TaskContext, arguments: Drain) -> None:
         for_shutdown = arguments.for_shutdown
@@ -205,22 +221,24 @@ class NodeDrainer:
         kept = {
             f"gateway of {name}": one["why"] for name, one in gateways.items() if not one["node"]
         }
+        warning = await self._warn_of_quorum(for_shutdown=for_shutdown)
+        also = f". Warning: {warning['warning']}" if warning else ""
         if stayed:
             raise VmError(
                 f"{len(stayed)} of {total} VMs are still on this node",
                 why=_format_why_vms_stayed(stayed | kept),
                 remedy="no action is needed: the VMs stop and restart with the host"
                 if for_shutdown
-                else "fix the cause and drain again, or stop the VMs and delete or export them",
+                else f"fix the cause and drain again, or stop the VMs and delete or export them{also}",
             )
         if kept:
             raise VmError(
                 f"{len(kept)} of {len(gateways)} gateways are still on this node",
                 why=_format_why_vms_stayed(kept),
-                remedy="see which nodes have the network with `novacron network show`",
+                remedy=f"see which nodes have the network with `novacron network show`{also}",
             )
         handed_over = {"gateways": list(gateways.values())} if gateways else {}
-        await context.commit(result={"moved": moved, **handed_over})
+        await context.commit(result={"moved": moved, **handed_over, **warning})
 
     async def _hand_over_gateways(self, context: TaskContext, to: str | None) -> JsonObject:
         """Hand this node's gateways to other nodes; return each outcome by the network's name."""
@@ -325,6 +343,7 @@ class NodeDrainer:
     async def _undrain(self, context: TaskContext, arguments: Undrain) -> None:
         """Ask each node to migrate back the VMs that this node's drain sent to it."""
         stayed: list[str] = []
+        returned: set[str] = set()
         for node in self._peers.all_nodes():
             context.progress(f"asking {node.name} to migrate VMs back")
             try:
@@ -340,7 +359,8 @@ class NodeDrainer:
                     )
                 stayed += response.stayed
                 # A migration that fails at its hand-over erases the mark by which that node lists a VM.
-                expected -= {vm.name for vm in self._inventory.vms.values()}
+                returned |= expected & {vm.name for vm in self._inventory.vms.values()}
+                expected -= returned
                 expected -= {line.partition(": ")[0] for line in response.stayed}
                 stayed += [
                     f"{name}: not migrated back; see `novacron task list --all`"
@@ -348,7 +368,7 @@ class NodeDrainer:
                 ]
             except NovaCronError as exc:
                 stayed.append(f"{node.name}: {exc}")
-        await context.commit(result={"stayed": stayed})
+        await context.commit(result={"returned": sorted(returned), "stayed": stayed})
 
     async def _return_vms(self, node: str, request: ReturnRequest) -> ReturnResponse:
         """Migrate back the VMs that *node*'s drain sent here; with ``look``, only report."""

@@ -10,6 +10,8 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import Literal
 
+import trio
+
 from novacron.component import JsonObject
 from novacron.config.schema import VmSettings
 from novacron.database.host_records import HostRecords, Put, Remove
@@ -121,6 +123,7 @@ class VmAdmission:
         self._hooks = hooks
         self.names = VmNameGuard(inventory, hooks)
         self._stored_cordon: _Cordon | None = None
+        self._cordoning = trio.Lock()
         self._migration_bytes = 0
         self._starting: dict[str, Vm] = {}
         host = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
@@ -440,9 +443,21 @@ class VmAdmission:
         return None if expired else stored
 
     async def cordon(self, reason: str, until: float | None = None) -> None:
-        cordon = _Cordon(reason=reason, until=until)
-        await self._records.apply(Put("cordon", "node", None, cordon.model_dump_json()))
-        self._stored_cordon = cordon
+        """Cordon the node. Raises VmConflictError if two maintenance runs claim it."""
+        # Imported lazily to keep boot fast.
+        from novacron.cluster.maintenance import CLAIM_PREFIX, is_foreign_claim
+
+        async with self._cordoning:
+            old = self._active_cordon
+            if old and reason.startswith(CLAIM_PREFIX) and is_foreign_claim(old.reason, reason):
+                raise VmConflictError(
+                    "this node is already being maintained",
+                    why=f"it is cordoned for {old.reason}",
+                    remedy="let that run finish, or abandon it with `novacron node undrain`",
+                )
+            cordon = _Cordon(reason=reason, until=until)
+            await self._records.apply(Put("cordon", "node", None, cordon.model_dump_json()))
+            self._stored_cordon = cordon
 
     async def uncordon(self) -> None:
         await self._records.apply(Remove("cordon", "node"))

@@ -36,4 +36,5 @@ async def test_the_result_names_what_stayed(autojump_clock, monkeypatch, answers
     await NodeDrainer._undrain(node, task, None)
     result = task.commit.call_args.kwargs["result"]
     assert [line.partition(":")[0] for line in result["stayed"]] == stayed
+    assert result["returned"] == arrived
     assert [one.args[2].look for one in call.call_args_list].count(False) == 1, "one change is sent"

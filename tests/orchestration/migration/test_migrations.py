@@ -315,7 +315,7 @@ async def test_a_drained_node_gets_its_machines_back(hosts):
         with pytest.raises(VmConflictError, match="new disks"):
             await a.vms.create(CreateVm(name="new", disk_bytes=MIB), "test")
         result = await ended(a, await a.drains.undrain("test"))
-        assert result == {"stayed": []}
+        assert result == {"returned": ["db", "web"], "stayed": []}
         assert {vm["name"]: vm["state"] for vm in a.vms.list()}.keys() == {"web", "db"}
         assert [vm["name"] for vm in b.vms.list()] == ["own"]
 

@@ -14,6 +14,10 @@ class NodeStatus(Response):
 
     node_id: str
     boot_id: str = Field(description="The id of this run of the node daemon.")
+    host_boot_id: str | None = Field(
+        None, description="The kernel's boot id, which changes only when the host reboots."
+    )
+    host_uptime_seconds: float | None = Field(None, description="Time since the host booted.")
     version: str
     pid: int
     state: str = Field(description="The node's state: starting, ready, degraded, stopping, failed.")

@@ -506,6 +506,7 @@ class DrainPlan(Response):
 
     moves: list[PlannedMove]
     gateways: list[PlannedHandover] = Field([], description="The gateways to hand over.")
+    warning: str = Field("", description="Why stopping the node would cost the quorum, if so.")
 
 
 class Qemu(Response):

@@ -1,0 +1,317 @@
+"""Takes one host through its maintenance: check, drain, command, wait and undrain.
+
+Two runs exclude each other without a lock service. Each first claims its host, by a cordon with its
+own reason, and then looks at all nodes. So of two runs, at least one sees the other's claim or a
+node that is down, and stops.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+from novacron.cli.actions import quote_segment
+from novacron.cli.client import client_for
+from novacron.cli.client_errors import NodeDeniedError
+from novacron.cli.cluster.maintain import host_command
+from novacron.cli.cluster.maintain.checks import (
+    ClusterChecks,
+    Host,
+    Json,
+    ReplicaWatch,
+    degraded_components,
+    refuse_foreign_claim,
+)
+from novacron.cli.cluster.maintain.errors import (
+    RESUME,
+    MaintenanceBlockedError,
+    MaintenanceConflictError,
+    MaintenanceFailedError,
+)
+from novacron.cli.cluster.maintain.progress import HostProgress, Progress, ProgressFile
+from novacron.cli.output.progress import format_seconds
+from novacron.cli.output.progress_bar import ProgressDisplay
+from novacron.cli.output.tables import cell
+from novacron.cli.task_progress import TaskRunner, task_error
+from novacron.errors import ApiError
+
+POLL_SECONDS = 2.0
+CHECK_SECONDS = 30.0
+"""Outlasts an election or a slow answer; a lasting obstacle is reported soon."""
+CLAIM_SECONDS = 2.0
+"""An older node lets a claim replace another. After this pause, the loser sees that."""
+GO_DOWN_SECONDS = 180.0
+"""ssh reports a failure to connect as it does a dropped connection; then the node just stays up."""
+RETURN_SECONDS = 120.0
+"""A node that has just started refuses VMs until its pools and networks are ready."""
+
+Check = Callable[[], str]
+
+
+def say(args: argparse.Namespace, text: str) -> None:
+    """Print a line of progress; with --json, standard output is left to the result."""
+    if not args.quiet:
+        print(cell(text), file=sys.stderr if args.json else sys.stdout, flush=True)
+
+
+def wait_for(args: argparse.Namespace, check: Check, seconds: float) -> str:
+    """Repeat *check* until it finds no obstacle; return the last one if the time runs out."""
+    deadline = time.monotonic() + min(seconds, args.timeout)
+    with ProgressDisplay(silent=args.quiet) as display:
+        while True:
+            try:
+                why = check()
+            except (NodeDeniedError, MaintenanceConflictError):
+                raise
+            except ApiError as error:
+                # The host, or the node that relays to it, is down or starting.
+                why = ": ".join(filter(None, (error.what, error.why)))
+            if not why or time.monotonic() >= deadline:
+                return why
+            display.show(f"waiting: {why}")
+            time.sleep(POLL_SECONDS)
+
+
+class HostMaintenance:
+    def __init__(
+        self, args: argparse.Namespace, file: ProgressFile, progress: Progress, host: Host
+    ) -> None:
+        self._args = args
+        self._cluster = ClusterChecks(partial(client_for, args))
+        self._file = file
+        self._progress = progress
+        self._host = host
+        self._state = progress.host or HostProgress(host.id)
+
+    def run(self) -> None:
+        """Do the steps that an earlier run has not done. Raises ApiError at the first failure."""
+        state = self._state
+        if self._progress.host is not None:
+            self._prepare_resuming()
+        if state.step == "drain":
+            self._check_and_claim()
+            self._drain()
+            self._run_command()
+        if state.step == "wait":
+            self._wait_until_back()
+        self._undrain()
+        self._wait_until_protected()
+        self._progress.done.append(self._host.id)
+        self._progress.host = None
+        self._file.save(self._progress)
+        self._say("done")
+
+    def _prepare_resuming(self) -> None:
+        """Decide whether the command has done its work; if that is unknown, it runs again."""
+        host, state = self._host, self._state
+        self._require("did not come back", partial(self._cluster.why_still_draining, host))
+        if state.step in ("command", "wait") and self._args.reboot:
+            rebooted = not self._cluster.why_not_rebooted(host, state)
+            if rebooted:
+                self._say("has rebooted since the command began; the command is not repeated")
+            state.step = "wait" if rebooted else "drain"
+        elif state.step == "command":
+            state.step = "drain"
+
+    def _check_and_claim(self) -> None:
+        cluster, host, state = self._cluster, self._host, self._state
+        self._say("checking the quorum, the capacity and the replicas")
+        # In a small cluster, the VMs that have left can have a replica only after the undrain.
+        replicas = ReplicaWatch(cluster, lambda vm: vm["id"] not in state.vms)
+        self._require_allowed(
+            lambda: (
+                cluster.why_cluster_cannot_spare(host, self._progress.claim)
+                or replicas.why_behind()
+                or cluster.why_still_draining(host)
+                or cluster.why_vms_cannot_leave(host)
+            )
+        )
+        is_first_attempt = self._progress.host is None
+        if is_first_attempt:
+            state.protected = [
+                vm["id"]
+                for vm in cluster.vms()
+                if vm["on_node_loss"] == "restart" and not vm["exposed"]
+            ]
+            state.degraded = degraded_components(cluster.get(host.path("status")))
+        state.cordon = self._read_operators_cordon(if_uncordoned=None)
+        self._save()
+        try:
+            cluster.post(host.path("node/cordon"), {"reason": self._progress.claim})
+            time.sleep(CLAIM_SECONDS)
+            self._require_allowed(self._why_not_alone)
+        except ApiError:
+            if is_first_attempt:
+                self._withdraw_claim()
+            raise
+
+    def _withdraw_claim(self) -> None:
+        """Give the host up, so that two runs that have met do not block each other for good."""
+        with suppress(ApiError):
+            capacity = self._cluster.get(self._host.path("node/capacity"))
+            if capacity["reason"] == self._progress.claim:
+                self._end_claim()
+            self._progress.host = None
+            self._file.save(self._progress)
+
+    def _why_not_alone(self) -> str:
+        """Check that the host is still this run's, and that the cluster can spare it."""
+        host, claim = self._host, self._progress.claim
+        if why := self._cluster.why_cluster_cannot_spare(host, claim):
+            return why
+        if self._cluster.get(host.path("node/capacity"))["reason"] != claim:
+            raise MaintenanceConflictError(
+                f"cannot maintain {host.name}",
+                why="someone has changed its cordon meanwhile",
+                remedy=f"find out who with `novacron audit show`; then {RESUME}",
+            )
+        return ""
+
+    def _drain(self) -> None:
+        cluster, host, state = self._cluster, self._host, self._state
+        state.vms = sorted({*state.vms, *(vm["id"] for vm in cluster.vms_on(host))})
+        self._save()
+        self._say("draining")
+        moved = self._run_task(host.path("node/drain"), {"reason": self._progress.claim})["moved"]
+        self._say(f"drained: migrated {', '.join(moved)}" if moved else "drained: it had no VMs")
+
+        def why_not_empty() -> str:
+            names = [vm["name"] for vm in cluster.vms_on(host)]
+            return f"VMs have arrived since the drain: {', '.join(names)}" if names else ""
+
+        # A drain can take hours, so the first check says little by now.
+        self._require_allowed(lambda: self._why_not_alone() or why_not_empty())
+
+    def _run_command(self) -> None:
+        host, state = self._host, self._state
+        command = host_command.command_for(self._args.host_command, host.name)
+        state.host_boot_id = self._cluster.get(host.path("status")).get("host_boot_id")
+        state.step, state.command_started_at = "command", time.time()
+        self._save()
+        self._say(f"running {command}")
+        status = host_command.run_command(command, keep_stdout_clean=self._args.json)
+        dropped = self._args.reboot and status in host_command.CONNECTION_DROPPED
+        if status == 0 or (dropped and self._goes_down()):
+            state.step = "wait"
+            self._save()
+            return
+        state.step = "drain"  # A later reboot must not pass for the command's success.
+        self._save()
+        raise MaintenanceFailedError(
+            f"the maintenance of {host.name} failed",
+            why=host_command.describe_exit(status)
+            + (", and the host did not go down" if dropped else ""),
+            remedy=f"{host.name} stays drained. Fix the cause and {RESUME}, or give up with `novacron node undrain {host.name}`",
+        )
+
+    def _goes_down(self) -> bool:
+        def why_still_up() -> str:
+            try:
+                return self._cluster.why_not_rebooted(self._host, self._state)
+            except ApiError:
+                return ""
+
+        return not wait_for(self._args, why_still_up, GO_DOWN_SECONDS)
+
+    def _wait_until_back(self) -> None:
+        cluster, host, state = self._cluster, self._host, self._state
+        if self._args.reboot:
+            self._say("waiting for the reboot")
+            self._require("did not reboot", partial(cluster.why_not_rebooted, host, state))
+        self._say("waiting for the node and its replicas")
+        self._require("did not come back", partial(cluster.why_not_back, host, state))
+        replicas = ReplicaWatch(cluster, lambda vm: vm["replica"]["node"] == host.name)
+        self._require("has replicas that did not catch up", replicas.why_behind)
+
+    def _undrain(self) -> None:
+        cluster, host, state = self._cluster, self._host, self._state
+        # A run that was interrupted here has removed the cordon itself.
+        was_resumed_here = state.step == "undrain"
+        state.cordon = self._read_operators_cordon(state.cordon if was_resumed_here else None)
+        state.step = "undrain"
+        self._save()
+        self._say("undraining")
+        if state.cordon is None:
+            self._run_task(host.path("node/undrain"))
+        try:
+            # Not an undrain: it would also bring back the VMs that the operator has drained.
+            if state.cordon is not None and state.vms:
+                cluster.post(host.path("node/uncordon"))
+            self._require("did not get its VMs back", self._fetch_missing_vms, RETURN_SECONDS)
+        finally:
+            if state.cordon is not None:
+                self._end_claim()
+        if back := [vm["name"] for vm in cluster.vms_on(host) if vm["id"] in state.vms]:
+            self._say(f"migrated back: {', '.join(back)}")
+        if state.cordon is not None:
+            self._say("has its earlier cordon again")
+
+    def _fetch_missing_vms(self) -> str:
+        """Migrate back the host's VMs that are still elsewhere; return why some did not come."""
+        missing = set(self._state.vms) - {vm["id"] for vm in self._cluster.vms_on(self._host)}
+        failures = []
+        for vm in self._cluster.vms():
+            if vm["id"] in missing:
+                try:
+                    self._run_task(f"vms/{quote_segment(vm['id'])}/migrate", {"to": self._host.id})
+                except ApiError as error:
+                    failures.append(f"{vm['name']}: {error.why or error.what}")
+        return "; ".join(failures)
+
+    def _wait_until_protected(self) -> None:
+        replicas = ReplicaWatch(self._cluster, lambda vm: True)
+        self._require(
+            "is back, but not all VMs are protected again",
+            lambda: replicas.why_behind() or self._cluster.why_unprotected(self._state.protected),
+        )
+
+    def _read_operators_cordon(self, if_uncordoned: Json | None) -> dict[str, object] | None:
+        """Return the cordon to leave behind: the operator may have changed it since the claim."""
+        capacity = self._cluster.get(self._host.path("node/capacity"))
+        refuse_foreign_claim(self._host.name, capacity["reason"], self._progress.claim)
+        if not capacity["cordoned"]:
+            return None if if_uncordoned is None else dict(if_uncordoned)
+        if capacity["reason"] == self._progress.claim:
+            return self._state.cordon
+        return {"reason": capacity["reason"], "until": capacity.get("until")}
+
+    def _end_claim(self) -> None:
+        """Replace the claim with the operator's cordon, if there was one and it has not expired."""
+        cordon = self._state.cordon
+        if cordon is None or (cordon["until"] is not None and cordon["until"] <= time.time()):
+            self._cluster.post(self._host.path("node/uncordon"))
+        else:
+            self._cluster.post(self._host.path("node/cordon"), cordon)
+
+    def _run_task(self, path: str, body: Json | None = None) -> Json:
+        with TaskRunner(self._args) as runner:
+            task = runner.wait_for(runner.client.post(path, body)["task"])
+        if task["state"] != "done":
+            raise task_error(task)
+        return task["result"] or {}
+
+    def _require_allowed(self, check: Check) -> None:
+        if why := wait_for(self._args, check, CHECK_SECONDS):
+            raise MaintenanceBlockedError(
+                f"cannot take {self._host.name} down", why=why, remedy=f"fix the cause and {RESUME}"
+            )
+
+    def _require(self, failure: str, check: Check, seconds: float = float("inf")) -> None:
+        if why := wait_for(self._args, check, seconds):
+            waited = format_seconds(min(seconds, self._args.timeout))
+            raise MaintenanceFailedError(
+                f"{self._host.name} {failure}",
+                why=f"after {waited}: {why}",
+                remedy=f"fix the cause and {RESUME}",
+            )
+
+    def _save(self) -> None:
+        self._progress.host = self._state
+        self._file.save(self._progress)
+
+    def _say(self, text: str) -> None:
+        say(self._args, f"{self._host.name}: {text}")
