@@ -15,6 +15,8 @@ TAKEOVER_MARGIN_SECONDS: Final = 2.0
 """Others wait this long after a lease expires, to allow for clock drift and in-flight writes."""
 SHUTDOWN_LEASE_SECONDS: Final = 600.0
 """The lease of a node that shuts down cleanly and is expected back."""
+LONG_STOP_MARGIN_SECONDS: Final = 30.0
+"""VMs freeze this much earlier under that lease, over which clocks drift further apart."""
 EXTENSION_SECONDS: Final = 60.0
 """How long a node asks for that lease once a voter's shutdown is about to end the quorum. It is
 longer than that voter's stop; if the quorum outlasts it, short leases resume."""

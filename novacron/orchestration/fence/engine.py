@@ -17,6 +17,7 @@ from novacron.cluster.fence.core import (
     EXTENSION_SECONDS,
     HEARTBEAT_SECONDS,
     LEASE_SECONDS,
+    LONG_STOP_MARGIN_SECONDS,
     SHUTDOWN_LEASE_SECONDS,
 )
 from novacron.cluster.fence.heartbeat import FailureDetector, Heartbeat, boot_time
@@ -189,10 +190,14 @@ class Failover:
         self._settled.set()
         self._settled = trio.Event()
 
+    def _freeze_time(self) -> float:
+        """Return until when the VMs that are running may go on."""
+        now, lease = self._now(), self._heart.lease
+        return now + lease.seconds_left(now) - (LONG_STOP_MARGIN_SECONDS if lease.is_long else 0)
+
     async def _renew_watchdog(self) -> None:
         async with self._watchdog_lock:
-            now = self._now()
-            expiry = now + self._heart.lease.seconds_left(now)
+            expiry = self._freeze_time()
             await self._hosted.set_watchdog(list(self._owned), expiry)
             self._watchdog_expiry = expiry
 
@@ -203,7 +208,7 @@ class Failover:
             await trio.sleep(RETRY_SECONDS / 5)
 
     def _is_extended(self) -> bool:
-        """Return whether the watchdog has a long lease that is at most a minute old."""
+        """Return whether the watchdog has a long lease with most of it left."""
         left = self._watchdog_expiry - self._now()
         return self._heart.lease.is_long and left >= SHUTDOWN_LEASE_SECONDS - EXTENSION_SECONDS
 
@@ -269,7 +274,7 @@ class Failover:
                     if str(exc) != failure:
                         log.warning("cannot renew this node's lease: %s", exc)
                     failure, pause = str(exc), RETRY_SECONDS
-                if self._heart.lease.seconds_left(self._now()) <= 0:
+                if self._freeze_time() <= self._now():
                     self._report_if_freeze_changed(frozen=True)
                 await trio.sleep_until(began + pause)
 

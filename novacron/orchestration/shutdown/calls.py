@@ -20,6 +20,8 @@ class VmStatus(PeerMessage):
     name: str
     after: tuple[str, ...] = ()
     running: bool = False
+    stopping: bool = False
+    """Whether an attempt to shut the guest down is under way."""
     autostart: str = "last"
     result: str = ""
     """shut_down, powered_off or still_running; empty until an attempt has ended."""

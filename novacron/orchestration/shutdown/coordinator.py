@@ -153,15 +153,16 @@ class ShutdownCoordinator:
             first = dependents([vm for status in statuses.values() for vm in status.vms])
             running = [(node, vm) for node in nodes for vm in statuses[node].vms if vm.running]
             names = {vm.id: vm.name for _, vm in running}
-            under_way = [
-                vm.name for node, vm in running if (node, vm.id) in asked and not vm.result
-            ]
             due: dict[Node, list[str]] = {}
             for node, vm in running:
-                if (node, vm.id) not in asked and not first[vm.id] & names.keys():
+                # A result from before this task does not count.
+                is_answered = (node, vm.id) in asked and (vm.stopping or vm.result)
+                if not is_answered and not first[vm.id] & names.keys():
                     due.setdefault(node, []).append(vm.id)
                     asked.add((node, vm.id))
-                    under_way.append(vm.name)
+            under_way = [
+                vm.name for node, vm in running if vm.stopping or vm.id in due.get(node, ())
+            ]
             if not under_way:
                 return _outcomes(statuses, first, names)
             done = sum(bool(vm.result) for status in statuses.values() for vm in status.vms)
@@ -264,8 +265,6 @@ def _outcomes(
                 result, why = "still_running", f"it waits for {', '.join(needing)}"
             elif vm.running:
                 result = "still_running"
-            elif result == "still_running":
-                result, why = "powered_off", "it stopped after the timeout, in an unknown way"
             if result:
                 outcomes.append({"name": vm.name, "node": node.name, "result": result, "why": why})
     return sorted(outcomes, key=lambda vm: (vm["name"], vm["node"]))

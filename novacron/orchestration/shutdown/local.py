@@ -28,6 +28,7 @@ from novacron.orchestration.vms.host_shutdown import (
     request_shutdown,
 )
 from novacron.vm.errors import VmConflictError
+from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
 
 ANSWER_SECONDS: Final = 2.0
@@ -56,6 +57,7 @@ class LocalShutdown:
         self._requests: dict[str, calls.GuestsRequest] = {}
         """By VM id: the latest request, which decides whether an attempt ends by force."""
         self._outcomes: dict[str, ShutdownOutcome] = {}
+        self._guests: dict[str, Guest] = {}
         self._is_stopping = False
         calls.READ.serve(context.peers, self.read)
         calls.SHUT_DOWN_GUESTS.serve(context.peers, self.shut_down_guests)
@@ -70,12 +72,17 @@ class LocalShutdown:
         )
 
     def _status_of(self, vm: Vm) -> calls.VmStatus:
-        outcome = self._outcomes.get(vm.id)
+        outcome, running = self._outcomes.get(vm.id), self._is_running(vm.id)
+        if outcome and outcome.result == "still_running" and not running:
+            guest = self._guests.get(vm.id)
+            result = "shut_down" if guest and guest.shut_down else "powered_off"
+            outcome = outcome._replace(result=result, why="it stopped after the timeout")
         return calls.VmStatus(
             id=vm.id,
             name=vm.name,
             after=vm.after,
-            running=self._is_running(vm.id),
+            running=running,
+            stopping=vm.id in self._attempts,
             autostart=vm.autostart,
             result=outcome.result if outcome else "",
             why=outcome.why if outcome else "",
@@ -83,7 +90,9 @@ class LocalShutdown:
 
     def _is_running(self, id: str) -> bool:
         power = self._host.power
-        return id in self._attempts or power.is_launching(id) or bool(power.running_guest(id))
+        guest = power.running_guest(id)
+        is_alive = guest is not None and not guest.ended.is_set()
+        return is_alive or id in self._attempts or power.is_launching(id)
 
     def _active_task(self) -> str:
         tasks = self._host.tasks.list("active")
@@ -126,6 +135,7 @@ class LocalShutdown:
         guest = power.running_guest(vm.id)
         if guest is None or not self._hold.is_active:
             return None
+        self._guests[vm.id] = guest
         if (task := host.tasks.busy(vm.id)) and not self._may_force(vm.id):
             return ShutdownOutcome(vm.name, "still_running", f"task {task} has not ended")
         why = await request_shutdown(guest, host.inventory.vms.get(vm.id), timeout_seconds)
@@ -183,6 +193,7 @@ class LocalShutdown:
             return
         self._hold.is_active = False
         self._outcomes.clear()
+        self._guests.clear()
         self._nursery.start_soon(self._start_vms_again)
 
     async def _start_vms_again(self) -> None:

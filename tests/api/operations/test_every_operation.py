@@ -56,6 +56,7 @@ ELSEWHERE = {
 NEED_A_PEER = {
     *(f"transfer.{verb}" for verb in ("start", "read", "limit", "pause", "resume", "cancel")),
     *("vm.migrate", "vm.migrate.plan", "cluster.rebalance", "cluster.rebalance.plan"),
+    *("cluster.shutdown", "cluster.shutdown.plan", "cluster.shutdown.cancel"),
     *("node.drain", "node.drain.plan", "node.undrain", "node.remove"),
     *("vm.recover", "vm.name.release", "replica.clone", "replica.delete"),
 }
@@ -317,7 +318,11 @@ async def a_lost_node(call: Rest, pair: Pair) -> None:
     await lists(call, {name for name in ROWS if name.startswith("cluster.")})
     await call.fails("vm.recover", "vm.conflict", name="web")
     await call("vm.name.release", name="web")
+    assert [one["node"] for one in (await call("cluster.shutdown.plan"))["unreachable"]] == ["b"]
+    assert [one["node"] for one in (await call("cluster.shutdown.cancel"))["unreachable"]] == ["b"]
     await call("node.remove", node="b")
+    await call("cluster.shutdown")
+    assert await pair.a.real.wait_stopped() == 0
 
 
 @pytest.fixture(params=[Rest, Grpc])

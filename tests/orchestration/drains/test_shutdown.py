@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+import trio
 
 from novacron.orchestration.drains.requests import DrainNode
 from tests.orchestration.qemu_host import create, ended, failure, until
@@ -65,3 +66,39 @@ async def test_the_drain_gives_up_on_a_refusal_at_once_and_on_silence_in_the_end
             task = await a.drains.drain(DrainNode(for_shutdown=True), "test")
             assert "web: " in (await failure(a, task))["why"]
             assert [vm.name for vm in a.power.running()] == ["web"]
+
+
+async def test_the_drain_does_not_wait_for_a_host_that_has_shut_down(hosts):
+    hosts[0].orchestration["drain_retry_timeout"] = 3600
+    async with hosts[1].running() as b, hosts[0].running() as a:
+        await create(a, "web", on_host_shutdown="migrate")
+        assert await shut_down(b) == []
+        for is_off in (False, True):
+            hosts[0].peers.board.broken = is_off
+            task = await a.drains.drain(DrainNode(for_shutdown=True), "test")
+            assert "web: b: " in (await failure(a, task))["why"]
+        assert [vm.name for vm in a.power.running()] == ["web"]
+
+
+async def test_a_migration_ends_when_its_destination_begins_to_shut_down(hosts):
+    async with hosts[1].running() as b, hosts[0].running() as a:
+        await create(a, "web", on_host_shutdown="migrate")
+
+        async def shut_down_instead(node, request):
+            await b.departures.announce()
+            await trio.sleep_forever()
+
+        hosts[1].peers.methods["vm.prepare"] = shut_down_instead
+        task = await a.drains.drain(DrainNode(for_shutdown=True), "test")
+        assert "web: b: " in (await failure(a, task))["why"]
+        assert ([vm.name for vm in a.power.running()], b.inventory.vms) == (["web"], {})
+
+
+async def test_a_host_that_is_back_from_its_shutdown_counts_again(hosts):
+    async with hosts[0].running() as a:
+        async with hosts[1].running() as b:
+            await shut_down(b)
+            assert a.departures.departed == {"b"}
+        async with hosts[1].running():
+            a.departures.controller.enqueue("b")
+            await until(lambda: not a.departures.departed, "its return")

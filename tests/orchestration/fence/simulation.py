@@ -50,7 +50,7 @@ class Line:
         with trio.move_on_after(within):
             await trio.sleep(self.world.random.random() ** 4 * 0.5)
             self.node.messages -= 1
-            if self.node.messages >= 0:
+            if self.node.messages >= 0 and self.world.has_quorum():
                 await self.node.gate()
                 return
             await trio.sleep_forever()
@@ -231,6 +231,9 @@ class World:
         for number, id in enumerate(self.vms):
             node = self.nodes[number % nodes]
             node.records[id], node.deadlines[id] = b"description", None
+
+    def has_quorum(self):
+        return True
 
     def where(self, id):
         return [node.id for node in self.nodes if node.executes(id)]
