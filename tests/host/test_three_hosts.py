@@ -15,6 +15,7 @@ from tests.host.download import Download
 from tests.host.guests import wait_for_counting
 from tests.host.hosts import DATA, HOME, Host, Site, wait_for
 from tests.host.witnessed import Witnessed
+from tests.model.cluster.site import fill
 from tests.model.cluster.witness import build_image
 
 OUTSIDE_ADDRESS = "192.0.2.80"
@@ -182,10 +183,7 @@ def test_a_full_disk_pauses_its_guests_and_allows_the_remedies(
     before = witnessed.starts()
     full.novacron("vm create old --disk 16M --memory 64M --on " + full.name)
     full.mount_data_disk("2g")
-    # The node and etcd write meanwhile, so the last blocks are taken one by one.
-    most = f"$(($(df --output=avail -B1 {DATA} | tail -n1) - {16 * 2**20}))"
-    full.run(f"sudo fallocate -l {most} {DATA}/filler")
-    full.attempt(f"sudo dd if=/dev/zero of={DATA}/rest bs=1M count=32")
+    fill(full.path(f"{DATA}/filler"))
     wait_for(lambda: full.state("mail") == "paused", "the guest to be paused")
     assert full.name in first.json("vm show mail")["why"]
 
@@ -199,7 +197,7 @@ def test_a_full_disk_pauses_its_guests_and_allows_the_remedies(
     assert all(f'"{action}"' in audited for action in ("vm.stop", "vm.delete", "node.drain"))
     full.novacron("audit verify")
 
-    full.run(f"sudo rm {DATA}/filler {DATA}/rest")
+    full.run(f"sudo rm {DATA}/filler")
     full.mount_data_disk(DATA_DISK)
     findings = "sudo novacron doctor --json"
     wait_for(lambda: "disk.full" not in full.attempt(findings).stdout, "the node to see the space")

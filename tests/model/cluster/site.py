@@ -11,18 +11,38 @@ import subprocess
 import sys
 import time
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from bench.lab.netns import run
+from novacron.units import MIB
 from tests.integration.node_process import ANY_HOST, REPOSITORY, NodeProcess
 from tests.model.cluster import witness
 from tests.trials.site import NAMES, PATIENCE, Host, Site
 
 SKEW_SECONDS = 40
 """How far each host's time of day is ahead of that of the host before it."""
+RESERVE_BYTES = 256 * MIB
+"""The default, which the nodes of other tests go without."""
+LONG_WAIT_SECONDS = 20.0
 ANSWER_SECONDS = 1.0
+
+
+def fill(filler: Path) -> None:
+    """Take the space that is free, but not what the node releases afterwards from its reserve."""
+
+    def free_bytes() -> int:
+        disk = os.statvfs(filler.parent)
+        return disk.f_bavail * disk.f_frsize
+
+    with filler.open("wb", buffering=0) as file:
+        # This takes long, and leaves the node no reason to react.
+        os.posix_fallocate(file.fileno(), 0, free_bytes() - RESERVE_BYTES)
+        file.seek(0, os.SEEK_END)
+        with suppress(OSError):
+            for _ in range(free_bytes() // MIB + 1):
+                file.write(bytes(MIB))
 
 
 class RebootingHost(Host):
@@ -73,11 +93,7 @@ class RebootingHost(Host):
     def disk_filled(self) -> Iterator[None]:
         """Another program takes all the free space of the data directory's file system."""
         filler = self.data / "filler"
-        with filler.open("wb") as file:
-            while (disk := os.statvfs(self.data)).f_bavail:
-                with suppress(OSError):  # The node has taken some meanwhile.
-                    os.posix_fallocate(file.fileno(), 0, disk.f_bavail * disk.f_frsize)
-                    break
+        fill(filler)
         yield
         filler.unlink()
 
@@ -98,6 +114,7 @@ class WholeSite(Site):
     counters: witness.Witness
 
     def __init__(self, stack: ExitStack, count: int, **settings: str) -> None:
+        settings["resources.disk_reserve_bytes"] = str(RESERVE_BYTES)
         super().__init__(stack, count, **settings)
         self.root = self._pool.parent
         self.outside = self._router
@@ -113,6 +130,12 @@ class WholeSite(Site):
         self.counters = witness.Witness({name: root / name for name in NAMES})
         stack.callback(self.counters.close)
         stack.enter_context(self.counters.listening())
+
+    def until(self, condition: Callable[[], object], what: str, every: float = 0.5) -> None:
+        began = time.monotonic()
+        super().until(condition, what, every)
+        if (seconds := time.monotonic() - began) > LONG_WAIT_SECONDS:
+            print(f"    waited {seconds:.0f} s for {what}", flush=True)
 
     def host(self, name: str) -> RebootingHost:
         return next(host for host in self.hosts if host.name == name)
