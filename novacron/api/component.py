@@ -33,7 +33,7 @@ from novacron.config.schema import ApiSettings
 from novacron.data_directory import DataDirectory
 from novacron.database import Database
 from novacron.dwcp import Dwcp
-from novacron.environment import Environment, Identity
+from novacron.environment import Environment, Identity, Resources
 from novacron.environment.ports import Listener, open_listening
 from novacron.http import HttpLimits, HttpServer
 from novacron.monitoring import Monitoring
@@ -78,6 +78,7 @@ class Api(ReloadableComponent, ObservableComponent):
         trust: ClusterTrust | None,
         dwcp: Dwcp | None,
         environment: Environment,
+        resources: Resources | None,
         identity: Identity,
         configuration: Configuration,
         settings: ApiSettings,
@@ -107,6 +108,7 @@ class Api(ReloadableComponent, ObservableComponent):
             orchestration=orchestration,
             state=state,
             monitoring=monitoring,
+            resources=resources,
         )
         self._buckets = Buckets(settings.rate_limit, settings.rate_burst)
         self._gate: ApiGate

@@ -202,11 +202,10 @@ REDIS = (
 )
 
 
-@contextmanager
-def no_room(directory: Path) -> Iterator[None]:
-    """Fills the file system *directory* lies on. Only for one that is there for this."""
+def fill_disk(directory: Path) -> Path:
+    """Append to a file in *directory* until its file system is full, and return the file."""
     filler = directory / "filler"
-    with filler.open("wb", buffering=0) as file:
+    with filler.open("ab", buffering=0) as file:
         for size in (65536, 4096):  # the last page, too
             try:
                 while True:
@@ -214,6 +213,13 @@ def no_room(directory: Path) -> Iterator[None]:
             except OSError:
                 continue
         os.fsync(file.fileno())
+    return filler
+
+
+@contextmanager
+def no_room(directory: Path) -> Iterator[None]:
+    """Fills the file system *directory* lies on. Only for one that is there for this."""
+    filler = fill_disk(directory)
     try:
         yield
     finally:

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from novacron.data_directory import DataDirectory
-from tests.chaos.faults import no_room
+from tests.chaos.faults import fill_disk, no_room
 from tests.integration.commands import run_here
 from tests.integration.node_process import ANY_HOST, NodeProcess, checkpoint_of, wait_until
 from tests.prerequisites import tmpfs
@@ -108,6 +108,47 @@ def test_a_node_boots_on_a_full_disk_keeps_its_vm_and_recovers(
     assert starts[-1]["details"]["boot_id"] == boot_id
     novacron(data, "audit verify")
     assert not list(data.glob("quarantine/*"))
+
+
+def test_the_remedies_work_and_are_audited_on_a_disk_that_is_filled_again_before_each(
+    data: Path, tmp_path: Path
+) -> None:
+    settings = (*SETTINGS, "--set", "resources.disk_reserve_bytes=8MiB")
+    (tmp_path / "base.raw").write_bytes(bytes(range(256)) * 256)
+    with NodeProcess(data, *settings) as node:
+        node.wait_ready()
+        novacron(data, "vm create web --disk 1M --memory 64M")
+        novacron(data, "vm snapshot web old --no-memory")
+        novacron(data, f"image import {tmp_path}/base.raw --kind disk --name base")
+        wait_until(lambda: disk_state(data)["reserve_held_bytes"] == 8 * 1024**2, every=0.2)
+        node.stop(signal.SIGKILL)
+
+    filler = fill_disk(data.parent)
+    remedies = {
+        "image.delete": "image delete base",
+        "vm.snapshot.delete": "vm snapshots web --delete old",
+        "vm.stop": "vm stop web --force",
+        "vm.delete": "vm delete web",
+    }
+    with NodeProcess(data, *settings) as node:
+        node.wait_ready()
+        wait_until(lambda: disk_state(data)["paused_vms"] == ["web"], every=0.2)
+        for command in remedies.values():
+            fill_disk(data.parent)
+            novacron(data, command)
+        assert disk_state(data)["full"]
+
+        filler.unlink()
+        wait_until(lambda: is_whole(data), every=0.5)
+        wait_until(lambda: disk_state(data)["reserve_held_bytes"] == 8 * 1024**2, every=0.2)
+        assert node.stop() == 0
+    done = {one["action"] for one in audit_records(data) if one["outcome"] == "success"}
+    assert done >= remedies.keys()
+    novacron(data, "audit verify")
+
+
+def disk_state(data: Path) -> Any:
+    return novacron(data, "components resources")["figures"]["disk"]
 
 
 def is_whole(data: Path) -> bool:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from novacron.data_directory import DataDirectory
     from novacron.database import Database
     from novacron.dwcp import Dwcp
-    from novacron.environment import Environment, Identity
+    from novacron.environment import Environment, Identity, Resources
     from novacron.monitoring import Monitoring
     from novacron.network import Network
     from novacron.orchestration.component import Orchestration
@@ -167,6 +167,7 @@ class Services(Record):
     orchestration: Orchestration | None = None
     state: StateComponent | None = None
     monitoring: Monitoring | None = None
+    resources: Resources | None = None
 
 
 class Group:

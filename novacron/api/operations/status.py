@@ -212,6 +212,7 @@ class Status(Group):
             services.trust,
             services.dwcp,
             services.environment,
+            services.resources,
             services.api,
             services.orchestration,
             self._features().get(name),

@@ -30,7 +30,7 @@ from novacron.orchestration.spec_versions import SpecUnsupportedError, check_spe
 from novacron.orchestration.vms.replica_status import Replicated, ReplicationStatus
 from novacron.orchestration.watches import watch_events
 from novacron.tasks.events import Event
-from novacron.vm.errors import VmCapacityError, VmUnavailableError
+from novacron.vm.errors import VmUnavailableError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import point_in_time
 from novacron.vm.spec import Vm
@@ -172,6 +172,9 @@ class Replication:
                 check_replicable(vm, self._pools.all())
                 await self._pools.require_present(pools_of(vm, self._inventory.images))
                 await self._release_disk_snapshot(id, rounds)
+                if id in self._power.guests:
+                    # Before a holder is chosen, which would get the blame and lose the replica.
+                    await point_in_time.require_scratch_space(self._pools, vm)
                 node = await self._choose_holder(vm, rounds)
                 await self._check_spec_version(node, vm)
                 rounds.released = False
@@ -181,10 +184,7 @@ class Replication:
                 rounds.began, rounds.failing_since = began, inf
                 rounds.failures.clear()
         except ROUND_ERRORS as exc:
-            why = describe_failure(exc)
-            # A lack of space names its node, which may be this one.
-            if node.id and not isinstance(exc, VmCapacityError):
-                why = f"{node.name}: {why}"
+            why = f"{node.name}: {describe_failure(exc)}" if node.id else describe_failure(exc)
             report_error(why, f"replicate {vm.name}")
             if why != self._status.errors.get(id):
                 log.warning(

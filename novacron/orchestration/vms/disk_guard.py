@@ -87,10 +87,11 @@ class DiskGuard:
         if not (shared and reserve.wanted_bytes):
             return
         if reserve.is_full or size_bytes + reserve.needed_bytes > reserve.usage.free_bytes:
+            why = f"{format_size(size_bytes)} needed; {format_size(reserve.usage.free_bytes)} free, and the node keeps {format_size(reserve.needed_bytes)} for itself"
             raise VmCapacityError(
                 f"not enough space for {what} in {reserve.place}",
-                why=f"{format_size(size_bytes)} needed; {format_size(reserve.usage.free_bytes)} "
-                f"free, and the node keeps {format_size(reserve.needed_bytes)} for itself",
+                # Without figures, so that work which is retried logs it only once.
+                why="the disk is full" if reserve.is_full else why,
                 remedy=REMEDY,
                 key="resources.disk_reserve_bytes",
             )
@@ -120,7 +121,7 @@ class DiskGuard:
         # Without the writers stopped, nothing may be spent; the next pass stops them.
         if is_full == reserve.is_full:
             try:
-                await trio.to_thread.run_sync(reserve.balance, abandon_on_cancel=True)
+                await trio.to_thread.run_sync(reserve.balance)
             except OSError as exc:
                 # It shows in `doctor`, and must not delay the next poll.
                 log.debug("cannot refill the disk reserve: %s", exc)

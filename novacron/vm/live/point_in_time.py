@@ -193,14 +193,18 @@ async def _prune_bitmaps(guest: Guest, node: str, but: str) -> bool:
     return _bitmap_name(but) in names
 
 
+async def require_scratch_space(pools: Pools, vm: Vm) -> None:
+    """Raise VmCapacityError if a pool has no room for the scratch files of a running VM."""
+    for name in sorted({disk.pool for disk in data_disks(vm)}):
+        what = f"the copy-before-write scratch file of {vm.name}"
+        await pools.require_space(pools.get(name), volumes.EMPTY_VOLUME_BYTES, what)
+
+
 async def _add_scratch_file(
     pools: Pools, hypervisor: Hypervisor, guest: Guest, disk: Disk, node: str
 ) -> None:
     """Create the file that saves *disk*'s old blocks before the guest overwrites them; attach it."""
     pool = pools.get(disk.pool)
-    await pools.require_space(
-        pool, volumes.EMPTY_VOLUME_BYTES, f"the copy-before-write scratch file of {guest.name}"
-    )
     async with files.creating(pool, _scratch_file_path(disk), replace=True) as new:
         await qemu_img.create(new, disk.size_bytes, what=ACTION)
     path = str(pool.path_of(_scratch_file_path(disk)))

@@ -432,11 +432,12 @@ class Pools:
             if staged and size:
                 await self.require_space(self.get(LOCAL), size, f"a temporary copy of {what}")
             free = (await pool.server.space()).free_bytes
-        if size + self._reserved_bytes > free:
+        fits = size + self._reserved_bytes <= free
+        if pool.server is None:
+            await self.admit_write(pool.path, size if fits else 0, what)
+        if not fits:
             where, remedy = f"{pool.name} on {self._node_name}", self.how_to_free_space(pool)
             raise pool_full_error(what, where, size, free, self._reserved_bytes, remedy)
-        if pool.server is None:
-            await self.admit_write(pool.path, size, what)
 
     def how_to_free_space(self, pool: Pool) -> str:
         """Return the remedy text for a full pool."""
