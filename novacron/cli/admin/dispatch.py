@@ -34,6 +34,12 @@ def run(args: argparse.Namespace, arguments: Sequence[str], command: Callable[[]
     """Run *command*, parsed from *arguments*, with the privileges that it needs."""
     if rights.can_switch_user():
         # In the admin service, which is sent only commands that use the data directory.
+        if _is_command_in(args, ("cluster maintain",)):
+            raise WrongUserError(
+                "the admin service does not run `cluster maintain`",
+                why="its shell command must not get the privileges of the node's user",
+                remedy="run `novacron cluster maintain` from your own shell",
+            )
         return _run_as_node(args, installation.DATA_DIRECTORY, command)
     is_root = os.geteuid() == 0
     if not hasattr(args, "settings") or not (is_root or installation.is_installed()):

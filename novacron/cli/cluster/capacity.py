@@ -232,7 +232,7 @@ def undrain_node(args: argparse.Namespace) -> int:
     def describe_undrained_node(task: Task) -> str:
         line = f"{_node_display_name(args)} accepts new VMs"
         # Earlier releases do not report these.
-        returned = task["result"].get("returned")
+        returned = (task["result"] or {}).get("returned")
         if returned is None:
             return line
         return f"{line}; migrated back: {cell(returned) if returned else 'no VMs'}"

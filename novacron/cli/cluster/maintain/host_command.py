@@ -8,7 +8,6 @@ import signal
 import subprocess
 import sys
 
-from novacron import rights
 from novacron.cli.cluster.maintain.errors import HostNameError
 
 _PLACEHOLDER = re.compile(r"(?<!\$)\{host\}")  # ${host} is a variable of the shell.
@@ -59,8 +58,7 @@ def run_command(command: str, *, keep_stdout_clean: bool) -> int:
     """Run *command* with the terminal, so that ssh and sudo can ask; return its exit status."""
     sys.stdout.flush()
     stdout = 2 if keep_stdout_clean else None
-    with rights.as_caller():
-        return subprocess.call(["/bin/sh", "-c", "--", command], stdout=stdout)
+    return subprocess.call(["/bin/sh", "-c", "--", command], stdout=stdout)
 
 
 def describe_exit(status: int) -> str:

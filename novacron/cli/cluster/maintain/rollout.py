@@ -135,7 +135,7 @@ class HostMaintenance:
             state.protected = [
                 vm["id"]
                 for vm in cluster.vms()
-                if vm["on_node_loss"] == "restart" and not vm["exposed"]
+                if vm.get("on_node_loss") == "restart" and not vm.get("exposed")
             ]
             state.degraded = degraded_components(cluster.get(host.path("status")))
         state.cordon = self._read_operators_cordon(if_uncordoned=None)

@@ -42,6 +42,9 @@ class ClusterMaintenance:
         nodes = self._cluster.get("cluster/nodes")["nodes"]
         self._hosts = [Host(node["node_id"], node["name"] or "") for node in nodes]
         self._connected = self._hosts[0]  # A node lists itself first.
+        self._uncordoned = {
+            node["node_id"] for node in nodes if node["status"] == "up" and not node["cordoned"]
+        }
         self._boot_ids: dict[Host, str | None] = {}
         """Of the nodes that have answered; None for an older release."""
         for host, node in zip(self._hosts, nodes, strict=True):
@@ -59,7 +62,8 @@ class ClusterMaintenance:
             try:
                 for number, host in enumerate(due, 1):
                     say(self._args, f"{host.name}: host {number} of {len(due)}")
-                    if self._args.reboot and self._is_this_machine(host):
+                    may_have_rebooted = progress.host and progress.host.step != "drain"
+                    if self._args.reboot and self._is_this_machine(host) and not may_have_rebooted:
                         warn(f"{host.name} is this machine: after its reboot, {RESUME}")
                     HostMaintenance(self._args, self._file, progress, host).run()
             except KeyboardInterrupt:
@@ -142,6 +146,8 @@ class ClusterMaintenance:
         else:
             done = [host.name for host in self._hosts if host.id in progress.done]
             say(args, f"resuming {began}" + (f"; done: {', '.join(sorted(done))}" if done else ""))
+        if progress.host and progress.host.step == "drain" and progress.host.id in self._uncordoned:
+            progress.host = None  # The operator has undrained it, so there is nothing to restore.
         progress.command = args.host_command
         return progress
 
