@@ -119,6 +119,15 @@ class Host(Shell):
             data.mkdir(parents=True)
             run("mount", "-t", "tmpfs", "-o", f"size={size},mode=755", "tmpfs", data)
 
+    def show_boot_id_to_node(self) -> None:
+        """The service mounts /proc anew, where it would find the boot id of this machine's kernel."""
+        boot_id, copy = "/proc/sys/kernel/random/boot_id", "/run/boot-id"
+        self.path("/etc/tmpfiles.d/boot-id.conf").write_text(f"C {copy} - - - - {boot_id}\n")
+        drop_in = self.path("/etc/systemd/system/novacron.service.d/boot-id.conf")
+        drop_in.parent.mkdir()
+        drop_in.write_text(f"[Service]\nBindReadOnlyPaths={copy}:{boot_id}\n")
+        self.run("sudo systemd-tmpfiles --create boot-id.conf")
+
     def network(self) -> Namespace:
         """For servers of this machine that the host is to find on its own loopback."""
         return Namespace(self._namespace)

@@ -34,6 +34,8 @@ web.urlopen(request, context=ssl.create_default_context(cafile="ca.pem"))
 def hosts(site: Site) -> list[Host]:
     with ThreadPoolExecutor() as pool:
         added = [site.add_host(data_disk=size) for size in ("", DATA_DISK, "")]
+        for host in added:
+            host.show_boot_id_to_node()
         list(pool.map(Host.install, added))
     site.form_cluster()
     guests.put_counter_image(site.hosts[0], "counter.qcow2")
@@ -215,7 +217,9 @@ def test_maintenance_reboots_one_host_after_another_and_no_guest_notices(
     run = shlex.quote(f"touch {HOME}/{{host}}.reboot; exit 255")
     names = " ".join(host.name for host in others)
     with ThreadPoolExecutor() as pool:
-        command = pool.submit(first.json, f"cluster maintain {names} --reboot --run {run}")
+        command = pool.submit(
+            first.json, f"cluster maintain {names} --reboot --run {run} --timeout 5m"
+        )
         for host in others:
             asked = first.home / f"{host.name}.reboot"
             wait_for(lambda asked=asked: asked.exists() or command.done(), f"{host.name}'s turn")
