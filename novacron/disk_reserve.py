@@ -26,6 +26,8 @@ MARGIN_PIECES: Final = 24
 """What stays free for the node's own writes. By default more than one of etcd's 64 MB log files."""
 BLOCK_BYTES: Final = 4096
 STEP_BYTES: Final = 4 * MIB
+STEP_SHARE: Final = 256
+"""On a small file system, a step is one part in this many, which is two pieces."""
 STEP_INODES: Final = 8
 """With :data:`STEP_BYTES`, enough for the records of one boot or one remedy."""
 
@@ -145,14 +147,15 @@ class DiskReserve:
         }
 
 
-def make_room(data: DataDirectory, free_bytes: int = 0, *, keep_pieces: int = 0) -> None:
+def make_room(data: DataDirectory, free_bytes: int = 0, *, keep_pieces: int = 0) -> bool:
     """Spend the reserve until *free_bytes* are free, by default enough for one step. Blocks.
 
-    It reports no error: the write that follows does, if it still lacks space.
+    Returns whether it spent any. It reports no error: the write that follows does, if it still lacks space.
     """
     with contextlib.suppress(OSError):
-        wanted_bytes = free_bytes or min(STEP_BYTES, _read_usage(data).size_bytes // PIECES)
-        _spend(data, wanted_bytes, STEP_INODES, keep_pieces=keep_pieces)
+        wanted_bytes = free_bytes or min(STEP_BYTES, _read_usage(data).size_bytes // STEP_SHARE)
+        return _spend(data, wanted_bytes, STEP_INODES, keep_pieces=keep_pieces)
+    return False
 
 
 def _read_usage(data: DataDirectory) -> DiskUsage:
@@ -173,12 +176,12 @@ def _pieces(data: DataDirectory) -> dict[str, int]:
     return found
 
 
-def _spend(data: DataDirectory, free_bytes: int, free_inodes: int, *, keep_pieces: int) -> None:
+def _spend(data: DataDirectory, free_bytes: int, free_inodes: int, *, keep_pieces: int) -> bool:
     usage = _read_usage(data)
     # Counted rather than measured again, or a busy writer would get every piece in one call.
     lacking_bytes, lacking_inodes = free_bytes - usage.free_bytes, free_inodes - usage.free_inodes
     if lacking_bytes <= 0 and lacking_inodes <= 0:
-        return
+        return False
     spendable = sorted(_pieces(data).items(), key=lambda piece: -piece[1])[keep_pieces:]
     for path, size in spendable:
         Path(path).unlink(missing_ok=True)
@@ -188,6 +191,7 @@ def _spend(data: DataDirectory, free_bytes: int, free_inodes: int, *, keep_piece
     if spendable:
         # A journalling file system reuses the blocks only after a commit.
         fsync_directory(data.reserve)
+    return bool(spendable)
 
 
 def _shrink(data: DataDirectory, wanted_bytes: int) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,7 +12,10 @@ from pathlib import Path
 import pytest
 
 from novacron.data_directory import DataDirectory
+from novacron.database.host_records import Put
+from novacron.database.store import DatabaseFullError
 from novacron.disk_reserve import DiskReserve, make_room
+from novacron.orchestration.host.records import RecordsWithReserve
 from novacron.security.audit.log import AuditLog
 from novacron.security.errors import AuditUnavailableError
 from novacron.units import MIB
@@ -110,7 +114,7 @@ def test_the_reserve_has_inodes_too(data: DataDirectory, reserve: DiskReserve) -
 
 
 def test_nothing_is_spent_while_there_is_room(data: DataDirectory, reserve: DiskReserve) -> None:
-    make_room(data)
+    assert not make_room(data)
     reserve.measure()
     assert reserve.usage.held_bytes == WHOLE
 
@@ -131,3 +135,20 @@ def test_only_a_remedy_may_spend_the_rest_on_its_audit_record(
     assert verified(log).ok
     assert log.status()["last_seq"] == 3
     log.close_blocking()
+
+
+async def test_a_record_is_saved_for_as_long_as_the_reserve_lasts(
+    data: DataDirectory, reserve: DiskReserve
+) -> None:
+    records = RecordsWithReserve(data)
+    await records.open()
+    try:
+        fill_disk(data.root)
+        await records.apply(Put("task", "first", None, "x" * 20_000))
+        shutil.rmtree(data.reserve)
+        fill_disk(data.root)
+        with pytest.raises(DatabaseFullError):
+            await records.apply(Put("task", "second", None, "x" * 20_000))
+        assert await records.ids("task") == {"first"}
+    finally:
+        await records.close()

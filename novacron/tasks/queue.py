@@ -57,6 +57,11 @@ class TaskContext:
         """Whether the task was cancelled on request, rather than by the node stopping."""
         return self._entry.cancel_requested
 
+    @property
+    def cancel_error(self) -> Mapping[str, str] | None:
+        """The error with which :meth:`Tasks.fail` has cancelled the task, if it has."""
+        return self._entry.cancel_error
+
     def progress(
         self,
         text: str = "",

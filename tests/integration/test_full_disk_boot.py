@@ -8,6 +8,7 @@ import sqlite3
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -133,18 +134,21 @@ def test_the_remedies_work_and_are_audited_on_a_disk_that_is_filled_again_before
     with NodeProcess(data, *settings) as node:
         node.wait_ready()
         wait_until(lambda: disk_state(data)["paused_vms"] == ["web"], every=0.2)
-        for command in remedies.values():
+        for action, command in remedies.items():
             fill_disk(data.parent)
             novacron(data, command)
+            wait_until(partial(has_succeeded, data, action))
         assert disk_state(data)["full"]
 
         filler.unlink()
         wait_until(lambda: is_whole(data), every=0.5)
         wait_until(lambda: disk_state(data)["reserve_held_bytes"] == 8 * 1024**2, every=0.2)
         assert node.stop() == 0
-    done = {one["action"] for one in audit_records(data) if one["outcome"] == "success"}
-    assert done >= remedies.keys()
     novacron(data, "audit verify")
+
+
+def has_succeeded(data: Path, action: str) -> bool:
+    return (action, "success") in {(one["action"], one["outcome"]) for one in audit_records(data)}
 
 
 def disk_state(data: Path) -> Any:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from novacron.database.host_records import HostRecords
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import VmAdmission
 from novacron.orchestration.host.context import NodeContext
@@ -13,6 +12,7 @@ from novacron.orchestration.host.guest_networks import Ports
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.pool_evidence import NodeEvidence
 from novacron.orchestration.host.power import VmPower
+from novacron.orchestration.host.records import RecordsWithReserve
 from novacron.tasks.events import Events
 from novacron.tasks.queue import Tasks
 from novacron.vm.hypervisor import Hypervisor
@@ -34,7 +34,7 @@ def build_host(
         if admit := hooks.admit_write.loaded:
             await admit(path, size_bytes, what)
 
-    records = HostRecords(data.root / "vm" / "state.db", data)
+    records = RecordsWithReserve(data)
     events = Events()
     inventory = Inventory(records, events.publish)
     tasks = Tasks(records, events, context.settings, missing_handlers)

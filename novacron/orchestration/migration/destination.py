@@ -63,6 +63,7 @@ log = logging.getLogger("novacron.vm")
 PEER_TIMEOUT_SECONDS = 20.0
 """An incoming migration is aborted when the source is unreachable for this long."""
 POLL_INTERVAL_SECONDS = 1.0
+REPORT_SECONDS = 2.0
 PAGE_POLL_INTERVAL_SECONDS = 0.015
 
 
@@ -330,10 +331,18 @@ class MigrationDestination:
             result = {"id": arrived.id, "name": arrived.name, "from": arrival.node_name}
             await task.commit(result=result)
         finally:
+            if task.cancel_error:
+                await self._report_no_space(arrival, task.cancel_error["what"])
             self._peers.stop_serving_streams(disk_service)
             if arrival.memory is not None:
                 arrival.memory.close()
             await self._clean_up_incoming(arrival)
+
+    async def _report_no_space(self, arrival: _IncomingMigration, what: str) -> None:
+        """Tell the source why its writes are about to fail; QEMU only reports an I/O error."""
+        request = LeavingRequest(move=arrival.offer.move, no_space=what)
+        with trio.move_on_after(REPORT_SECONDS, shield=True), contextlib.suppress(NovaCronError):
+            await LEAVING.call(self._peers, arrival.node, request)
 
     def _target_pools(self, vm: Vm, move: Move) -> list[Pool]:
         names = transfer.owned_pools(vm).difference(move.shared)

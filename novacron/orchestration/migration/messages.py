@@ -103,6 +103,8 @@ class LeavingRequest(PeerMessage):
     damaged: str = ""
     """Id of an image that the destination cannot read."""
     why: str = ""
+    no_space: str = ""
+    """Names the destination's full file system, if it gives up because of that."""
 
 
 class LeavingResponse(PeerMessage):

@@ -63,7 +63,7 @@ from novacron.vm.devices.registry import (
     migration_blockers,
     writable_disks,
 )
-from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
+from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import attached_backup, migration, mirroring, overlays
 from novacron.vm.live.migration import MigrationLimits
@@ -269,6 +269,12 @@ class MigrationSource:
                 f"the destination cannot read its copy of image {image.name if image else id}",
                 why=request.why,
                 remedy="check the destination's disk; if no VM there uses the image, delete it and import it again",
+            )
+        if request.move in self._migrations and request.no_space:
+            self._migrations[request.move] = VmCapacityError(
+                request.no_space,
+                why="the destination has stopped the migration, and the VM stays where it is",
+                remedy="free space there, or migrate to another node",
             )
         under_way = request.move in self._migrations or request.move in self._storage.probing
         return LeavingResponse(under_way=under_way)

@@ -321,27 +321,11 @@ class AuditLog:
 
     def _write(self, batch: list[_PendingRecord]) -> None:
         """Write a batch of records, setting ``written`` or ``error`` on each instead of raising."""
-        if any(pending.frees_space for pending in batch):
-            make_room(self._data)
         try:
-            with file_lock(self._lock_path):
-                if self._is_position_stale():
-                    self._recover_end_position()
-                entries = [pending.entry for pending in batch]
-                if self._lost:
-                    entries.insert(
-                        0, self._build_system_entry("audit.lost", {"records": self._lost})
-                    )
-                entries = entries or [
-                    self._build_system_entry("audit.resumed", {"after": self.failure})
-                ]
-                before = self._position.path if self._position else None
-                deferred = list(self._deferred)
-                self._write_entries_durably(deferred + entries)
-                del self._deferred[: len(deferred)]
-                self._lost = 0
-                if before is not None and self._position and self._position.path != before:
-                    self._prune_after_rotation()
+            if any(pending.frees_space for pending in batch):
+                self._append_with_reserve(batch)
+            else:
+                self._append(batch)
         except (OSError, StorageFailedError, LockedError) as exc:
             failure = self._record_failure(exc, len(batch))
             for pending in batch:
@@ -357,6 +341,36 @@ class AuditLog:
         for pending in batch:
             pending.written = True
         _RECORDS.inc(by=len(batch))
+
+    def _append_with_reserve(self, batch: list[_PendingRecord]) -> None:
+        # Even if the record fits: the action that follows needs a little space too.
+        make_room(self._data)
+        while True:
+            try:
+                return self._append(batch)
+            except (OSError, StorageFailedError) as exc:
+                # Another program may have taken the room.
+                if not (is_disk_full(exc) and make_room(self._data)):
+                    raise
+                self.close_blocking()
+
+    def _append(self, batch: list[_PendingRecord]) -> None:
+        with file_lock(self._lock_path):
+            if self._is_position_stale():
+                self._recover_end_position()
+            entries = [pending.entry for pending in batch]
+            if self._lost:
+                entries.insert(0, self._build_system_entry("audit.lost", {"records": self._lost}))
+            entries = entries or [
+                self._build_system_entry("audit.resumed", {"after": self.failure})
+            ]
+            before = self._position.path if self._position else None
+            deferred = list(self._deferred)
+            self._write_entries_durably(deferred + entries)
+            del self._deferred[: len(deferred)]
+            self._lost = 0
+            if before is not None and self._position and self._position.path != before:
+                self._prune_after_rotation()
 
     def _is_position_stale(self) -> bool:
         """Return whether the cached end position no longer matches the log on disk."""

@@ -1,0 +1,25 @@
+"""The host's records, with the disk reserve behind them."""
+
+from __future__ import annotations
+
+import trio
+
+from novacron.data_directory import DataDirectory
+from novacron.database.host_records import Change, HostRecords
+from novacron.database.store import DatabaseFullError
+from novacron.disk_reserve import make_room
+
+
+class RecordsWithReserve(HostRecords):
+    """A task writes long after its audit record, when another program may have taken that room."""
+
+    def __init__(self, data: DataDirectory) -> None:
+        super().__init__(data.root / "vm" / "state.db", data)
+
+    async def apply(self, *changes: Change) -> None:
+        while True:
+            try:
+                return await super().apply(*changes)
+            except DatabaseFullError:
+                if not await trio.to_thread.run_sync(make_room, self._data):
+                    raise
