@@ -23,6 +23,7 @@ from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.errors import DatabaseError, NovaCronError, VmConflictError
 from novacron.tasks.entry import TaskEntry
 from novacron.tasks.events import Events
+from novacron.tasks.failures import describe_failure
 from novacron.tasks.progress import Progress, Speed
 from novacron.tasks.record import Task, TaskArguments, Undo, UndoStep
 from novacron.tasks.references import find, matching_ids
@@ -269,6 +270,7 @@ class Tasks:
     def close(self) -> None:
         """Stop starting tasks. Running ones are rolled back when the node next starts."""
         self._nursery = None
+        self._rollbacks.close()
 
     def list(self, state: str = "all") -> Sequence[JsonObject]:
         """List tasks, newest first."""
@@ -382,7 +384,7 @@ class Tasks:
 
     async def _run_task_with_retries(self, entry: TaskEntry) -> None:
         try:
-            while entry.task.state not in ENDED:
+            while entry.task.state not in ENDED and self._nursery is not None:
                 await self._run_one_attempt(entry)
         except DatabaseError as exc:
             # The records cannot be written: the node rolls the task back at its next start.
@@ -427,18 +429,7 @@ class Tasks:
                 await handler(TaskContext(self, entry))
                 return
             except Exception as exc:
-                cause = _unwrap_group(exc)
-                if isinstance(cause, NovaCronError):
-                    error = _error_to_dict(cause)
-                    retry = cause.retryable and entry.task.attempts < task.most_attempts
-                else:
-                    log.exception("task %s (%s) failed unexpectedly", task.id, task.kind)
-                    error = {
-                        "what": f"{task.kind} of {task.subject} failed unexpectedly",
-                        "why": type(cause).__name__,
-                        "remedy": "see the node's log",
-                        "code": "task.unexpected",
-                    }
+                error, retry = describe_failure(entry.task, exc)
             except BaseExceptionGroup as exc:
                 # After a cancellation, other errors no longer matter.
                 cancelled, _ = exc.split(trio.Cancelled)
@@ -447,7 +438,7 @@ class Tasks:
                 raise cancelled from None
         if entry.task.state in ENDED:
             return
-        with trio.CancelScope(shield=True):
+        with self._rollbacks.shielded():
             retry &= await self._rollbacks.run(entry)
             if error is None:
                 await self._end_cancelled(entry)
@@ -586,14 +577,3 @@ class Tasks:
 
     def _find_task(self, reference: str) -> TaskEntry:
         return find(reference, self._entries, lambda entry: "", "task", "novacron task list")
-
-
-def _error_to_dict(exc: NovaCronError) -> dict[str, str]:
-    return {"what": exc.what, "why": exc.why, "remedy": exc.remedy, "code": exc.code}
-
-
-def _unwrap_group(exc: Exception) -> Exception:
-    """Unwrap the error from the exception groups of a handler's nurseries."""
-    while isinstance(exc, ExceptionGroup) and len(exc.exceptions) == 1:
-        exc = exc.exceptions[0]
-    return exc

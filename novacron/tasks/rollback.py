@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+import math
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
+
+import trio
 
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError, VmConflictError
@@ -12,6 +16,9 @@ from novacron.tasks.entry import TaskEntry
 from novacron.tasks.record import Task
 
 log = logging.getLogger("novacron.tasks")
+
+CLOSE_SECONDS = 2.0
+"""How long a stopping node waits for a rollback; well below a component's stop timeout."""
 
 Trashed = list[JsonObject] | None  # the entries that an undo step moved to the trash
 UndoHandler = Callable[..., Awaitable[Trashed]]
@@ -31,6 +38,26 @@ class Rollbacks:
         self._safe_later: set[str] = set()
         self.before_step: Callable[[Task], Awaitable[None]] | None = None
         """If it raises, the step stays pending."""
+        self._shields: set[trio.CancelScope] = set()
+        self._deadline = math.inf
+
+    @contextmanager
+    def shielded(self) -> Iterator[None]:
+        """Protect a rollback from cancellation, but not for long once the node stops.
+
+        By then nothing reads QEMU's or a peer's answers. The next start repeats the step.
+        """
+        with trio.CancelScope(shield=True, deadline=self._deadline) as scope:
+            self._shields.add(scope)
+            try:
+                yield
+            finally:
+                self._shields.remove(scope)
+
+    def close(self) -> None:
+        self._deadline = min(self._deadline, trio.current_time() + CLOSE_SECONDS)
+        for scope in self._shields:
+            scope.deadline = self._deadline
 
     def register_undo_handler(self, kind: str, handler: UndoHandler, *, safe_later: bool) -> None:
         self._handlers[kind] = handler

@@ -13,6 +13,7 @@ from novacron.tasks.events import Events
 from novacron.tasks.queue import Tasks
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
+from tests.waiting import DEADLINE
 
 
 class Make(TaskArguments):
@@ -137,6 +138,31 @@ async def test_what_a_stop_of_the_node_cut_off_is_taken_back_and_told(tmp_path):
         assert tasks.view(task.id)["error"]["code"] == "task.cut_off"
         assert tasks.view(task.id)["version"] > seen
         assert (await tasks.wait_ended(again.id)).state == "done"
+
+
+async def test_a_hung_rollback_does_not_hold_up_the_stop_and_runs_at_the_next_start(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr("novacron.tasks.rollback.CLOSE_SECONDS", 0)
+    rolling_back = trio.Event()
+
+    async def fail(running):
+        raise VmInvalidError("it fails")
+
+    async def hang(step):
+        rolling_back.set()
+        await trio.sleep(DEADLINE)
+        pytest.fail("the stop waited for the rollback")
+
+    async with tasks_on(tmp_path) as tasks:
+        handle(tasks, making(tmp_path, fail))
+        tasks.register_undo(Remove, hang)
+        task = await tasks.enqueue(Make(name="disk"), "web", caller="test", holds=["m1"])
+        await rolling_back.wait()
+    assert (tmp_path / "disk").exists()
+    async with tasks_on(tmp_path) as tasks:
+        assert tasks.view(task.id)["error"]["code"] == "task.cut_off"
+        assert not (tmp_path / "disk").exists()
 
 
 async def test_tasks_on_one_machine_take_turns(tmp_path):

@@ -1,0 +1,27 @@
+"""Turns the exception of a task's handler into the error that its record stores."""
+
+from __future__ import annotations
+
+import logging
+
+from novacron.errors import NovaCronError
+from novacron.tasks.record import Task
+
+log = logging.getLogger("novacron.tasks")
+
+
+def describe_failure(task: Task, exc: Exception) -> tuple[dict[str, str], bool]:
+    """Return the error, and whether another attempt may help."""
+    cause = exc
+    while isinstance(cause, ExceptionGroup) and len(cause.exceptions) == 1:
+        cause = cause.exceptions[0]
+    if isinstance(cause, NovaCronError):
+        error = {"what": cause.what, "why": cause.why, "remedy": cause.remedy, "code": cause.code}
+        return error, cause.retryable and task.attempts < task.most_attempts
+    log.error("task %s (%s) failed unexpectedly", task.id, task.kind, exc_info=exc)
+    return {
+        "what": f"{task.kind} of {task.subject} failed unexpectedly",
+        "why": type(cause).__name__,
+        "remedy": "see the node's log",
+        "code": "task.unexpected",
+    }, False
