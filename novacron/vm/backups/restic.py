@@ -54,6 +54,7 @@ _VANISHED_LOCK: Final = r"Load\(<lock/.*retrying.*(no such file|does not exist).
 """restic 0.14 spends 45 s on a lock that another process removes after it has been listed."""
 _FUTILE_OR_VANISHED: Final = re.compile(_FUTILE_RETRY.pattern + f"|{_VANISHED_LOCK}".encode())
 MAX_VANISHED_LOCKS: Final = 10
+_NO_SFTP_SESSION: Final = "unable to start the sftp session"
 _ANY_RETRY: Final = re.compile(rb"retrying.*\n")
 
 Send = Callable[[bytes | memoryview], Awaitable[None]]
@@ -104,6 +105,9 @@ class Restic:
             if code == 0:
                 self.warnings = errors
                 return output
+            if _NO_SFTP_SESSION in errors:
+                # restic may exit before it has relayed why ssh failed; sftp itself says so.
+                await self._raise_sftp_error(what)
             if LOCKED not in errors or not waits:
                 if not (reads_only and re.search(r"<lock/|unable to create lock", errors)):
                     raise self._error(what, code, errors)
@@ -122,6 +126,12 @@ class Restic:
             self._notify(f"waiting for a lock on {self.name}{held and f', held by {held}'}")
             await trio.sleep(random.uniform(delay_seconds / 2, delay_seconds))
             delay_seconds = min(2 * delay_seconds, MAX_LOCK_DELAY_SECONDS)
+
+    async def _raise_sftp_error(self, what: str) -> None:
+        try:
+            await self.files.sizes("keys")
+        except VmError as exc:
+            raise type(exc)(what, why=exc.why, remedy=exc.remedy) from exc
 
     async def _run_past_vanished(
         self, arguments: Sequence[str], stdin: bytes | Feed, stdout: int, what: str

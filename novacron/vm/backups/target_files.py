@@ -181,7 +181,7 @@ class SftpFiles(TargetFiles):
             done = await trio.run_process(
                 [
                     "sftp",
-                    "-qb-",
+                    "-b-",
                     "-Fnone",
                     *options,
                     "-P",

@@ -179,7 +179,6 @@ async def test_a_snapshot_that_is_deleted_during_a_listing_is_no_damage(vault, m
     ("start", "secret", "cause"),
     [
         (start_s3, "s3_secret_key", "signature|Access Denied"),
-        # restic may exit before it has relayed the last of the two lines in which ssh says so.
         (start_sftp, "ssh_known_hosts", "[Hh]ost key"),
     ],
 )
