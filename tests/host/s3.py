@@ -80,7 +80,8 @@ class S3:
         folder = site.directory / "s3"
         tls = Tls(folder)
         self.ca_certificate = tls.ca_certificate
-        certificate, key = tls.issue("s3", names=[NAME, _SERVER[0]])
+        issued = tls.issue("s3", names=[NAME, _SERVER[0]])
+        certificate, key = (path.relative_to(folder) for path in issued)
         command = [
             *("setpriv", "--pdeathsig=KILL", *s3_command(folder, ACCESS_KEY_ID, SECRET_KEY)),
             *(f"-s3.port={_SERVER[1]}", f"-s3.cert.file={certificate}", f"-s3.key.file={key}"),

@@ -25,7 +25,10 @@ def _wait_for_port(namespace, port: int) -> None:
 
 
 def s3_command(folder: Path, access_key_id: str, secret_key: str) -> list[str]:
-    """Return the command that serves S3 from conda-forge's SeaweedFS when run in *folder*."""
+    """Return the command that serves S3 from conda-forge's SeaweedFS when run in *folder*.
+
+    Paths in further options must be relative.
+    """
     weed = shutil.which("weed") or str(SEAWEEDFS / "bin/weed")
     if not Path(weed).exists():
         if not shutil.which("micromamba"):
@@ -37,7 +40,10 @@ def s3_command(folder: Path, access_key_id: str, secret_key: str) -> list[str]:
     (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
     options = ["-ip=127.0.0.1", "-dir=.", "-s3", "-s3.config=s3.json", "-master.peers=none"]
     options += ["-master.volumeSizeLimitMB=64", "-volume.max=30", "-volume.minFreeSpace=0"]
-    return [weed, "server", *options]
+    # Its parts talk through sockets with fixed names in /tmp, so two servers would get mixed up.
+    # The program is opened first, since the checkout may be below /tmp too.
+    in_private_tmp = 'exec 3<"$0" && mount --bind . /tmp && cd /tmp && exec /dev/fd/3 "$@"'
+    return ["unshare", "--mount", "sh", "-c", in_private_tmp, weed, "server", *options]
 
 
 def start_s3(namespace, folder: Path) -> dict[str, str]:
