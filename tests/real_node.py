@@ -45,6 +45,7 @@ DEFAULT_SETTINGS: Mapping[str, Any] = {
     "boot.stop.force": 60,
 }
 START_TIMEOUT_SECONDS = 60.0
+STOP_TIMEOUT_SECONDS = 45.0
 
 
 class BootFailedError(Exception):
@@ -147,6 +148,10 @@ async def running_node(
         state.set_configuration(node.loaded.digest, node.loaded.as_dict())
         injected = {NodeView: view, Progress: view, UndoLog: JournalledUndoLog(state)}
         definitions = _construct(node, components, {**injected, **(values or {})})
+        for definition in definitions:
+            component = definition.component
+            if component.stop_timeout >= Component.stop_timeout:
+                component.stop_timeout = STOP_TIMEOUT_SECONDS
         options = composition.boot_engine_options(node.settings)
         patient = {one.name: START_TIMEOUT_SECONDS for one in definitions}
         node.engine = BootEngine(

@@ -27,6 +27,7 @@ from novacron.security import Role, Security
 from tests.api import vm_layer
 from tests.real_node import RealNode, running_node
 from tests.security.issuing import OutsideAuthority, key_pem, pem, write_private
+from tests.waiting import until
 
 DEADLINE_SECONDS = 240
 NO_RATE_LIMIT = {"rate_limit": 1e6, "rate_burst": 10**6}
@@ -183,6 +184,8 @@ async def paired(root: Path, settings: Mapping[str, Any] | None = None) -> Async
         b = await stack.enter_async_context(member("b", **seeds))
         stack.callback(link.mend)
         for node in (a, b):
-            await node.real[Network].wait_for_member()
+            # A peer's name arrives by gossip, after its session.
+            listed = node.real[Network].nodes
+            await until(lambda listed=listed: {one["name"] for one in listed()} == {"a", "b"})
             await (await node.real[StateComponent].collections()).synchronized.wait()
         yield Pair(link, a, b)

@@ -1,5 +1,7 @@
 """A restore relies on nothing that was in a lost pool, and its VM can move to another."""
 
+import itertools
+
 import pytest
 
 from novacron.orchestration.backups.requests import RestoreBackup
@@ -17,12 +19,16 @@ pytestmark = pytest.mark.slow
 
 
 async def test_a_restore_uses_neither_a_lost_pool_nor_the_images_that_were_in_it(a, b, tmp_path):
+    # A dropped record whose disks remain keeps its name, since the VM could be recovered.
+    names = (f"copy-{number}" for number in itertools.count())
+
     def request(**more):
-        return RestoreBackup(target="vault", source="db", name="copy", **more)
+        return RestoreBackup(target="vault", source="db", name=next(names), **more)
 
     async def assert_restored_whole():
-        await do(a, a.backups.restores.restore, request())
-        copy = a.inventory.find_vm("copy")
+        wanted = request()
+        await do(a, a.backups.restores.restore, wanted)
+        copy = a.inventory.find_vm(wanted.name)
         [drive] = cdrom_drives(copy)
         assert disk_path(a, drive).read_bytes() == (tmp_path / "a").read_bytes()
         await a.inventory.drop(copy.id)
