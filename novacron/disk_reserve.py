@@ -56,6 +56,7 @@ class DiskReserve:
         self.is_full = False
         """From when the margin is not free beside a whole reserve, until twice the margin is."""
         self.paused_vms: list[str] = []
+        self.refill_error = ""
         self._device: int | None = None
 
     @property
@@ -95,7 +96,7 @@ class DiskReserve:
         least = self.needed_bytes if self.is_full else self.missing_bytes + self.margin_bytes
         self.is_full = self._room_bytes < least
 
-    def balance(self) -> None:
+    def balance(self, *, refill: bool = True) -> None:
         """Spend or refill the reserve, so that the margin is free. Blocks; raises OSError.
 
         Call it after :meth:`measure`, and after stopping the writers if the disk is full.
@@ -103,6 +104,8 @@ class DiskReserve:
         piece_bytes = self.piece_bytes
         if self._room_bytes < self.margin_bytes:
             _spend(self._data, self.margin_bytes, MARGIN_PIECES, keep_pieces=PIECES // 2)
+        elif not refill:
+            return
         elif self.usage.held_bytes >= self.wanted_bytes + max(1, piece_bytes):
             _shrink(self._data, self.wanted_bytes)
         elif piece_bytes and (

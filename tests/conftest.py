@@ -65,15 +65,17 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
+_without_reserves: set[Path] = set()
+
+
 @pytest.fixture(scope="module", autouse=True)
 def _disk_reserves_removed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     """pytest keeps the data directories, and a node with the default settings allocates 256 MiB."""
-    base = tmp_path_factory.getbasetemp()
-    before = set(os.listdir(base))
     yield
-    for name in set(os.listdir(base)) - before:
-        if not (base / name).is_symlink():
-            _remove_disk_reserves(base / name)
+    for top in set(tmp_path_factory.getbasetemp().iterdir()) - _without_reserves:
+        _without_reserves.add(top)
+        if not top.is_symlink():
+            _remove_disk_reserves(top)
 
 
 def _remove_disk_reserves(top: Path) -> None:

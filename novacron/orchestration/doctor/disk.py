@@ -14,9 +14,9 @@ async def check_disk(reserve: DiskReserve) -> Finding:
         return failed(
             "disk.full", reserve.summary(), REMEDY, f"df -h {mount_point}; df -i {mount_point}"
         )
-    if reserve.missing_bytes > reserve.piece_bytes:
+    if reserve.refill_error:
         remedy = (
             "check the quota of the node's user, and that it owns reserve/ in its data directory"
         )
-        return warning("disk.no_reserve", reserve.summary(), remedy)
+        return warning("disk.no_reserve", f"{reserve.summary()}: {reserve.refill_error}", remedy)
     return ok(reserve.summary())

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 from collections.abc import Collection
 from contextvars import ContextVar
 from functools import partial
@@ -35,6 +36,8 @@ MIN_POLL_SECONDS: Final = 0.25
 MAX_POLL_SECONDS: Final = 2.0
 FASTEST_BYTES_PER_SECOND: Final = 2 * GIB
 """Sets the time until the next poll. A faster guest is paused by QEMU, at the last free byte."""
+REFILL_DELAY_SECONDS: Final = 1.0
+"""After READY, so that allocating a new reserve delays neither the boot nor the first requests."""
 STEP_TIMEOUT_SECONDS: Final = 2.0
 """A hung pool or QEMU must not keep the reserve from the node."""
 SHUTDOWN_GRACE_SECONDS: Final = 30.0
@@ -60,6 +63,7 @@ class DiskGuard:
         self._tasks = host.tasks
         self._reserve = reserve
         self._was_full = False
+        self._refill_at = math.inf
         self._full_pools: set[str] = set()
         self._writers: set[str] = set()
         """The ids of the tasks that have asked for space on the node's file system."""
@@ -113,6 +117,8 @@ class DiskGuard:
     async def _reconcile(self, key: str) -> float:
         reserve = self._reserve
         await trio.to_thread.run_sync(reserve.measure, abandon_on_cancel=True)
+        self._refill_at = min(self._refill_at, trio.current_time() + REFILL_DELAY_SECONDS)
+        refill = trio.current_time() >= self._refill_at
         self._writers &= {task.id for task in self._tasks.unfinished()}
         if is_full := reserve.is_full:
             await self._find_full_pools()
@@ -121,14 +127,17 @@ class DiskGuard:
         # Without the writers stopped, nothing may be spent; the next pass stops them.
         if is_full == reserve.is_full:
             try:
-                await trio.to_thread.run_sync(reserve.balance)
+                await trio.to_thread.run_sync(partial(reserve.balance, refill=refill))
+                reserve.refill_error = ""
             except OSError as exc:
                 # It shows in `doctor`, and must not delay the next poll.
-                log.debug("cannot refill the disk reserve: %s", exc)
+                reserve.refill_error = exc.strerror or str(exc)
         await self._for_each_guest(pause=False)
         self._publish()
         seconds = reserve.usage.free_bytes / FASTEST_BYTES_PER_SECOND
-        return min(MAX_POLL_SECONDS, max(MIN_POLL_SECONDS, seconds))
+        return min(
+            MAX_POLL_SECONDS if refill else REFILL_DELAY_SECONDS, max(MIN_POLL_SECONDS, seconds)
+        )
 
     async def _find_full_pools(self) -> None:
         def is_on_node_disk(pool: Pool) -> bool:

@@ -327,7 +327,7 @@ class Guest:
     @property
     def is_out_of_space(self) -> bool:
         """Whether QEMU or the node has paused the VM because a disk is full."""
-        return self.full_disk is not None or bool(self.paused_for_space)
+        return self.state == "paused" and bool(self.full_disk or self.paused_for_space)
 
     @property
     def started_at(self) -> float:
@@ -402,8 +402,13 @@ class Guest:
 
     async def pause(self, *, for_space: str = "") -> None:
         """Pause the VM's vCPUs; *for_space* becomes :attr:`paused_for_space`."""
-        self.paused_for_space = for_space
-        await self.execute("stop")
+        # Before the command, for its event. After a time-out, QEMU may still carry it out.
+        before, self.paused_for_space = self.paused_for_space, for_space
+        try:
+            await self.execute("stop")
+        except QmpError:
+            self.paused_for_space = before
+            raise
         if self._status != "suspended" and self.full_disk is None:
             self._set_state_and_notify("paused", for_space)
 
@@ -412,6 +417,7 @@ class Guest:
         try:
             before = await self._query_qemu_run_state()
             await self.execute("cont")
+            self.paused_for_space = ""
             # From QEMU 9.0 on, a guest can be paused while it is suspended.
             if await self._query_qemu_run_state() == "suspended":
                 await self.execute("system_wakeup")
