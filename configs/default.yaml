@@ -139,6 +139,11 @@ resources:
   # in bytes.
   # Accepts a whole number of bytes (or 64MiB), at least 0.
   min_free_disk_bytes: 67108864
+  # Space that the node sets aside for its audit log, records and etcd, in bytes; at most an
+  # eighth of the data directory's file system. With 0 there is no reserve, and VMs are paused
+  # only at the last byte.
+  # Accepts a whole number of bytes (or 64MiB), at least 0.
+  disk_reserve_bytes: 268435456
   # Timeout of each host probe in seconds; its fact is then reported as unknown.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   probe_timeout: 2.0
