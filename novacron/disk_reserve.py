@@ -30,6 +30,8 @@ STEP_SHARE: Final = 256
 """On a small file system, a step is one part in this many, which is two pieces."""
 STEP_INODES: Final = 8
 """With :data:`STEP_BYTES`, enough for the records of one boot or one remedy."""
+WRITE_RETRIES: Final = 4
+"""For a write after :func:`make_room`, since another program may take that room first."""
 
 REMEDY: Final = (
     "delete VMs, snapshots or images, purge the trash, migrate VMs away, or enlarge the file "
@@ -150,15 +152,14 @@ class DiskReserve:
         }
 
 
-def make_room(data: DataDirectory, free_bytes: int = 0, *, keep_pieces: int = 0) -> bool:
+def make_room(data: DataDirectory, free_bytes: int = 0, *, keep_pieces: int = 0) -> None:
     """Spend the reserve until *free_bytes* are free, by default enough for one step. Blocks.
 
-    Returns whether it spent any. It reports no error: the write that follows does, if it still lacks space.
+    It reports no error: the write that follows does, if it still lacks space.
     """
     with contextlib.suppress(OSError):
         wanted_bytes = free_bytes or min(STEP_BYTES, _read_usage(data).size_bytes // STEP_SHARE)
-        return _spend(data, wanted_bytes, STEP_INODES, keep_pieces=keep_pieces)
-    return False
+        _spend(data, wanted_bytes, STEP_INODES, keep_pieces=keep_pieces)
 
 
 def _read_usage(data: DataDirectory) -> DiskUsage:
@@ -179,12 +180,12 @@ def _pieces(data: DataDirectory) -> dict[str, int]:
     return found
 
 
-def _spend(data: DataDirectory, free_bytes: int, free_inodes: int, *, keep_pieces: int) -> bool:
+def _spend(data: DataDirectory, free_bytes: int, free_inodes: int, *, keep_pieces: int) -> None:
     usage = _read_usage(data)
     # Counted rather than measured again, or a busy writer would get every piece in one call.
     lacking_bytes, lacking_inodes = free_bytes - usage.free_bytes, free_inodes - usage.free_inodes
     if lacking_bytes <= 0 and lacking_inodes <= 0:
-        return False
+        return
     spendable = sorted(_pieces(data).items(), key=lambda piece: -piece[1])[keep_pieces:]
     for path, size in spendable:
         Path(path).unlink(missing_ok=True)
@@ -194,7 +195,6 @@ def _spend(data: DataDirectory, free_bytes: int, free_inodes: int, *, keep_piece
     if spendable:
         # A journalling file system reuses the blocks only after a commit.
         fsync_directory(data.reserve)
-    return bool(spendable)
 
 
 def _shrink(data: DataDirectory, wanted_bytes: int) -> None:

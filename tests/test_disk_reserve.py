@@ -114,7 +114,7 @@ def test_the_reserve_has_inodes_too(data: DataDirectory, reserve: DiskReserve) -
 
 
 def test_nothing_is_spent_while_there_is_room(data: DataDirectory, reserve: DiskReserve) -> None:
-    assert not make_room(data)
+    make_room(data)
     reserve.measure()
     assert reserve.usage.held_bytes == WHOLE
 
@@ -149,6 +149,24 @@ async def test_a_record_is_saved_for_as_long_as_the_reserve_lasts(
         fill_disk(data.root)
         with pytest.raises(DatabaseFullError):
             await records.apply(Put("task", "second", None, "x" * 20_000))
+        assert await records.ids("task") == {"first"}
+    finally:
+        await records.close()
+
+
+async def test_a_record_is_saved_if_another_thread_has_made_the_room_meanwhile(
+    data: DataDirectory, reserve: DiskReserve, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def make_room_too_late(data: DataDirectory) -> None:
+        balanced(reserve)
+        make_room(data)
+
+    monkeypatch.setattr("novacron.orchestration.host.records.make_room", make_room_too_late)
+    records = RecordsWithReserve(data)
+    await records.open()
+    try:
+        fill_disk(data.root)
+        await records.apply(Put("task", "first", None, "x" * 20_000))
         assert await records.ids("task") == {"first"}
     finally:
         await records.close()

@@ -7,7 +7,7 @@ import trio
 from novacron.data_directory import DataDirectory
 from novacron.database.host_records import Change, HostRecords
 from novacron.database.store import DatabaseFullError
-from novacron.disk_reserve import make_room
+from novacron.disk_reserve import WRITE_RETRIES, make_room
 
 
 class RecordsWithReserve(HostRecords):
@@ -17,9 +17,9 @@ class RecordsWithReserve(HostRecords):
         super().__init__(data.root / "vm" / "state.db", data)
 
     async def apply(self, *changes: Change) -> None:
-        while True:
+        for _ in range(WRITE_RETRIES):
             try:
                 return await super().apply(*changes)
             except DatabaseFullError:
-                if not await trio.to_thread.run_sync(make_room, self._data):
-                    raise
+                await trio.to_thread.run_sync(make_room, self._data)
+        await super().apply(*changes)

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Literal
 from novacron import documents
 from novacron.data_directory import DataDirectory
 from novacron.disk_full import has_been_ready, is_disk_full
-from novacron.disk_reserve import make_room
+from novacron.disk_reserve import WRITE_RETRIES, make_room
 from novacron.durable import fsync_directory
 from novacron.observe import Counter
 from novacron.security.access.policy import FREES_SPACE
@@ -343,14 +343,13 @@ class AuditLog:
         _RECORDS.inc(by=len(batch))
 
     def _append_with_reserve(self, batch: list[_PendingRecord]) -> None:
-        # Even if the record fits: the action that follows needs a little space too.
-        make_room(self._data)
-        while True:
+        for retries_left in reversed(range(WRITE_RETRIES + 1)):
+            # Even if the record fits: the action that follows needs a little space too.
+            make_room(self._data)
             try:
                 return self._append(batch)
             except (OSError, StorageFailedError) as exc:
-                # Another program may have taken the room.
-                if not (is_disk_full(exc) and make_room(self._data)):
+                if not (retries_left and is_disk_full(exc)):
                     raise
                 self.close_blocking()
 

@@ -170,7 +170,8 @@ async def test_a_task_that_writes_to_the_full_disk_fails_and_new_ones_are_refuse
         await fill(host, parts)
         later = await parts.tasks.enqueue(Write(pool="local"), "later")
         for task in (here, later):
-            error = await failure(parts, task)
+            with trio.fail_after(90):
+                error = await failure(parts, task)
             assert error["code"] == VmCapacityError.code
             assert f"{host.root.parent} on one" in error["what"]
         assert [task.subject for task in parts.tasks.unfinished()] == ["elsewhere"]
