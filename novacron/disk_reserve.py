@@ -26,8 +26,12 @@ MARGIN_PIECES: Final = 24
 """What stays free for the node's own writes. By default more than one of etcd's 64 MB log files."""
 BLOCK_BYTES: Final = 4096
 STEP_BYTES: Final = 4 * MIB
+STEP_SHARE: Final = 256
+"""On a small file system, a step is one part in this many, which is two pieces."""
 STEP_INODES: Final = 8
 """With :data:`STEP_BYTES`, enough for the records of one boot or one remedy."""
+WRITE_RETRIES: Final = 4
+"""For a write after :func:`make_room`, since another program may take that room first."""
 
 REMEDY: Final = (
     "delete VMs, snapshots or images, purge the trash, migrate VMs away, or enlarge the file "
@@ -54,6 +58,7 @@ class DiskReserve:
         self.is_full = False
         """From when the margin is not free beside a whole reserve, until twice the margin is."""
         self.paused_vms: list[str] = []
+        self.refill_error = ""
         self._device: int | None = None
 
     @property
@@ -93,7 +98,7 @@ class DiskReserve:
         least = self.needed_bytes if self.is_full else self.missing_bytes + self.margin_bytes
         self.is_full = self._room_bytes < least
 
-    def balance(self) -> None:
+    def balance(self, *, refill: bool = True) -> None:
         """Spend or refill the reserve, so that the margin is free. Blocks; raises OSError.
 
         Call it after :meth:`measure`, and after stopping the writers if the disk is full.
@@ -101,6 +106,8 @@ class DiskReserve:
         piece_bytes = self.piece_bytes
         if self._room_bytes < self.margin_bytes:
             _spend(self._data, self.margin_bytes, MARGIN_PIECES, keep_pieces=PIECES // 2)
+        elif not refill:
+            return
         elif self.usage.held_bytes >= self.wanted_bytes + max(1, piece_bytes):
             _shrink(self._data, self.wanted_bytes)
         elif piece_bytes and (
@@ -151,7 +158,7 @@ def make_room(data: DataDirectory, free_bytes: int = 0, *, keep_pieces: int = 0)
     It reports no error: the write that follows does, if it still lacks space.
     """
     with contextlib.suppress(OSError):
-        wanted_bytes = free_bytes or min(STEP_BYTES, _read_usage(data).size_bytes // PIECES)
+        wanted_bytes = free_bytes or min(STEP_BYTES, _read_usage(data).size_bytes // STEP_SHARE)
         _spend(data, wanted_bytes, STEP_INODES, keep_pieces=keep_pieces)
 
 

@@ -1,9 +1,13 @@
-"""The errors of failed tasks, as their records store them."""
+"""Turns the exception of a task's handler into the error that its record stores."""
 
 from __future__ import annotations
 
+import logging
+
 from novacron.errors import NovaCronError
 from novacron.tasks.record import Task
+
+log = logging.getLogger("novacron.tasks")
 
 
 def error_to_dict(exc: NovaCronError) -> dict[str, str]:
@@ -17,3 +21,19 @@ def deadline_error(task: Task) -> dict[str, str]:
         "remedy": "",
         "code": "task.deadline",
     }
+
+
+def describe_failure(task: Task, exc: Exception) -> tuple[dict[str, str], bool]:
+    """Return the error, and whether another attempt may help."""
+    cause = exc
+    while isinstance(cause, ExceptionGroup) and len(cause.exceptions) == 1:
+        cause = cause.exceptions[0]
+    if isinstance(cause, NovaCronError):
+        return error_to_dict(cause), cause.retryable and task.attempts < task.most_attempts
+    log.error("task %s (%s) failed unexpectedly", task.id, task.kind, exc_info=exc)
+    return {
+        "what": f"{task.kind} of {task.subject} failed unexpectedly",
+        "why": type(cause).__name__,
+        "remedy": "see the node's log",
+        "code": "task.unexpected",
+    }, False
