@@ -40,6 +40,7 @@ COMMAND_GROUPS = {
     },
     "novacron cluster": {
         "Membership": ("status init add join", ""),
+        "Maintenance": ("maintain", ""),
         "Backup and recovery": ("backup restore recover", ""),
     },
 }

@@ -82,6 +82,11 @@ ALLOWED_BLOCKING = {
     ("novacron/cli/node/events.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/node/logs.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/cluster/setup.py", "time.sleep"): "a command has no event loop",
+    ("novacron/cli/cluster/maintain/rollout.py", "time.sleep"): "a command has no event loop",
+    (
+        "novacron/cli/cluster/maintain/host_command.py",
+        "subprocess.call",
+    ): "a command has no event loop",
     ("novacron/cli/systemd_service.py", "subprocess.run"): "a command has no event loop",
     (
         "novacron/cluster/trust/host_settings.py",
