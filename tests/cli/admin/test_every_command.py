@@ -38,6 +38,7 @@ LINES = {
     "config explain": ["api.port"],
     "join": ["{rest} --token-file ./join.token"],
     "cluster join": ["--token-file ./join.token"],
+    "cluster maintain": ["--run true --timeout 1s --dry-run"],
     "cluster backup": ["./{who}.cluster"],
     "cluster restore": ["./backup.ncb --yes"],
     "token create": ["{who} --role viewer --output ./{who}.token"],
