@@ -42,6 +42,8 @@ log = logging.getLogger("novacron.orchestration")
 
 SHUTDOWN_REASON: Final = "its host shuts down; this ends when the node starts again"
 """Stored and compared: identifies the cordon that the node lifts itself on restart."""
+RETURN_PAUSES_SECONDS: Final = (5.0, 10.0, 20.0, 40.0, 80.0, 160.0, 320.0)
+"""Between attempts to bring VMs back. They span the ten minutes that other hosts have to return."""
 PEER_WAIT_SECONDS: Final = 60.0
 FIRST_RETRY_SECONDS: Final = 1.0
 MAX_RETRY_SECONDS: Final = 15.0
@@ -140,9 +142,20 @@ class NodeDrainer:
                 await trio.sleep(1)
         try:
             if self._is_cordoned_for_past_shutdown():
-                await self.undrain("")
+                await self._bring_vms_back()
         except NovaCronError as exc:
             log.warning("cannot migrate back the VMs that left for a shutdown: %s", exc)
+
+    async def _bring_vms_back(self) -> None:
+        """Undrain, and repeat it while VMs stay: after a blackout, hosts and quorum come late."""
+        task = await self.undrain("")
+        for pause_seconds in RETURN_PAUSES_SECONDS:
+            if not ((await self._tasks.wait_ended(task.id)).result or {}).get("stayed"):
+                return
+            await trio.sleep(pause_seconds)
+            if self._shuts_down or self._admission.view([])["cordoned"]:
+                return
+            task = await self._tasks.enqueue(Undrain(), "", caller="")
 
     def _is_cordoned_for_past_shutdown(self) -> bool:
         """Return whether the node is still cordoned from a host shutdown that is over."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
+from novacron.orchestration.drains import drainer
 from novacron.orchestration.drains.requests import DrainNode
 from tests.orchestration.qemu_host import create, ended, failure, until
 
@@ -102,3 +103,20 @@ async def test_a_host_that_is_back_from_its_shutdown_counts_again(hosts):
         async with hosts[1].running():
             a.departures.controller.enqueue("b")
             await until(lambda: not a.departures.departed, "its return")
+
+
+async def test_vms_come_back_from_a_host_that_returns_late(hosts, monkeypatch):
+    monkeypatch.setattr(drainer, "PEER_WAIT_SECONDS", 0)
+    monkeypatch.setattr(drainer, "RETURN_PAUSES_SECONDS", (0.1,) * 1000)
+    async with hosts[1].running() as b:
+        async with hosts[0].running() as a:
+            await create(a, "web", on_host_shutdown="migrate")
+            assert await shut_down(a) == ["web"]
+        hosts[0].peers.board.broken = True
+        async with hosts[0].running() as a:
+            await until(
+                lambda: any((task["result"] or {}).get("stayed") for task in a.tasks.list()),
+                "a failed attempt",
+            )
+            hosts[0].peers.board.mend()
+            await until(lambda: not b.inventory.vms, "its way back")
