@@ -333,7 +333,7 @@ class VmPower:
             await self._hypervisor.ceph.after_exit(guest.id, guest.directory)
         await self.tpm_saver.wait_saved(guest)
         crashed = guest.panicked or guest.internal_error
-        clean = (status == "exit 0" or guest.shut_down) and not crashed
+        clean = guest.exited_cleanly = (status == "exit 0" or guest.shut_down) and not crashed
         only_disks = guest.id in self._only_disks
         guest.exit_reason = _describe_qemu_exit(guest, status)
         if not only_disks:

@@ -143,12 +143,12 @@ class LocalShutdown:
             return ShutdownOutcome(vm.name, "still_running", why)
         if why:
             await power_off(guest)
-        outcome = await outcome_of(guest, host.hypervisor, why)
+        # The launcher gives the exit status only once, and the supervisor of the guest takes it.
         with trio.move_on_after(SETTLE_SECONDS):
             await guest.settled.wait()
         if self._hold.is_active and vm.id not in power.guests:
             power.waiting[vm.id] = HOLD_REASON
-        return outcome
+        return outcome_of(guest, why, is_clean=guest.exited_cleanly)
 
     def _may_force(self, id: str) -> bool:
         return self._hold.is_active and self._requests[id].force

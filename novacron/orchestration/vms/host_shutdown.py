@@ -78,7 +78,8 @@ async def shut_down_guests(
             why = await request_shutdown(guest, vms.get(guest.id), timeout_seconds)
         if why:
             await power_off(guest)
-        report(await outcome_of(guest, hypervisor, why))
+        is_clean = not why and await _guest_exited_cleanly(guest, hypervisor)
+        report(outcome_of(guest, why, is_clean=is_clean))
         done[guest.id].set()
 
     async def serve_backup_of(vm: Vm) -> None:
@@ -96,9 +97,9 @@ async def shut_down_guests(
         nursery.cancel_scope.cancel()
 
 
-async def outcome_of(guest: Guest, hypervisor: Hypervisor, why: str) -> ShutdownOutcome:
+def outcome_of(guest: Guest, why: str, *, is_clean: bool) -> ShutdownOutcome:
     """Return how *guest* has ended; *why* is the reason for which it was powered off, if it was."""
-    if not why and not await _guest_exited_cleanly(guest, hypervisor):
+    if not why and not is_clean:
         why = "QEMU exited before the guest shut down"
     if not guest.ended.is_set():
         why = f"{why}, and QEMU (pid {guest.process.pid}) cannot be killed"

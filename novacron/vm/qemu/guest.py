@@ -111,6 +111,8 @@ class Guest:
         """The usage counters received with a migration, if any."""
         self.migrated_to = ""
         """Name of the node on which the guest continues, once this QEMU is only a copy."""
+        self.exited_cleanly = False
+        """Whether QEMU has exited without a crash; known once the guest is settled."""
         self.exit_reason = ""  # a sentence
         self.shut_down = False  # whether the guest initiated the shutdown
         self.panicked = False

@@ -1,6 +1,7 @@
 """Hosts shut down in any order, in simulated time and with clocks that differ by up to 2 %.
 
-The simulation fails whenever a VM runs on two nodes at once.
+The simulation fails whenever a VM runs on two nodes at once, or a launcher's deadline lies beyond
+the lease that the stored heartbeat states.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import pytest
 import trio
 
 from novacron.cluster.fence.core import EXTENSION_SECONDS
-from novacron.cluster.fence.heartbeat import HEARTBEAT_PREFIX
+from novacron.cluster.fence.heartbeat import HEARTBEAT_PREFIX, parse_lease_seconds
 from novacron.cluster.state.errors import StateError
 from novacron.orchestration.nodes.departures import Departures
 from novacron.orchestration.peers import Node
@@ -35,6 +36,15 @@ class Site(World):
         """The nodes whose guests could not shut down, because they were frozen."""
         for node in self.nodes:
             self._connect(node)
+        self._commit, self.memory.commit = self.memory.commit, self._commit_and_check_deadlines
+
+    def _commit_and_check_deadlines(self, expected, changes):
+        revision = self._commit(expected, changes)
+        for node in self.nodes:
+            if beat := self.memory.entries.get(HEARTBEAT_PREFIX + node.id):
+                limit = node.now() + parse_lease_seconds(beat.value)
+                assert all(one <= limit for one in node.deadlines.values() if one is not None)
+        return revision
 
     def _connect(self, node):
         voters = SimpleNamespace(current=SimpleNamespace(nodes=self.voters))
