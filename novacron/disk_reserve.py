@@ -59,7 +59,7 @@ class DiskReserve:
         """From when the margin is not free beside a whole reserve, until twice the margin is."""
         self.paused_vms: list[str] = []
         self.refill_error = ""
-        self._device: int | None = None
+        self.device: int | None = None
 
     @property
     def piece_bytes(self) -> int:
@@ -90,10 +90,10 @@ class DiskReserve:
 
     def measure(self) -> None:
         """Read the free space and the reserve. Blocks; raises OSError."""
-        if self._device is None:
+        if self.device is None:
             root = self._data.root.resolve()
             self.mount_point = str(next(filter(os.path.ismount, (root, *root.parents))))
-            self._device = root.stat().st_dev
+            self.device = root.stat().st_dev
         self.usage = _read_usage(self._data)._replace(held_bytes=sum(_pieces(self._data).values()))
         least = self.needed_bytes if self.is_full else self.missing_bytes + self.margin_bytes
         self.is_full = self._room_bytes < least

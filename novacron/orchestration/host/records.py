@@ -22,4 +22,4 @@ class RecordsWithReserve(HostRecords):
                 return await super().apply(*changes)
             except DatabaseFullError:
                 await trio.to_thread.run_sync(make_room, self._data)
-        await super().apply(*changes)
+        return await super().apply(*changes)

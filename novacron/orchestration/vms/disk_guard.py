@@ -28,7 +28,7 @@ from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmCapacityError, VmError
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
-from novacron.vm.storage.pool import Pool
+from novacron.vm.storage.pool import Pool, read_pool_device
 
 log = logging.getLogger("novacron.agent")
 
@@ -140,12 +140,9 @@ class DiskGuard:
         )
 
     async def _find_full_pools(self) -> None:
-        def is_on_node_disk(pool: Pool) -> bool:
-            return self._reserve.shares_file_system(pool.path)
-
         async def check(pool: Pool) -> None:
             with contextlib.suppress(VmError):
-                if await self._pools.in_thread(pool, is_on_node_disk):
+                if await self._pools.in_thread(pool, read_pool_device) == self._reserve.device:
                     self._full_pools.add(pool.name)
                 else:
                     self._full_pools.discard(pool.name)

@@ -314,8 +314,8 @@ class AuditLog:
         if self._on_failure == "stop":
             raise AuditUnavailableError(
                 "cannot write the audit log",
-                why=f"{self.failure} ({self.directory})",
-                remedy="free space on the disk or repair it; until then changes are refused (audit_on_failure: continue allows them); see the runbook audit-broken",
+                why=self.failure,
+                remedy=f"free space on the disk of {self.directory} or repair it; until then changes are refused (audit_on_failure: continue allows them); see the runbook audit-broken",
                 key="security.audit_on_failure",
             ) from error
 
@@ -347,7 +347,8 @@ class AuditLog:
             # Even if the record fits: the action that follows needs a little space too.
             make_room(self._data)
             try:
-                return self._append(batch)
+                self._append(batch)
+                break
             except (OSError, StorageFailedError) as exc:
                 if not (retries_left and is_disk_full(exc)):
                     raise

@@ -174,6 +174,10 @@ def read_pool_disk_space(pool: Pool) -> Space:
     return Space(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize)
 
 
+def read_pool_device(pool: Pool) -> int:
+    return pool.path.stat().st_dev
+
+
 def pool_unavailable_error(
     name: str,
     why: str,
