@@ -9,7 +9,7 @@ once, in the file that imports the foreign library.
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import ClassVar, Self
 
 
 class NovaCronError(Exception):
@@ -28,12 +28,19 @@ class NovaCronError(Exception):
 
     retryable: ClassVar[bool] = False  # whether the same call may succeed later
 
+    node: str = ""  # name of the node on which it happened, once it has left that node
+
     def __init__(self, what: str, *, why: str = "", remedy: str = "", key: str = "") -> None:
         super().__init__(what)
         self.what = what
         self.why = why
         self.remedy = remedy
         self.key = key
+
+    def on_node(self, name: object) -> Self:
+        """Record the node that reported this error, unless that only passed it on."""
+        self.node = self.node or str(name or "")
+        return self
 
     def __str__(self) -> str:
         text = self.what

@@ -198,7 +198,7 @@ class NodeClient(ApiEndpoint):
             )
         if problem is None:
             return self.gateway_error(status)
-        return self.error_from_problem(what, status, members)
+        return self.error_from_problem(what, status, members).on_node(members.get("node"))
 
     def error_from_problem(self, what: str, status: int, problem: dict[str, Any]) -> ApiError:
         """Convert an RFC 9457 problem document to an error, which supplies *what* if empty."""
@@ -306,7 +306,7 @@ def _outcome_unknown_error(cause: ApiError, path: str) -> OutcomeUnknownError:
         why=f"{cause.what}: {cause.why}",
         remedy=f"{hint} before retrying",
         key=cause.key,
-    )
+    ).on_node(cause.node)
 
 
 def client_for(args: argparse.Namespace) -> NodeClient:

@@ -134,7 +134,7 @@ def _error_from_problem_json(problem: dict[str, Any], what: str) -> ApiError:
         why=str(problem.get("why") or why),
         remedy=str(problem.get("remedy") or ""),
         key=str(problem.get("key") or ""),
-    )
+    ).on_node(problem.get("node"))
 
 
 @asynccontextmanager

@@ -214,4 +214,4 @@ def task_error(task: Task) -> TaskFailedError:
         error.get("what") or f"{task_title(task)} {fallback}",
         why=error.get("why") or "",
         remedy=error.get("remedy") or "",
-    )
+    ).on_node(error.get("node"))

@@ -129,6 +129,10 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         await self._alerts_loaded.wait()
         return self._alerting
 
+    def firing_alerts(self) -> list[tuple[str, str, str]]:
+        """Return the name, severity and summary of each firing alert, without waiting."""
+        return [] if self._alerting is None else self._alerting.firing()
+
     async def reload(self, settings: MonitoringSettings) -> None:
         """Apply changed alert rule settings. Raises RulesRejectedError."""
         if settings.alerts.enabled and settings != self._settings:

@@ -171,8 +171,9 @@ class NodePeers:
             session, response = await retry_while_starting(
                 partial(self._request_once, node, method, body), within
             )
+        decoded = peer_messages.decode(await self._fragments.reassemble(session, response, within))
         return unwrap_response(
-            peer_messages.decode(await self._fragments.reassemble(session, response, within))
+            decoded, name_of(self, session.node_id) if "error" in decoded else ""
         )
 
     async def _request_once(
@@ -333,14 +334,20 @@ async def call_handler(handler: RequestHandler, node: str, body: JsonObject) -> 
 
 
 def encode_error(exc: NovaCronError) -> JsonObject:
-    return {"code": exc.code, "what": exc.what, "why": exc.why, "remedy": exc.remedy}
+    fields = {"code": exc.code, "what": exc.what, "why": exc.why, "remedy": exc.remedy}
+    return fields | {"node": exc.node} if exc.node else fields
 
 
-def unwrap_response(response: JsonObject) -> JsonObject:
-    """Return the result in a peer's response, or raise the VmError that it carries."""
+def name_of(peers: Peers, id: str) -> str:
+    return next((node.name for node in peers.all_nodes() if node.id == id), id[:8])
+
+
+def unwrap_response(response: JsonObject, node: str = "") -> JsonObject:
+    """Return the result in the response of the peer named *node*, or raise its VmError."""
     if "error" in response:
         error = response["error"]
         kind = ERRORS_BY_CODE.get(error["code"], VmError)
-        raise kind(error["what"], why=error["why"], remedy=error["remedy"])
+        raised = kind(error["what"], why=error["why"], remedy=error["remedy"])
+        raise raised.on_node(error.get("node") or node)
     result: JsonObject = response["answer"]
     return result

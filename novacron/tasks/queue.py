@@ -24,7 +24,7 @@ from novacron.errors import DatabaseError, NovaCronError, VmConflictError
 from novacron.tasks.entry import TaskEntry
 from novacron.tasks.events import Events
 from novacron.tasks.progress import Progress, Speed
-from novacron.tasks.record import Task, TaskArguments, Undo, UndoStep
+from novacron.tasks.record import Task, TaskArguments, Undo, UndoStep, error_to_dict
 from novacron.tasks.references import find, matching_ids
 from novacron.tasks.rollback import Rollbacks, Trashed, pending_rollback_error, with_trashed
 from novacron.tasks.stored_records import UnreadableRecord, load_records
@@ -99,7 +99,9 @@ class Tasks:
         events: Events,
         settings: OrchestrationSettings,
         missing_handlers: Callable[[], str] = str,
+        node_name: Callable[[], str] = str,  # for the errors of tasks; empty if standalone
     ) -> None:
+        self._node_name = node_name
         self._missing_handlers = missing_handlers
         self._records = records
         self.events = events
@@ -429,7 +431,7 @@ class Tasks:
             except Exception as exc:
                 cause = _unwrap_group(exc)
                 if isinstance(cause, NovaCronError):
-                    error = _error_to_dict(cause)
+                    error = error_to_dict(cause)
                     retry = cause.retryable and entry.task.attempts < task.most_attempts
                 else:
                     log.exception("task %s (%s) failed unexpectedly", task.id, task.kind)
@@ -541,7 +543,7 @@ class Tasks:
         ended: dict[str, Any] = {
             "state": state,
             "finished_at": time.time(),
-            "error": error,
+            "error": {"node": node} | error if error and (node := self._node_name()) else error,
             "result": with_trashed(result or {}, entry.task.result.get("trash")),
         }
         if state == "done":
@@ -586,10 +588,6 @@ class Tasks:
 
     def _find_task(self, reference: str) -> TaskEntry:
         return find(reference, self._entries, lambda entry: "", "task", "novacron task list")
-
-
-def _error_to_dict(exc: NovaCronError) -> dict[str, str]:
-    return {"what": exc.what, "why": exc.why, "remedy": exc.remedy, "code": exc.code}
 
 
 def _unwrap_group(exc: Exception) -> Exception:

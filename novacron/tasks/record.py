@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 from pydantic import Field
 
 from novacron.component import JsonObject
-from novacron.errors import VmConflictError, VmError
+from novacron.errors import NovaCronError, VmConflictError, VmError
 from novacron.stored import Stored, new_id
 from novacron.tasks.progress import Progress
 
@@ -78,6 +78,12 @@ class Task(Stored):
         }
 
 
+def error_to_dict(exc: NovaCronError) -> dict[str, str]:
+    """Return the stored form of a task's error."""
+    fields = {"what": exc.what, "why": exc.why, "remedy": exc.remedy, "code": exc.code}
+    return fields | {"node": exc.node} if exc.node else fields
+
+
 def check_done(task: Task) -> None:
     """Raise the task's error, with its original class, if the task failed or was cancelled."""
     if task.state != "done":
@@ -88,4 +94,4 @@ def check_done(task: Task) -> None:
             error.get("what") or f"{task.kind} of {task.subject} was {task.state}",
             why=error.get("why", ""),
             remedy=error.get("remedy", ""),
-        )
+        ).on_node(error.get("node"))

@@ -190,6 +190,9 @@ class GrpcExchange:
         """Set the gRPC status code and trailers from an RFC 9457 problem document."""
         self.code = CODES.get(problem["code"]) or CODES.get(problem["status"], Code.INTERNAL)
         text = "; ".join(filter(None, [problem["detail"], problem.get("remedy")]))
+        if node := problem.get("node"):
+            text = f"on {node}: {text}"
+            self._trailers[b"novacron-error-node"] = _percent_encode_trailer(node)
         self._trailers[b"grpc-message"] = _percent_encode_trailer(text)
         self._trailers[b"novacron-code"] = _percent_encode_trailer(problem["code"])
         self._outcome_unknown = problem.get("outcome") == "unknown"

@@ -6,6 +6,8 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
+import trio
+
 from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
 from novacron.orchestration.failover.component import VmFailover
@@ -30,13 +32,21 @@ class Cluster(Group):
         """List the VMs of all nodes.
 
         `vms` has this node's VMs, as in `GET /vms`, and `elsewhere` those of the other nodes.
-        `nodes` shows which nodes did not respond; their VMs have their last known values.
+        `nodes` shows which nodes did not respond; their VMs have their last known values. A VM that
+        another node has taken over is listed only there.
         """
         own = list((await self._use(Vms)).vms.list())
         if self._orchestration.context.is_standalone:
             return {"vms": own, "elsewhere": [], "nodes": []}
         others = (await self._use(Nodes)).neighbours
         neighbours = await others.query_all() if request.fresh else others.cached()
+        moved = {
+            vm["id"]
+            for vm in own
+            for one in neighbours
+            if one.state == "answers" and _supersedes(one.vms.get(vm["id"]), vm)
+        }
+        own = [vm for vm in own if vm["id"] not in moved]
         failover = await self._orchestration.feature(VmFailover).use_if_up()
         stranded = await failover.stranded.list(neighbours) if failover else []
         return {
@@ -109,12 +119,19 @@ class Cluster(Group):
         "cluster.node.list", "GET /cluster/nodes", action="peers.read", answer="ClusterNodes"
     )
     async def list_nodes(self, caller: Caller, request: Nothing) -> JsonObject:
-        """List all nodes as in `GET /nodes`, adding each host's capacity and its peers' sessions.
+        """List all nodes as in `GET /nodes`, adding each host's condition, capacity and sessions.
 
         An unreachable node is reported as unknown, not dead: other nodes may still reach it.
         """
+        # Imported lazily to keep boot fast.
+        from novacron.api.operations.condition import ClusterCondition
+
         nodes = await self._use(Nodes)
-        neighbours = {one.node.id: one for one in await nodes.neighbours.query_all()}
+        conditions = ClusterCondition()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(conditions.check_own, self._services)
+            nursery.start_soon(conditions.query_peers, nodes.forwarder, caller.principal)
+            neighbours = {one.node.id: one for one in await nodes.neighbours.query_all()}
         own = await nodes.own.status()
         names = {own.id: own.name} | {id: one.node.name for id, one in neighbours.items()}
         sees = {own.id: own.sees} | {
@@ -135,8 +152,10 @@ class Cluster(Group):
             if id == own.id:
                 found |= _host_fields(own._asdict()) | {"status": "up", "why": "", "heard_at": None}
                 found["vms"] = _count_running_and_all_vms(nodes.local_vms.list())
+                found["condition"] = conditions.own
             else:
                 one = neighbours.get(id)
+                found["condition"] = conditions.of_peer(id, one)
                 host = one.host._asdict() if one is not None and one.host is not None else {}
                 found |= _host_fields(host) | {
                     "status": one.status if one is not None else "unknown",
@@ -150,13 +169,13 @@ class Cluster(Group):
             found["taken_vms"] = {
                 vm["name"]: vm["node"]
                 for vm in listed
-                if unreachable and vm.get("taken_from") == row["name"]
+                if unreachable and vm.get("taken_from") == row["name"] and vm["state"] != "unknown"
             }
             found["in_doubt"] = unreachable and id in doubtful
             found["seen_by"] = sorted(name for name, is_seen in others.items() if is_seen)
             found["not_seen_by"] = sorted(name for name, is_seen in others.items() if not is_seen)
             rows.append(found)
-        return {"nodes": rows}
+        return {"nodes": rows, "condition": conditions.worst_of(rows)}
 
     @operation("node.remove", "DELETE /cluster/nodes/{node}", answer="RemovedNode")
     async def remove(self, caller: Caller, request: OfHost) -> JsonObject:
@@ -185,6 +204,14 @@ class Cluster(Group):
         return {"node_id": node.id, "name": node.name, "vms": sorted(vms), "fates": fates}
 
 
+def _supersedes(other: JsonObject | None, vm: JsonObject) -> bool:
+    """Return whether *other*, the same VM on another node, makes *vm* a returning node's leftover."""
+    if other is None or other["state"] == "unknown":
+        return False
+    was_taken = other.get("taken_from") == vm["node"] and other["state"] in ("running", "paused")
+    return vm["state"] == "unknown" or (vm["state"] == "stopped" and was_taken)
+
+
 def _list_remote_vms(
     here: set[str], neighbours: Iterable[Neighbour], stranded: Iterable[JsonObject]
 ) -> list[JsonObject]:
@@ -193,6 +220,9 @@ def _list_remote_vms(
     for one in sorted(neighbours, key=lambda one: one.state == "answers"):
         for vm in one.vms:
             if vm["id"] in here:
+                continue
+            listed = {**vm, "node": one.node.name}
+            if one.state == "answers" and _supersedes(found.get(vm["id"]), listed):
                 continue
             if one.state != "answers":
                 why = f"{one.node.name} is unreachable; the VM's last known state was {vm['state']}"

@@ -49,6 +49,17 @@ class Status(Group):
             found["vms"] = vms.vms.overview() | limits if vms and orchestration.is_open else None
         return found
 
+    @operation(
+        "condition.read", "GET /condition", action="vm.read", answer="NodeCondition", gathered=True
+    )
+    async def condition(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+        """Check whether anything is wrong with the node's storage, quorum, VMs, components or
+        alerts. Get one verdict, its reasons, and the space of the data directory and each pool."""
+        # Imported lazily to keep boot fast.
+        from novacron.api.operations.condition import check_condition
+
+        return await check_condition(self._services)
+
     @operation("version", "GET /version", action="status.read", answer="Version")
     async def version(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """Get the NovaCron, Python and API versions of the node."""

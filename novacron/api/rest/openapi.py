@@ -38,6 +38,10 @@ PROBLEM = {
         "remedy": {"type": "string"},
         "outcome": {"type": "string", "description": "`unknown`: a change may have been made."},
         "key": {"type": "string", "description": "The configuration key concerned."},
+        "node": {
+            "type": "string",
+            "description": "The node on which the error happened, if not the one that was asked.",
+        },
         "incident": {"type": "string", "description": "The id to search for in the node's log."},
         "errors": {
             "type": "array",

@@ -103,6 +103,8 @@ def problem_of(error: NovaCronError) -> Problem:
         "remedy": error.remedy or None,
         "key": error.key or None,
     }
+    if error.node:
+        members["node"] = error.node
     if in_doubt:
         members["outcome"] = "unknown"
     if isinstance(error, InvalidRequestError):

@@ -105,8 +105,10 @@ class ForwardedClientStream:
                 return
 
 
-async def relay(stream: WebSocket | HttpUpload, remote: trio.abc.HalfCloseableStream) -> None:
-    """Relay messages between a client and the *remote* node until either ends; raise its errors."""
+async def relay(
+    stream: WebSocket | HttpUpload, remote: trio.abc.HalfCloseableStream, node: str = ""
+) -> None:
+    """Relay messages between a client and the *remote* *node* until either ends; raise its errors."""
     from novacron.orchestration.nodes.forwarder import PeerUnansweredError, error_from_problem
 
     frames = LengthPrefixedFrames(remote)
@@ -142,7 +144,7 @@ async def relay(stream: WebSocket | HttpUpload, remote: trio.abc.HalfCloseableSt
                 elif kind == TEXT:
                     await stream.send_json(json.loads(content))
                 elif kind == PROBLEM:
-                    failure = error_from_problem(json.loads(content))
+                    failure = error_from_problem(json.loads(content)).on_node(node)
                     break
                 else:
                     break
@@ -168,6 +170,7 @@ def error_to_json(error: NovaCronError, status: int) -> JsonObject:
         "why": error.why,
         "remedy": error.remedy,
         "key": error.key,
+        "node": error.node,
     }
 
 

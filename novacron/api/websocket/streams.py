@@ -288,7 +288,7 @@ class Streams(Group):
             from novacron.api.websocket.remote import relay
 
             async with await forwarder.open(owner, row.name, request, caller.principal) as remote:
-                await relay(stream, remote)
+                await relay(stream, remote, owner.name)
 
         return run_or_relay_stream
 

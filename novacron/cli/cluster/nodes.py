@@ -9,6 +9,7 @@ from typing import Any
 from novacron.cli.actions import add_client_options, add_node_action
 from novacron.cli.client import ResourceMissingError, client_for
 from novacron.cli.client_errors import NodeBusyError
+from novacron.cli.output.condition import format_reasons, format_storage, without_space
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import as_json, cell, table
 from novacron.cli.stored import Subparsers
@@ -16,7 +17,18 @@ from novacron.cli.times import format_last_seen, format_time
 
 Node = Mapping[str, Any]
 
-_COLUMNS = ("name", "state", "seen_by", "vms", "free_memory", "mode", "version", "id", "address")
+_COLUMNS = (
+    "name",
+    "state",
+    "condition",
+    "seen_by",
+    "vms",
+    "free_memory",
+    "mode",
+    "version",
+    "id",
+    "address",
+)
 _OPTIONAL_COLUMNS = ("address", "id", "version", "mode")
 
 
@@ -27,7 +39,7 @@ def register(subparsers: Subparsers) -> None:
         "nodes",
         list_cluster_nodes,
         "List the nodes of the cluster",
-        "List all known nodes, this one first, with their state, how many peers are connected to them,\ntheir running and total VMs, and their free memory. A node that does not respond is shown as\nunknown, not dead; notes below the table say which peers still see it.",
+        "List all known nodes, this one first, with their state, how many peers are connected to them,\ntheir running and total VMs, and their free memory. A node that does not respond is shown as\nunknown, not dead; notes below the table say which peers still see it. Below follow each node's\nstorage, and the reasons for its condition, as `novacron status` shows them on that node.",
         [
             ("novacron nodes", ""),
             ("novacron nodes --watch", "refresh until Ctrl-C"),
@@ -39,8 +51,12 @@ def register(subparsers: Subparsers) -> None:
 
 def list_cluster_nodes(args: argparse.Namespace) -> int:
     response = _fetch_cluster_nodes(client_for(args).get)
-    shown = args.essence = _format_node_table(response["nodes"])
-    print(as_json(response) if args.json else shown)
+    nodes = response["nodes"]
+    shown = _format_node_table(nodes)
+    conditions = [(node["name"], node["condition"]) for node in nodes if node.get("condition")]
+    args.essence = shown, [without_space(condition) for _, condition in conditions]
+    blocks = (shown, format_storage(conditions), format_reasons(conditions))
+    print(as_json(response) if args.json else "\n\n".join(filter(None, blocks)))
     return 0
 
 
@@ -65,6 +81,7 @@ def _node_table_row(node: Node) -> list[Any]:
     return [
         node["name"],
         _format_node_state(node),
+        (node.get("condition") or {}).get("state", "unknown"),
         f"{seen} of {others}" if others else None,
         f"{vms['running']} of {vms['all']}" if vms else None,
         None if limit is None else format_size(max(0, limit - node["memory_committed_bytes"])),

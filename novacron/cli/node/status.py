@@ -9,10 +9,12 @@ from typing import Any
 
 from novacron import __version__
 from novacron.cli.actions import add_client_options, add_node_action, quote_segment
-from novacron.cli.client import NodeNotRunningError, client_for
+from novacron.cli.client import NodeNotRunningError, ResourceMissingError, client_for
+from novacron.cli.output.condition import Condition, format_reasons, format_storage, without_space
 from novacron.cli.output.progress import format_seconds
 from novacron.cli.output.tables import as_json, cell, pairs, table
 from novacron.cli.times import format_relative, format_time
+from novacron.errors import ApiError
 
 EXIT_UNHEALTHY = 1
 
@@ -24,10 +26,11 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
         "status",
         show_node_status,
         "Show the node's status",
-        "Show the node's state, start time, degraded components and listening addresses.",
+        "Show the node's condition (healthy, warning, critical or unknown) with its reasons, its storage,\nstate, start time, degraded components and listening addresses. The exit status is 0 in any condition.",
         [
             ("novacron status", "the node of the default data directory"),
             ("novacron status --json | jq .state", "for scripts"),
+            ("novacron status --json | jq -e '.condition.state == \"healthy\"'", "as a check"),
         ],
     )
     components_parser = _add_node_query_command(
@@ -96,11 +99,30 @@ def _add_node_query_command(*declaration: Any) -> argparse.ArgumentParser:
 
 
 def show_node_status(args: argparse.Namespace) -> int:
-    response = client_for(args).get("status")
+    client = client_for(args)
+    response = client.get("status")
+    try:
+        condition = client.get("condition")
+    except ResourceMissingError:
+        condition = _unknown_condition("node.older", "the node's release does not report it")
+    except ApiError as error:
+        # The rest of the status still helps, for example while the node stops.
+        condition = _unknown_condition("node.unchecked", f"{error.what}: {error.why}")
     if args.watch:
-        args.essence = {**response, "uptime_seconds": None}
-    print(as_json(response) if args.json else pairs(_status_fields(response)))
+        args.essence = {**response, "uptime_seconds": None, "condition": without_space(condition)}
+    if args.json:
+        print(as_json({**response, "condition": condition}))
+        return 0
+    fields = pairs(_status_fields({"condition": condition["state"], **response}))
+    blocks = (fields, format_storage([("", condition)]), format_reasons([("", condition)]))
+    print("\n\n".join(filter(None, blocks)))
     return 0
+
+
+def _unknown_condition(code: str, why: str) -> Condition:
+    text = f"cannot check the node's condition: {why}"
+    reason = {"code": code, "severity": "unknown", "text": text, "remedy": ""}
+    return {"state": "unknown", "reasons": [reason], "storage": []}
 
 
 def _status_fields(response: Mapping[str, Any]) -> dict[str, Any]:

@@ -125,6 +125,8 @@ def _task_table_row(task: Mapping[str, Any]) -> list[Any]:
     started, finished = task["started_at"], task["finished_at"]
     error = task["error"] or {}
     why = ": ".join(text for text in (error.get("what"), error.get("why")) if text)
+    if error.get("node"):
+        why = f"on {error['node']}: {why}"
     doing = (
         None
         if task["state"] in ENDED

@@ -9,13 +9,14 @@ from novacron.errors import NovaCronError
 
 
 def format_error(error: NovaCronError) -> str:
-    """Format an error with one line each for what failed, why, the remedy and the key."""
+    """Format an error with one line each for what failed, on which node, why, the remedy and the key."""
     from novacron.config.errors import ConfigInvalidError
 
     if isinstance(error, ConfigInvalidError):
         return f"novacron: {error}"
     lines = [f"novacron: {printable(error.what)}"]
-    for label, text in (("why", error.why), ("do", error.remedy), ("key", error.key)):
+    details = ("on", error.node), ("why", error.why), ("do", error.remedy), ("key", error.key)
+    for label, text in details:
         if text:
             lines.append(f"  {label + ':':<5}" + printable(text).replace("\n", "\n       "))
     return "\n".join(lines)

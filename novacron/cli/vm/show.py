@@ -24,6 +24,7 @@ Vm = Mapping[str, Any]
 
 _COLUMNS = ("name", "state", "cpus", "memory", "address", "uptime")
 _NAMES_TIMEOUT_SECONDS = 3.0
+_LOSS_NOTICE_SECONDS = 60.0  # A dead node counts as heard from until its session times out.
 
 
 def register(actions: Subparsers) -> None:
@@ -113,22 +114,23 @@ def _merge_local_and_remote_vms(response: Mapping[str, Any]) -> list[Vm]:
 
 def _format_vm_list(response: Mapping[str, Any], tags: list[str] | None = None) -> str:
     vms, nodes = _merge_local_and_remote_vms(response), response.get("nodes", [])
+    missing = {node["name"]: node for node in nodes if node["status"] != "up"}
     notes = [
         f"{cell(vm['name'])} is {cell(vm['state'])}: {cell(vm['why'])}"
         for vm in vms
         # VMs on an unreachable node are covered by the note about that node.
-        if vm["why"] and (vm["state"] != "unknown" or vm.get("stranded"))
+        if vm["why"]
+        and (vm["state"] != "unknown" or vm.get("stranded") or vm.get("node") not in missing)
     ]
     notes += [
         f"{cell(vm['name'])}: {cell(vm['pending_rollback'])}"
         for vm in vms
         if vm.get("pending_rollback")
     ]
-    missing = {node["name"] for node in nodes if node["status"] != "up"}
     notes += [
         f"{cell(vm['name'])} failed over from {cell(vm['taken_from'])}, which is lost"
         for vm in vms
-        if vm.get("taken_from") in missing
+        if _runs_since_loss(vm, missing.get(vm.get("taken_from")))
     ]
     notes += [_missing_node_note(node, vms) for node in nodes if node["status"] != "up"]
     if tags and not vms:
@@ -140,6 +142,14 @@ def _format_vm_list(response: Mapping[str, Any], tags: list[str] | None = None) 
     rows = [[*_vm_table_row(vm), *map(vm.get, extra)] for vm in vms]
     lines = [table((*_COLUMNS, *extra), rows)]
     return "\n".join([*lines, "", *notes] if notes else lines)
+
+
+def _runs_since_loss(vm: Vm, lost: Mapping[str, Any] | None) -> bool:
+    """Return whether the VM runs here because of the present loss of a node, not an earlier one."""
+    if lost is None or vm["state"] != "running":
+        return False
+    taken_at, heard_at = vm.get("taken_at"), lost["heard_at"]
+    return not (taken_at and heard_at and taken_at < heard_at - _LOSS_NOTICE_SECONDS)
 
 
 def _missing_node_note(node: Mapping[str, Any], vms: list[Vm]) -> str:

@@ -160,6 +160,14 @@ class Alerting:
             "problems": [*self.problems, *self._evaluation.problems, *unsaved],
         }
 
+    def firing(self) -> list[tuple[str, str, str]]:
+        """Return the name, severity and summary of each firing alert, the most severe first."""
+        return [
+            (alert.name, alert.labels.get("severity", ""), alert.summary)
+            for alert in sorted(self._evaluation.active.values(), key=lambda one: -one.rank)
+            if alert.state == "firing"
+        ]
+
     def rules(self) -> JsonObject:
         """Return the loaded alert rules, for the API."""
         return {

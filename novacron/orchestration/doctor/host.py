@@ -78,7 +78,8 @@ async def check_shutdown(host: Host, unit: str | None) -> Finding:
         return skipped(
             "shutdown.no_service", "not a systemd service: stop VMs before the host shuts down"
         )
-    # systemd has this link while a unit is active. Querying it needs D-Bus, which may be missing.
+    # systemd has this link while a unit is active, if it has run a command at its start, as those
+    # of earlier releases did not. Querying systemd needs D-Bus, which may be missing.
     inactive = [
         name
         for name in SHUTDOWN_UNITS
@@ -89,7 +90,11 @@ async def check_shutdown(host: Host, unit: str | None) -> Finding:
     names = " ".join(inactive)
     return warning(
         "shutdown.inactive",
-        "; ".join(f"{name} is not active: {SHUTDOWN_UNITS[name]}" for name in inactive),
+        "; ".join(
+            f"{name} has not been started with this release's unit file; unless it is still active "
+            f"from an earlier release, {SHUTDOWN_UNITS[name]}"
+            for name in inactive
+        ),
         "install the current units if they are missing, and start them",
         f"systemctl unmask {names} && systemctl restart {names}",
     )

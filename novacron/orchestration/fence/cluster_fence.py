@@ -117,6 +117,12 @@ class ClusterFence:
             return "this node is not connected to a cluster"
         return self.engine.why_unavailable() or self.engine.why_unprotected(vm.id)
 
+    def doubt(self, id: str) -> str:
+        """Return why this node cannot tell whether it still owns the VM, or an empty string."""
+        if id not in self.marked or (self.engine is not None and self.engine.has_lease()):
+            return ""
+        return "waiting for a quorum; until then, another node may be running the VM"
+
     def replica(self, vm: Vm) -> JsonObject | None:
         """Return the location and age of the VM's replica, or None if it is not replicated."""
         return self._replication.view(vm)

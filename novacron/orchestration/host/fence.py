@@ -52,6 +52,17 @@ class Fence:
             return leases.exposed(vm)
         return self._hook.unavailable_error().what if vm.on_node_loss == "restart" else ""
 
+    def doubt(self, vm: Vm) -> str:
+        """Return why *vm*, which does not run here, may run on another node, or an empty string."""
+        ownership = self._hooks.ownership.loaded
+        if ownership is not None and ownership.is_superseded(vm):
+            return "another node has taken the VM over, and this node is about to drop its record"
+        # With autostart never, a reboot has erased whether it was running when the host failed.
+        may_have_run = vm.wanted == "running" or vm.autostart == "never"
+        if may_have_run and (leases := self._hook.loaded) is not None:
+            return leases.doubt(vm.id)
+        return ""
+
     def replica(self, vm: Vm) -> JsonObject | None:
         """Return the location and age of the VM's replica, or None if it is not replicated."""
         leases = self._hook.loaded

@@ -29,10 +29,13 @@ def build_host(
     def count_trash_entries(pool: str) -> int:
         return count(pool) if (count := hooks.count_trash_entries.loaded) else 0
 
+    def name_in_cluster() -> str:
+        return context.own.name if context.peers.all_nodes() else ""
+
     records = HostRecords(data.root / "vm" / "state.db", data)
     events = Events()
     inventory = Inventory(records, events.publish)
-    tasks = Tasks(records, events, context.settings, missing_handlers)
+    tasks = Tasks(records, events, context.settings, missing_handlers, name_in_cluster)
     evidence = NodeEvidence(inventory, tasks, context.peers)
     pools = Pools(vm_settings, data, evidence, count_trash_entries)
     hypervisor = Hypervisor(

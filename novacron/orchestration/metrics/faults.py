@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import trio
+
 from novacron.errors import NovaCronError
 from novacron.observe import Gauge
 from novacron.orchestration.controller import UNLIMITED, Controller
@@ -9,8 +11,10 @@ from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.metrics.usage import SAMPLE_INTERVAL_SECONDS
 from novacron.orchestration.watches import watch_events, whole
+from novacron.vm.storage.pool import Space
 
 MIN_UPDATE_INTERVAL_SECONDS = 1.0
+STALE_SECONDS = 3 * SAMPLE_INTERVAL_SECONDS
 
 _down = Gauge(
     "novacron_vm_down",
@@ -46,7 +50,7 @@ class FaultMetrics:
         self._tasks = host.tasks
         self._power = host.power
         self._fence = fence
-        self._measured: set[str] = set()
+        self._measured: dict[str, tuple[float, Space]] = {}
         self.controller = Controller(
             "update the metrics of VMs",
             self._update_vm_metrics,
@@ -63,6 +67,11 @@ class FaultMetrics:
             workers=UNLIMITED,
             expected=(NovaCronError,),
         )
+
+    def recent_space(self, pool: str) -> Space | None:
+        """Return the last measurement of a pool, unless it is stale."""
+        found = self._measured.get(pool)
+        return found[1] if found and trio.current_time() - found[0] < STALE_SECONDS else None
 
     async def _update_vm_metrics(self, key: str) -> None:
         self._update_vm_gauges()
@@ -87,11 +96,11 @@ class FaultMetrics:
 
     async def _update_pool_gauges(self, name: str) -> None:
         if (pool := next((one for one in self._pools.all() if one.name == name), None)) is None:
-            self._measured.discard(name)
+            self._measured.pop(name, None)
             for gauge in (_size, _free):
                 gauge.values.pop((name,), None)
             return
         space = await self._pools.space(pool)
-        self._measured.add(name)
+        self._measured[name] = trio.current_time(), space
         _size.set(space.size_bytes, name)
         _free.set(space.free_bytes, name)

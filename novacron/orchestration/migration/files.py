@@ -17,7 +17,7 @@ from novacron.orchestration.migration import metrics
 from novacron.orchestration.migration.adaptation import StorageMapping
 from novacron.orchestration.migration.messages import OfferResponse
 from novacron.orchestration.migration.offer import Offer
-from novacron.orchestration.peers import Node, Peers, call_handler, unwrap_response
+from novacron.orchestration.peers import Node, Peers, call_handler, name_of, unwrap_response
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import check_done
 from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError
@@ -115,7 +115,7 @@ async def _open_upload(
             why="the destination closed the connection",
             remedy="check that the destination is up and has free space, then migrate again",
         ) from exc
-    unwrap_response(outcome)
+    unwrap_response(outcome, name_of(peers, node))
 
 
 class FileReceiver:

@@ -96,7 +96,7 @@ class GuestPorts:
                 why = f"its gateway {gateway.node_name} does not respond: {exc}".removesuffix(": ")
                 raise VmUnresponsiveError(what, why=why, remedy=remedy) from exc
             raise
-        unwrap_response(response)
+        unwrap_response(response, gateway.node_name)
         return stream
 
     async def _dial(self, mac: str, port: int) -> trio.SocketStream:

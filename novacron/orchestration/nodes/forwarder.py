@@ -156,6 +156,9 @@ class Forwarder:
         for task in (response.get("task"), *(response.get("tasks") or ())):
             if isinstance(task, dict) and "id" in task:
                 self._cache_task_owner(task["id"], node)
+                _name_node_of_failure(task, node)
+        if operation in ("task.read", "task.cancel"):
+            _name_node_of_failure(response, node)
         return response
 
     async def broadcast(
@@ -237,7 +240,7 @@ class Forwarder:
                 remedy="check whether the operation took effect; `novacron nodes` shows which peers reach that node",
             ) from exc
         if response.problem is not None:
-            raise error_from_problem(response.problem)
+            raise error_from_problem(response.problem).on_node(node.name)
         return response.answer or {}
 
     def _cache_task_owner(self, task: str, node: Node) -> None:
@@ -272,6 +275,12 @@ class Forwarder:
         return found[0][0] if found else None
 
 
+def _name_node_of_failure(task: JsonObject, node: Node) -> None:
+    """Add the node to the error of a task that an earlier release has run."""
+    if isinstance(error := task.get("error"), dict):
+        error.setdefault("node", node.name)
+
+
 def _build_forwarded_request(
     name: str, request: BaseModel, principal: Principal
 ) -> ForwardedRequest:
@@ -299,7 +308,7 @@ def error_from_problem(problem: Mapping[str, Any]) -> NovaCronError:
         why=str(problem["why"]),
         remedy=str(problem["remedy"]),
         key=str(problem["key"]),
-    )
+    ).on_node(problem.get("node"))
 
 
 @lru_cache(maxsize=64)

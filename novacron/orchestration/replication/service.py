@@ -181,7 +181,12 @@ class Replication:
                 rounds.began, rounds.failing_since = began, inf
                 rounds.failures.clear()
         except ROUND_ERRORS as exc:
-            why = f"{node.name}: {describe_failure(exc)}" if node.id else describe_failure(exc)
+            why = describe_failure(exc)
+            if isinstance(exc, NovaCronError) and exc.node:
+                why = f"{exc.node}: {why}"
+            elif node.id:
+                # The cause may be on either side, such as this node's own full disk.
+                why = f"copying from {self._neighbours.own.name} to {node.name}: {why}"
             report_error(why, f"replicate {vm.name}")
             if why != self._status.errors.get(id):
                 log.warning(

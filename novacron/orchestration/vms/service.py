@@ -75,7 +75,7 @@ class VmService:
         accelerator = self._hypervisor.accelerator_name
         return [
             summary(vm, self._power, busy.get(vm.id, ""), accelerator)
-            | self._node_and_failover_fields(vm)
+            | self._node_and_failover_fields(vm, busy.get(vm.id, ""))
             for vm in sorted(vms, key=lambda vm: vm.name.lower())
         ]
 
@@ -121,7 +121,7 @@ class VmService:
                 self._hypervisor.accelerator_name,
             ),
             **details(vm, guest, used, str(self._hypervisor.directory(vm.id))),
-            **self._node_and_failover_fields(vm),
+            **self._node_and_failover_fields(vm, self._tasks.busy(vm.id)),
             "live_restore": live_restore_view(vm, self._live_restores.loaded),
             "possible_loss_seconds": copied_at and max(0.0, time.time() - copied_at),
         }
@@ -130,9 +130,12 @@ class VmService:
         vm = self._inventory.find_vm(request.vm)
         return {"ssh_keys": [*vm.ssh_keys], "user_data": vm.user_data}
 
-    def _node_and_failover_fields(self, vm: Vm) -> JsonObject:
+    def _node_and_failover_fields(self, vm: Vm, busy: str) -> JsonObject:
         pending = self._tasks.pending_rollback(vm.id)
+        # That no QEMU runs here does not show that the VM is stopped.
+        doubt = "" if busy or vm.id in self._power.guests else self._fence.doubt(vm)
         return {
+            **({"state": "unknown", "why": doubt} if doubt else {}),
             **self._node,
             "pending_rollback": describe_pending(pending) if pending else "",
             "exposed": self._fence.exposed(vm),

@@ -58,9 +58,9 @@ def test_nodes_are_shown_with_what_is_to_be_known_of_them(
     status, out, _ = run("nodes", *at(node))
     assert status == 0
     head, a, b, c, _, _, _, cordoned, unknown, taken, doubtful = out.splitlines()
-    assert head.split()[:3] == ["NAME", "STATE", "SEEN"]
+    assert head.split()[:3] == ["NAME", "STATE", "CONDITION"]
     assert "this node, cordoned" in a
-    assert b.split()[1:10] == ["unknown", *["1", "of", "2"], *["1", "of", "2"], "4.0", "GiB"]
+    assert b.split()[1:11] == [*["unknown"] * 2, *["1", "of", "2"], *["1", "of", "2"], "4.0", "GiB"]
     assert "older release" in c
     assert cordoned == "a is cordoned: new disks"
     assert unknown == (f"b is unknown: last seen {format_time(1.7e9)}; seen by c, not by a")

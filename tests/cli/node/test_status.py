@@ -66,13 +66,18 @@ def test_status_is_found_and_authorised_through_the_data_directory(
     )
     status, out, err = run("status", *at(node))
     assert (status, err) == (0, "")
-    assert rest.asked == [("/api/v1/status", "Bearer nct_1_planted")]
+    assert rest.asked == [
+        (f"/api/v1/{one}", "Bearer nct_1_planted") for one in ("status", "condition")
+    ]
     assert out.splitlines() == [
         "state:       ready",
+        "condition:   unknown",
         "ready after: 250 ms",
         "degraded:    -",
         "addresses:",
         "  rest: a:1",
+        "",
+        "unknown: cannot check the node's condition: the node's release does not report it",
     ]
 
 

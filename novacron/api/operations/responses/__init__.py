@@ -8,6 +8,7 @@ from novacron.api.operations.responses.alerts import *  # noqa: F403
 from novacron.api.operations.responses.backups import *  # noqa: F403
 from novacron.api.operations.responses.cluster import *  # noqa: F403
 from novacron.api.operations.responses.cluster_activity import *  # noqa: F403
+from novacron.api.operations.responses.condition import *  # noqa: F403
 from novacron.api.operations.responses.doctor import *  # noqa: F403
 from novacron.api.operations.responses.imports import *  # noqa: F403
 from novacron.api.operations.responses.links import *  # noqa: F403

@@ -4,6 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
+from novacron.api.operations.responses.condition import ConditionState, NodeCondition
 from novacron.api.operations.responses.node import MemberView
 from novacron.api.operations.responses.response import Response
 from novacron.api.operations.responses.vms import Task, VmSummary
@@ -107,12 +108,16 @@ class ClusterNode(MemberView):
         False,
         description="Whether the node became unreachable together with half of the nodes or more. Its VMs do not fail over until an operator confirms the loss; see `DELETE /cluster/nodes/{node}`.",
     )
+    condition: NodeCondition | None = Field(
+        None, description="As in `GET /condition`; unknown if the node does not report it."
+    )
 
 
 class ClusterNodes(Response):
     """The nodes of a cluster, starting with the responding node."""
 
     nodes: list[ClusterNode]
+    condition: ConditionState | None = Field(None, description="The worst of the nodes' states.")
 
 
 class FormerHolder(Response):

@@ -85,7 +85,7 @@ class VmSummary(_ListedSettings):
         "unresponsive",
         "unknown",
     ] = Field(
-        description="The VM's state. unresponsive: its QEMU is running but not responding. unknown: its node is unreachable."
+        description="The VM's state. unresponsive: its QEMU is running but not responding. unknown: its node is unreachable, or cannot tell whether another node has taken the VM over."
     )
     why: str = Field(description="Why the VM is in this state, if notable; otherwise empty.")
     image: str | None = Field(description="Name of the image that the VM was created from.")
@@ -249,6 +249,7 @@ class TaskError(Response):
     why: str
     remedy: str
     code: str = Field(description="Stable error code, for use by programs.")
+    node: str = Field("", description="The node on which the error happened, in a cluster.")
 
 
 class Task(Response):

@@ -3,7 +3,11 @@
 import { bytes, count } from "./format.js";
 import { badge, note, usageBar } from "./widgets.js";
 
-export const nodeStateBadge = (node) => badge(node.status === "up" && node.cordoned ? "cordoned" : node.status);
+/** A node that is up is green only while it is healthy. */
+export function nodeStateBadge({ status, cordoned, condition }) {
+  if (status !== "up") return badge(status);
+  return cordoned ? badge("cordoned") : badge("up", condition.state);
+}
 
 export const vcpuUsageBar = (node) => [
   usageBar(node.cpus_committed, node.cpus_limit, "allowed"),

@@ -24,6 +24,8 @@ export const clusterHeading = (title, ...tools) => heading([title, note("on all 
 /** The selected node persists across views. */
 let selectedNodeId;
 
+export const selectNode = (id) => void (selectedNodeId = id);
+
 /** Return the selected node with its request `prefix`. `nodes[0]` is the local node. */
 export function selectedNode(nodes) {
   const node = nodes.find((one) => one.node_id === selectedNodeId) ?? nodes[0];
@@ -32,7 +34,7 @@ export function selectedNode(nodes) {
 
 export function nodeSelector(nodes, node) {
   function choose(id) {
-    selectedNodeId = id;
+    selectNode(id);
     refresh();
   }
   return nodes.length > 1 && dropdown("Node", nodeChoices(nodes), node.node_id, choose);

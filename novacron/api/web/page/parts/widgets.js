@@ -12,8 +12,9 @@ const TONES = {
     "absent", "down", "does not answer", "no quorum", "quorum lost", "damaged", "unreachable"],
 };
 
-export function badge(state) {
-  const tone = Object.keys(TONES).find((name) => TONES[name].includes(state));
+/** Render `state` in the colour of `like`. */
+export function badge(state, like = state) {
+  const tone = Object.keys(TONES).find((name) => TONES[name].includes(like));
   return h("span", { class: `badge ${tone ?? ""}` }, state);
 }
 
@@ -55,8 +56,9 @@ export function usageBar(used, limit, what, format = String) {
 }
 
 /** Render a failure reported by a task or component. */
-export const failure = ({ what, why, remedy, key }) => [
+export const failure = ({ what, why, remedy, key, node }) => [
   why ? `${what}: ${why}` : what,
+  note(node && `On ${node}`),
   note(remedy),
   note(key && `Configuration key: ${key}`),
 ];

@@ -11,6 +11,8 @@ import { openNotification, waitForTask } from "../parts/notices.js";
 import { Listing } from "../parts/table.js";
 import { actionButton, badge, link, note, usageBar, warning } from "../parts/widgets.js";
 
+const failureLine = (vm, text, node) => `${vm.name}${node ? ` on ${node}` : ""}: ${text}`;
+
 const ACTION_BY_STATE = { stopped: "Start", running: "Stop", paused: "Resume" };
 
 const COLUMNS = [
@@ -31,14 +33,14 @@ const COLUMNS = [
 async function runBulkAction(title, vms, begin) {
   const show = openNotification(title);
   const failures = [];
-  const fail = (vm) => (error) => void failures.push(`${vm.name}: ${error.message}`);
+  const fail = (vm) => (error) => void failures.push(failureLine(vm, error.message, error.node));
   const begun = [];
   show("working");
   for (const vm of vms) begun.push(await begin(vm).catch(fail(vm)));
   for (const [n, vm] of vms.entries()) {
     show("working", usageBar(n, vms.length, "VMs done"));
     const task = begun[n] && (await waitForTask(begun[n].task).catch(fail(vm)));
-    if (task && task.state !== "done") failures.push(`${vm.name}: ${task.error?.what ?? task.state}`);
+    if (task && task.state !== "done") failures.push(failureLine(vm, task.error?.what ?? task.state, task.error?.node));
   }
   show(failures.length ? "failed" : "done", failures.map(note));
   refresh();

@@ -1,7 +1,8 @@
 // Detail view of a node.
 
-import { call, get, getOptional, nodePrefix, path, post } from "../parts/api.js";
-import { memoryUsageBar, nodeStateBadge, poolUsageBar, vcpuUsageBar } from "../parts/capacity.js";
+import { call, get, nodePrefix, path, post } from "../parts/api.js";
+import { memoryUsageBar, nodeStateBadge, vcpuUsageBar } from "../parts/capacity.js";
+import { conditionBanner, storageBar, storageName } from "../parts/condition.js";
 import { h } from "../parts/dom.js";
 import { confirm, field, openForm, showResult } from "../parts/forms.js";
 import { loadUsage, usageGraphs } from "../parts/graph.js";
@@ -35,7 +36,7 @@ function removeNodeButton(node) {
   return actionButton("Remove", () => confirm(`Remove ${node.name}`, "Remove", meaning, remove));
 }
 
-const poolUsageEntry = (pool) => [`Pool ${pool.name}`, pool.why || poolUsageBar(pool)];
+const storageEntry = (store) => [storageName(store), storageBar(store)];
 
 export default (id) => ({
   title: "Node",
@@ -43,12 +44,12 @@ export default (id) => ({
     const node = (await get("/cluster/nodes")).nodes.find((one) => one.node_id === id);
     if (!node) throw new Error(`Node ${id} not found`);
     this.title = node.name;
-    if (node.status !== "up") return [node, { pools: [] }];
-    return Promise.all([node, getOptional(`${nodePrefix(id)}/pools`), loadUsage(`${nodePrefix(id)}/node`)]);
+    return [node, node.status === "up" && (await loadUsage(`${nodePrefix(id)}/node`))];
   },
-  render: ([node, { pools = [] }, usage]) => [
+  render: ([node, usage]) => [
     heading([node.name, nodeStateBadge(node)], node.status === "up" ? nodeActions(node) : node.status === "unknown" && removeNodeButton(node)),
-    (node.why || node.reason) && warning(node.why || node.reason),
+    node.reason && warning(node.reason),
+    conditionBanner(node),
     grid(
       card(
         "Node",
@@ -67,7 +68,7 @@ export default (id) => ({
         facts({
           "Allocated vCPUs": vcpuUsageBar(node),
           "Allocated memory": memoryUsageBar(node),
-          ...Object.fromEntries(pools.map(poolUsageEntry)),
+          ...Object.fromEntries(node.condition.storage.map(storageEntry)),
         }),
       ),
     ),

@@ -3,17 +3,19 @@
 import { get, getOptional } from "../parts/api.js";
 import { memoryUsageBar, nodeStateBadge, vcpuUsageBar } from "../parts/capacity.js";
 import { nodeSelector, selectedNode } from "../parts/cluster.js";
+import { conditionBadge, conditionBanner, STORAGE_COLUMNS, storageRows } from "../parts/condition.js";
 import { h } from "../parts/dom.js";
 import { bytes, count, sortByName } from "../parts/format.js";
 import { openOnce } from "../parts/forms.js";
 import { loadUsage, usageGraphs } from "../parts/graph.js";
 import { createVm } from "../parts/vm-forms.js";
 import { table } from "../parts/table.js";
-import { actionButton, card, heading, link, note, warning } from "../parts/widgets.js";
+import { actionButton, badge, card, heading, link, note, warning } from "../parts/widgets.js";
 
 const COLUMNS = [
   { title: "Node", cell: (node) => link(node.name, "overview", node.node_id) },
   { title: "State", wraps: true, cell: (node) => [nodeStateBadge(node), note(node.why || node.reason)] },
+  { title: "Condition", cell: conditionBadge },
   { title: "Running", cell: ({ vms }) => (vms ? `${vms.running} of ${count(vms.all, "VM")}` : "–") },
   { title: "Allocated vCPUs", minor: true, cell: vcpuUsageBar },
   { title: "Allocated memory", minor: true, cell: memoryUsageBar },
@@ -53,17 +55,17 @@ function firingAlertsBanner(alerts) {
 export default () => ({
   title: "Overview",
   async load() {
-    const [{ nodes }, { alerts = [] }] = await Promise.all([get("/cluster/nodes"), getOptional("/cluster/alerts")]);
+    const [{ nodes, condition }, { alerts = [] }] = await Promise.all([get("/cluster/nodes"), getOptional("/cluster/alerts")]);
     const node = selectedNode(nodes);
-    const [{ degraded = [] }, usage] = await Promise.all([getOptional(`${node.prefix}/status`), loadUsage(`${node.prefix}/node`)]);
-    return { nodes, alerts, node, degraded, usage };
+    return { nodes, condition, alerts, node, usage: await loadUsage(`${node.prefix}/node`) };
   },
-  render: ({ nodes, alerts, node, degraded, usage }) => [
-    heading(["Overview", note("of all nodes")], actionButton("Create VM", () => openOnce(createVm), "primary")),
+  render: ({ nodes, condition, alerts, node, usage }) => [
+    heading(["Overview", note("of all nodes"), badge(condition)], actionButton("Create VM", () => openOnce(createVm), "primary")),
+    sortByName(nodes).map(conditionBanner),
     firingAlertsBanner(alerts),
-    degraded.map(({ name, why }) => warning(link(name, "components"), ` is degraded on ${node.name}: ${why}`)),
     summaryTiles(nodes),
     table(COLUMNS, sortByName(nodes), "No nodes."),
+    h("section", { class: "view", key: "storage" }, h("h2", {}, "Storage"), table(STORAGE_COLUMNS, storageRows(sortByName(nodes)), "No node reports its storage.")),
     usageGraphs(`Resource usage of ${node.name}`, usage, { host: node, tools: nodeSelector(nodes, node) }),
   ],
 });

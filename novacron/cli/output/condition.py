@@ -1,0 +1,56 @@
+"""Formats the condition and the storage of nodes, alike for ``status`` and ``nodes``."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from novacron.cli.output.progress import format_size
+from novacron.cli.output.tables import cell, table
+
+Condition = Mapping[str, Any]
+
+
+def format_reasons(conditions: Sequence[tuple[str, Condition]]) -> str:
+    """Format the reasons of each (node name, condition). An empty name is left out."""
+    lines = []
+    for node, condition in conditions:
+        for reason in condition["reasons"]:
+            where = f" on {cell(node)}" if node else ""
+            lines.append(f"{cell(reason['severity'])}{where}: {cell(reason['text'])}")
+            if reason["remedy"]:
+                lines.append(f"  do:  {cell(reason['remedy'])}")
+    return "\n".join(lines)
+
+
+def format_storage(conditions: Sequence[tuple[str, Condition]]) -> str:
+    """Format a table of each node's data directory and pools. An empty name is left out."""
+    rows = [
+        [node, _storage_name(one), *_space_cells(one)]
+        for node, condition in conditions
+        for one in condition["storage"]
+    ]
+    first = 0 if any(node for node, _ in conditions) else 1
+    columns = ("node", "storage", "size", "used", "free", "use")
+    return table(columns[first:], [row[first:] for row in rows]) if rows else ""
+
+
+def without_space(condition: Condition | None) -> object:
+    """Return what ``--watch`` counts as a change; free space changes all the time."""
+    return condition and [
+        (one["code"], None if one["code"].endswith((".full", ".filling")) else one["text"])
+        for one in condition["reasons"]
+    ]
+
+
+def _storage_name(store: Mapping[str, Any]) -> str:
+    if store["kind"] == "data":
+        return "data directory"
+    return f"{'shared pool' if store['shared'] else 'pool'} {store['name']}"
+
+
+def _space_cells(store: Mapping[str, Any]) -> list[str | None]:
+    size, used, free = store["size_bytes"], store["used_bytes"], store["free_bytes"]
+    if not size:
+        return [None] * 4
+    return [*map(format_size, (size, used, free)), f"{used / size:.0%}"]
