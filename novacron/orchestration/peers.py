@@ -40,7 +40,7 @@ CONTINUATION_METHOD: Final = "peers.rest"
 COMPRESSED_METHODS: Final = frozenset(
     {"host.read", "vm.obstacles", "operation.call", "operation.stream"}
 )
-"""Only methods unknown to release 0.1.0, which cannot read compressed messages."""
+"""Only methods unknown to the first release, which cannot read compressed messages."""
 MAX_SILENT_PINGS: Final = 2.5
 """Ping intervals of silence after which a peer counts as disconnected."""
 ERRORS_BY_CODE = {

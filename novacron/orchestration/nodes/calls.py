@@ -62,7 +62,7 @@ class HostReport(PeerMessage):
 
 
 class Room(PeerMessage):
-    """All that release 0.1.0 reports of its host."""
+    """All that the first release reports of its host."""
 
     cordoned: bool
     free_bytes: int

@@ -36,7 +36,7 @@ POLL_INTERVAL_SECONDS: Final = 15.0
 START_SECONDS: Final = 60.0
 """For this long after its start, the node may not know the VMs of all peers."""
 LEGACY_RELEASE: Final = "0.1.0"
-"""The last release without host reports."""
+"""The version of every release without host reports; some later ones state it too."""
 
 State = Literal["answers", "silent", "older"]
 STATUS: Final[dict[State, str]] = {"answers": "up", "silent": "unknown", "older": "older"}
