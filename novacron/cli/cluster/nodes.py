@@ -9,6 +9,7 @@ from typing import Any
 from novacron.cli.actions import add_client_options, add_node_action
 from novacron.cli.client import ResourceMissingError, client_for
 from novacron.cli.client_errors import NodeBusyError
+from novacron.cli.cluster.releases import older_nodes_note
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import as_json, cell, table
 from novacron.cli.stored import Subparsers
@@ -53,7 +54,7 @@ def _fetch_cluster_nodes(get: Callable[[str], Any]) -> Any:
 
 
 def _format_node_table(nodes: list[Node]) -> str:
-    notes = [note for node in nodes if (note := _node_note(node))]
+    notes = [note for node in nodes if (note := _node_note(node))] + older_nodes_note(nodes)
     lines = [table(_COLUMNS, [_node_table_row(node) for node in nodes], optional=_OPTIONAL_COLUMNS)]
     return "\n".join([*lines, "", *notes] if notes else lines)
 
