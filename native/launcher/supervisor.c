@@ -164,17 +164,34 @@ int supervisor_run(const char *path)
     }
 }
 
-/* Replace the launcher with a supervisor as the unit's main process. Called by ExecReload=: under
- * an earlier release's unit the launcher itself is the main process, even across reloads. */
+/* Return whether pid runs a launcher program from another path, which it would execute in vain. */
+static bool runs_from_other_path(pid_t pid)
+{
+    char link[32], path[sizeof launcher.program + 16] = "";
+    const char *name;
+
+    (void)snprintf(link, sizeof link, "/proc/%d/exe", (int)pid);
+    if (readlink(link, path, sizeof path - 1) < 0 || (name = strrchr(path, '/')) == NULL ||
+        strstr(name, "novacron-launcher") == NULL)
+        return false;
+    /* Only the directory counts: a replaced file has a suffix, such as " (deleted)". */
+    return name - path != strrchr(launcher.program, '/') - launcher.program ||
+           strncmp(path, launcher.program, (size_t)(name - path)) != 0;
+}
+
+/* Make a new supervisor the unit's main process. Called by ExecReload=: under an earlier release's
+ * unit the launcher itself is the main process, even across reloads, and a new Python version
+ * moves the program. */
 int supervisor_insert(const char *path)
 {
     static char supervise[] = "supervise";
     const char *main_pid = getenv("MAINPID"), *notify = getenv("NOTIFY_SOCKET");
     char message[32];
     int manager;
-    pid_t pid;
+    pid_t pid, former = main_pid == NULL ? 0 : atoi(main_pid), serving = get_launcher_pid(path);
 
-    if (main_pid == NULL || notify == NULL || get_launcher_pid(path) != atoi(main_pid))
+    if (former <= 0 || serving <= 0 || notify == NULL ||
+        (serving != former && !runs_from_other_path(former)))
         return EXIT_SUCCESS;
     if ((manager = connect_unix(notify, SOCK_DGRAM)) < 0)
         return print_error("reach systemd at", notify);
@@ -186,5 +203,8 @@ int supervisor_insert(const char *path)
         (void)kill(pid, SIGKILL);
         return EXIT_FAILURE;
     }
+    /* Not SIGTERM, on which a supervisor stops the launcher. */
+    if (serving != former)
+        (void)kill(former, SIGKILL);
     return EXIT_SUCCESS;
 }

@@ -126,6 +126,27 @@ async def test_a_launcher_that_is_the_main_process_gets_a_supervisor_once(unit):
     assert await unit.launcher.children() == [vm]
 
 
+async def test_a_reload_follows_a_program_that_has_moved_to_another_python_version(unit):
+    old = unit.start()
+    vm = await unit.vm(bound=True)
+    pid = await unit.pid()
+    os.unlink(unit.program)
+    (unit.directory / "python3.13").mkdir()
+    unit.program = shutil.copy(PROGRAM, unit.directory / "python3.13")
+    address = f"novacron-test-{old.pid}"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as manager:
+        manager.bind(f"\0{address}")
+        told = {"MAINPID": str(old.pid), "NOTIFY_SOCKET": f"@{address}"}
+        assert unit.start("insert-supervisor", **told).wait() == 0
+        supervisor = int(manager.recv(100).removeprefix(b"MAINPID="))
+    try:
+        assert await trio.to_thread.run_sync(old.wait) == -signal.SIGKILL
+        await unit.until_upgraded(pid)
+        assert await unit.launcher.children() == [vm]
+    finally:
+        os.kill(supervisor, signal.SIGKILL)
+
+
 async def test_a_new_launcher_can_kill_an_earlier_ones_vm_and_no_other_process(unit):
     main = unit.start("supervise", "--user", "nobody")
     await unit.launcher._request("start", "vm", "--", "/bin/sleep", "1000")
