@@ -3,6 +3,7 @@
 
 PYTHON ?= python3
 ARGS ?=
+REPOSITORY ?= dist/repository
 # Most tests wait for subprocesses, so run more workers than there are CPUs.
 JOBS ?= $(shell echo $$(($$(nproc) * 2)))
 
@@ -23,7 +24,7 @@ MAKEFLAGS += --no-print-directory
 .DELETE_ON_ERROR:
 # Install system packages before the targets that need them.
 .NOTPARALLEL:
-.PHONY: help run demo install develop run-packages packages test test-slow test-all lab test-lab test-guest test-host test-matrix soak bench lint format native-test fuzz docs lock wheel deb clean
+.PHONY: help run demo install develop run-packages packages test test-slow test-all lab test-lab test-guest test-host test-matrix soak bench lint format native-test fuzz docs lock wheel deb repository clean
 
 help: ## Show this list.
 	@echo 'Usage: make TARGET [ARGS="…"] [PYTHON=python3.12]'
@@ -93,7 +94,7 @@ test-host: packages develop ## Install the package on hosts with real systemd, a
 	$(call pytest_on_hosts,--ignore tests/host/matrix)
 
 test-matrix: export HOST_SUITE ?= trixie
-test-matrix: packages develop ## Like test-host on Debian 13, with a Debian guest, an upgrade and KVM (as root).
+test-matrix: packages develop ## Like test-host on Debian 13, with a Debian guest, upgrades and KVM (as root).
 	$(pytest_on_hosts)
 
 soak: packages develop ## Run all repetitions and the tests of the benchmarks, and kill nodes and VMs by the hundred. ARGS="--restarts 100 --starts 300".
@@ -144,6 +145,11 @@ wheel: install ## Build a wheel into dist/.
 deb: ## Build the Debian package for this system's release into dist/.
 	@PYTHON=/usr/bin/python3 tests/install-packages --run dh:debhelper g++:build-essential npm:npm
 	@configs/debian/build
+
+repository: ## Build the packages for Debian 12 and 13 into a signed apt repository: make repository KEY=ops@example.org.
+	@tests/install-packages --only gpg:gnupg dpkg-scanpackages:dpkg-dev
+	@$(if $(PACKAGES),,PYTHON=/usr/bin/python3 tests/install-packages --run dh:debhelper g++:build-essential npm:npm mmdebstrap:mmdebstrap)
+	@configs/debian/repository '$(KEY)' '$(REPOSITORY)' $(PACKAGES)
 
 clean: ## Remove .venv and everything that was built.
 	@rm -rf $(VENV) .guest .lab build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache
