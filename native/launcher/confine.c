@@ -61,6 +61,8 @@ static const struct {
     {"/lib", RUN},
     {"/lib32", RUN},
     {"/lib64", RUN},
+    /* Debian keeps a running QEMU's modules here when an update replaces those in /usr. */
+    {"/run/qemu", RUN},
     {"/etc/ld.so.cache", READ},
     {"/etc/ld.so.preload", READ},
     {"/etc/localtime", READ},
