@@ -49,7 +49,7 @@ from novacron.vm.qemu import (
     processes,
     ram,
 )
-from novacron.vm.qemu.accelerator import Accelerator, probe
+from novacron.vm.qemu.accelerator import Accelerator, choose
 from novacron.vm.qemu.aio_probe import AioProbe
 from novacron.vm.qemu.command_line import Invocation
 from novacron.vm.qemu.cpu_probe import CpuProbe
@@ -58,6 +58,7 @@ from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.installation import Qemu, QemuLocator
 from novacron.vm.qemu.launcher import Child, Launch, Launcher
 from novacron.vm.qemu.processes import Process
+from novacron.vm.qemu.ram_padding import incoming_is_padded
 from novacron.vm.spec import Disk, Hardware, Image, Nic, Vm
 from novacron.vm.storage.backup_chains import RESTORE_SOCKET
 from novacron.vm.storage.driver import BackingFile
@@ -121,7 +122,9 @@ class Hypervisor:
         self.last_qemu, self.qemu_missing = qemu, False
         async with self._probe_lock:
             if self.accelerator is None:
-                self.accelerator = await probe(self._settings.accelerator, self._launcher)
+                self.accelerator = await choose(
+                    self._settings.accelerator, self._launcher, self._run_root.parent / "kvm-worked"
+                )
         return Capabilities(qemu, self.accelerator)
 
     async def qemu(self) -> Qemu:
@@ -219,6 +222,7 @@ class Hypervisor:
             incoming,
             paused or held,
             noreserve=ram.needs_noreserve(),
+            padded_ram=incoming and incoming_is_padded(vm),
         )
         sandbox = registry.sandbox(vm, context)
         directory = self.directory(vm.id)
@@ -243,7 +247,7 @@ class Hypervisor:
         if held:
             await trio.Path(directory / START_MARKER).touch()
         await self._save_hardware(vm.id, vm.hardware())
-        size = command_line.memory_bytes(vm, accelerator, version)
+        size = command_line.memory_bytes(vm, accelerator, version, invocation.padded_ram)
         bound = vm.on_node_loss == "restart"
         if bound:
             # A launcher from an earlier release has no watchdog.

@@ -175,6 +175,8 @@ class Snapshot(Stored):
     memory: str | None = None
     """File of the saved memory, relative to the pool's directory; None: it was not running."""
     memory_bytes: int = 0  # the size of that file
+    padded_ram: Annotated[bool, Since(FIRST_SPEC_VERSION)] = False
+    """Whether the saved memory is padded; see ``qemu/ram_padding.py``."""
     paused_seconds: float = 0.0
     hardware: Hardware | None = None
     """The VM's hardware at the time; None means the current hardware."""
@@ -203,6 +205,8 @@ class Move(Stored):
     """Pools that both nodes mount, where its files stay."""
     drained: bool = False
     """Whether a drain caused the migration, so that the VM may migrate back."""
+    padded_ram: Annotated[bool, Since(FIRST_SPEC_VERSION)] = False
+    """Whether the arriving memory is padded; see ``qemu/ram_padding.py``."""
 
 
 class Taken(Stored):

@@ -49,6 +49,7 @@ from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import drive_of
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError, VmUnresponsiveError
 from novacron.vm.live import migration, mirroring, overlays
+from novacron.vm.qemu import ram_padding
 from novacron.vm.qemu.features import query_guest_cpu
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm, next_generation
@@ -270,6 +271,7 @@ class MigrationDestination:
                 state="arriving",
                 shared=tuple(sorted(adaptation.shared_pools.values())),
                 drained=offer.drained,
+                padded_ram=ram_padding.is_padded(offer.memory_bytes),
             )
             vm = vm.model_copy(update={"move": move, "wanted": "stopped"})
             undo = EndArrival(id=vm.id, move=move.id, running=offer.running, claims=True)

@@ -18,7 +18,7 @@ from novacron.orchestration.peers import encode_error
 from novacron.record import Record
 from novacron.text import format_size
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
-from novacron.vm.qemu import command_line
+from novacron.vm.qemu import command_line, ram_padding
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.cpu_probe import CpuProbeError
 from novacron.vm.qemu.machine_types import bootable_machine_type
@@ -123,7 +123,8 @@ class MigrationPreflight:
         running = self._power.running()
         if offer.running:
             facts = await self._hypervisor.capabilities()
-            size = command_line.memory_bytes(vm, facts.accelerator.name, facts.qemu.version)
+            padded = ram_padding.is_padded(offer.memory_bytes)
+            size = command_line.memory_bytes(vm, facts.accelerator.name, facts.qemu.version, padded)
             if size != offer.memory_bytes:
                 raise VmUnavailableError(
                     f"cannot live-migrate {vm.name} to this node",

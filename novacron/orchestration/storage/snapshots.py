@@ -25,6 +25,7 @@ from novacron.vm.devices.registry import check_state_can_be_saved, writable_disk
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.live import attached_backup, saved_memory
 from novacron.vm.live import overlays as live_layers
+from novacron.vm.qemu import ram_padding
 from novacron.vm.spec import Snapshot, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.drivers import driver_for
@@ -154,6 +155,7 @@ class Snapshots:
                 await snapshot_disks_and_state()
         else:
             size = vm.memory_bytes
+            padded = ram_padding.is_padded(await ram_padding.running_bytes(guest))
             saved = await saved_memory.save(
                 guest,
                 driver_for(self._pools, vm.pool),
@@ -162,7 +164,11 @@ class Snapshots:
                 lambda part: context.progress("saving memory", int(part * size), size, "bytes"),
             )
             snapshot = snapshot.model_copy(
-                update={"memory_bytes": saved.bytes, "paused_seconds": saved.paused_seconds}
+                update={
+                    "memory_bytes": saved.bytes,
+                    "paused_seconds": saved.paused_seconds,
+                    "padded_ram": padded,
+                }
             )
         result = {
             "id": vm.id,

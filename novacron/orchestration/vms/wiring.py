@@ -125,7 +125,16 @@ class VmServices(FeatureServices):
     async def _probe_qemu(self) -> None:
         # A node without QEMU is healthy; VM requests report the error.
         with contained("probe QEMU"), contextlib.suppress(NovaCronError):
-            await self._host.hypervisor.probe_host()
+            accelerator = (await self._host.hypervisor.probe_host()).accelerator
+            if accelerator.lost:
+                self._warn([_describe_lost_kvm(accelerator.why)])
+
+
+def _describe_lost_kvm(why: str) -> str:
+    return (
+        f"this host has lost KVM, so its VMs start emulated and slow: {why}. Follow "
+        "`novacron doctor` and restart the node, or set vm.accelerator to tcg"
+    )
 
 
 def _report_poll(absence: VmError | None) -> None:

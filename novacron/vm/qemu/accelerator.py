@@ -6,6 +6,9 @@ import grp
 import os
 import pwd
 import stat
+import time
+from contextlib import suppress
+from pathlib import Path
 
 import trio
 
@@ -17,6 +20,11 @@ KVM_DEVICE = "/dev/kvm"
 PROBE_TIMEOUT_SECONDS = 5.0  # a healthy KVM needs a few milliseconds for the whole probe
 MAX_PROBE_MICROSECONDS = 5000
 """For the probe's 20,000 steps: a CPU takes tens, an emulated KVM (slower than TCG) over 10,000."""
+HOST_BOOT_SECONDS = 300.0
+"""For this long after the host's start, udev may still be loading KVM or setting its owner."""
+RETRY_SECONDS = 0.5
+ATTEMPTS = 3
+ATTEMPTS_AT_BOOT = 60
 
 
 class Accelerator(Record):
@@ -24,6 +32,46 @@ class Accelerator(Record):
 
     name: str  # kvm or tcg, as QEMU calls them
     why: str  # a clause for operators
+    lost: bool = False  # whether this host should have KVM, but emulates
+
+
+async def choose(configured: str, launcher: Launcher, marker: Path) -> Accelerator:
+    """Choose as :func:`probe` does, but insist on KVM where this host should have it.
+
+    The choice lasts until the node stops. The file *marker* records that KVM has worked here.
+    """
+    found = await probe(configured, launcher)
+    if configured != "auto":
+        return found
+    has_worked = await trio.Path(marker).exists()
+    # Before a host's first success only its CPU tells that KVM is worth waiting for.
+    if found.name == "tcg" and (has_worked or (_host_is_booting() and await _cpu_has_kvm())):
+        found = await _probe_again(found, launcher)
+        found = found._replace(lost=found.name == "tcg" and has_worked)
+    if found.name == "kvm" and not has_worked:
+        with suppress(OSError):  # A full disk must not keep VMs from starting.
+            await trio.Path(marker).touch()
+    return found
+
+
+async def _probe_again(found: Accelerator, launcher: Launcher) -> Accelerator:
+    attempts = ATTEMPTS_AT_BOOT if _host_is_booting() else ATTEMPTS
+    # A KVM that hangs makes each attempt long.
+    give_up_at = trio.current_time() + attempts * RETRY_SECONDS + PROBE_TIMEOUT_SECONDS
+    for _ in range(attempts):
+        await trio.sleep(RETRY_SECONDS)
+        found = await probe("auto", launcher)
+        if found.name == "kvm" or trio.current_time() > give_up_at:
+            break
+    return found
+
+
+def _host_is_booting() -> bool:
+    return time.clock_gettime(time.CLOCK_BOOTTIME) < HOST_BOOT_SECONDS
+
+
+async def _cpu_has_kvm() -> bool:
+    return not {"vmx", "svm"}.isdisjoint((await trio.Path("/proc/cpuinfo").read_text()).split())
 
 
 async def probe(configured: str, launcher: Launcher) -> Accelerator:

@@ -57,20 +57,24 @@ class Invocation(Record):
     """Whether RAM is the launcher's shared memory, which gets no huge pages on most hosts."""
     noreserve: bool = False
     """Whether private RAM is exempt from the kernel's overcommit check, as shared memory is."""
+    padded_ram: bool = False
+    """Whether the incoming memory is padded, whatever this QEMU needs."""
 
 
-def memory_bytes(vm: Vm, accelerator: str, version: tuple[int, int]) -> int:
+def memory_bytes(vm: Vm, accelerator: str, version: tuple[int, int], padded: bool = False) -> int:
     """Return the RAM size to give QEMU, padded where needed for a migration bug.
 
     Under TCG, QEMU before 9.0 loses writes in a migration if the size is a multiple of 256 KiB.
+    *padded*: the guest's memory comes from such a QEMU.
     """
     whole = vm.memory_bytes // MIB * MIB
-    return whole + TCG_PADDING_BYTES if accelerator == "tcg" and version < (9, 0) else whole
+    padded = padded or (accelerator == "tcg" and version < (9, 0))
+    return whole + TCG_PADDING_BYTES if padded else whole
 
 
 def command_line(vm: Vm, qemu: Invocation, devices: DeviceOptions) -> list[str]:
     """Return QEMU's argv for a VM. Socket paths are relative to its working directory."""
-    size = memory_bytes(vm, qemu.accelerator, qemu.version)
+    size = memory_bytes(vm, qemu.accelerator, qemu.version, qemu.padded_ram)
     machine = (vm.machine_type, f"memory-backend={RAM_ID}", *devices.machine_properties)
     if not qemu.shared_ram:
         # KSM would split huge pages, and let a guest detect another's pages by timing.

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
 from novacron.vm.qemu import accelerator
-from novacron.vm.qemu.accelerator import parse_probe_output, probe
+from novacron.vm.qemu.accelerator import Accelerator, choose, parse_probe_output, probe
 from novacron.vm.qemu.launcher import Launcher
 
 
@@ -55,3 +57,44 @@ async def test_a_device_that_only_the_launcher_may_open_is_tested(
     monkeypatch.setattr(accelerator, "KVM_DEVICE", os.devnull)
     monkeypatch.setattr(os, "access", lambda *_, **__: False)  # as under DevicePolicy=closed
     assert "does not exist" not in (await probe("auto", launcher)).why
+
+
+KVM, EMULATION = Accelerator("kvm", "works"), Accelerator("tcg", "no device")
+
+
+@pytest.mark.usefixtures("autojump_clock")
+@pytest.mark.parametrize(
+    ("has_worked", "cpu_has_kvm", "booting", "failures", "expected"),
+    [
+        (False, False, False, 0, KVM),
+        (True, False, True, 40, KVM),
+        (False, True, True, 40, KVM),
+        (True, True, False, 2, KVM),
+        (True, False, True, 1000, EMULATION._replace(lost=True)),
+        (True, True, False, 40, EMULATION._replace(lost=True)),
+        (False, False, True, 1, EMULATION),
+        (False, True, False, 1, EMULATION),
+    ],
+)
+async def test_a_host_that_should_have_kvm_waits_for_it_and_knows_when_it_is_lost(
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+    has_worked: bool,
+    cpu_has_kvm: bool,
+    booting: bool,
+    failures: int,
+    expected: Accelerator,
+) -> None:
+    monkeypatch.setattr(accelerator, "probe", AsyncMock(side_effect=[EMULATION] * failures + [KVM]))
+    monkeypatch.setattr(accelerator, "_cpu_has_kvm", AsyncMock(return_value=cpu_has_kvm))
+    monkeypatch.setattr(accelerator, "_host_is_booting", lambda: booting)
+    marker = tmp_path / "kvm-worked"
+    if has_worked:
+        marker.touch()
+    assert await choose("auto", AsyncMock(), marker) == expected
+    assert marker.exists() == (has_worked or expected == KVM)
+
+
+async def test_emulation_that_the_operator_chose_is_no_loss(tmp_path: Path) -> None:
+    (tmp_path / "kvm-worked").touch()
+    assert not (await choose("tcg", AsyncMock(), tmp_path / "kvm-worked")).lost
