@@ -22,6 +22,7 @@ from novacron.orchestration.host.failover_checks import (
 from novacron.orchestration.host.guest_networks import Availability, networks_of
 from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.mixed_releases import MixedReleases
 from novacron.orchestration.host.names import VmNameGuard
 from novacron.orchestration.host.ports import check_ports
 from novacron.record import Record
@@ -113,6 +114,7 @@ class VmAdmission:
         hooks: Hooks,
     ) -> None:
         self.networks = Availability(hooks)
+        self.releases = MixedReleases(hooks)
         self._settings = settings
         self._records = records
         self._inventory = inventory
@@ -262,8 +264,11 @@ class VmAdmission:
         )
 
     async def _check_spec_version(self, request: _AdmissionRequest) -> None:
-        """Raise unless this node's release supports every setting that the VM uses."""
+        """Raise unless this node's release supports the VM, and those that protect it a change."""
         check_receiver(request.vm, SPEC_VERSION, request.error_summary, "this node")
+        changes_vm = request.purpose in (Purpose.EDIT, Purpose.RESTORE)
+        if changes_vm and (now := self._inventory.vms.get(request.vm.id)) is not None:
+            self.releases.check_change(now, request.vm)
 
     async def _check_placement_rules(self, request: _AdmissionRequest) -> None:
         vm = request.vm

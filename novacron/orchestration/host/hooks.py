@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
+from novacron.record import Record
 from novacron.vm.errors import VmUnavailableError
 
 if TYPE_CHECKING:
@@ -117,6 +118,16 @@ class ClusterVmNames(Protocol):
         """Update the cluster's claim on *name* after a local reservation has ended."""
 
 
+class PeerRelease(Record):
+    """What the release of another node can do for this node's VMs."""
+
+    id: str
+    name: str
+    spec_version: int
+    protects_vms: bool
+    """Whether it has replicas and fail-over at all."""
+
+
 class NicClaims(Protocol):
     """Keeps the MACs, addresses and published ports of NICs unique in the cluster."""
 
@@ -193,6 +204,7 @@ class Hooks:
         self.before_task: Hook[Callable[[Task], Awaitable[None]]] = Hook()
         # nodes
         self.vm_names: Hook[ClusterVmNames] = Hook()
+        self.peer_releases: Hook[Callable[[], Sequence[PeerRelease]]] = Hook()
         # guest_networks
         self.nic_claims: Hook[NicClaims] = Hook()
         self.network_checks: Hook[NetworkChecks] = Hook()

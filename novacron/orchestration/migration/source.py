@@ -67,7 +67,7 @@ from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import attached_backup, migration, mirroring, overlays
 from novacron.vm.live.migration import MigrationLimits
-from novacron.vm.qemu import command_line
+from novacron.vm.qemu import command_line, ram_padding
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.features import query_guest_cpu
 from novacron.vm.spec import Move, Vm, next_generation
@@ -101,6 +101,7 @@ class MigrationSource:
         self._hypervisor = host.hypervisor
         self._power = host.power
         self._tasks = host.tasks
+        self._releases = host.admission.releases
         self._provisioner = provisioner
         self._restores = restores
         self._memory = MemorySource(host.inventory, host.admission, context.peers)
@@ -201,6 +202,7 @@ class MigrationSource:
         """Describe a VM for a migration offer. Raises VmError if it cannot leave this node."""
         check_not_handed_over(vm)
         check_restored(vm, f"cannot migrate {vm.name}")
+        self._releases.check_migration(vm, node.id)
         await self._pools.require_present(pools_of(vm, self._inventory.images))
         guest = None if offline else self._power.guests.get(vm.id)
         facts = await self._hypervisor.capabilities()
@@ -234,6 +236,10 @@ class MigrationSource:
                 if image is not None and await transfer.is_backed_by(self._pools, disk, image):
                     stands_on[disk.id] = image.id
         cpu = await query_guest_cpu(guest, described.cpu_model) if guest is not None else None
+        if guest is None:
+            size = command_line.memory_bytes(described, accelerator, facts.qemu.version)
+        else:
+            size = await ram_padding.running_bytes(guest)
         return Offer(
             move=new_id(),
             machine=described,
@@ -243,7 +249,7 @@ class MigrationSource:
             data_bytes=await transfer.data_bytes(self._pools, images, files),
             stands_on=stands_on,
             accelerator=accelerator if guest is not None else "",
-            memory_bytes=command_line.memory_bytes(described, accelerator, facts.qemu.version),
+            memory_bytes=size,
             lacking=cpu.filtered if cpu else frozenset(),
             cpu=OfferedCpu.model_validate(cpu.to_wire()) if cpu else None,
             running=guest is not None,

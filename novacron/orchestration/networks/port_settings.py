@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
-from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.power import check_not_handed_over
-from novacron.tasks.queue import Tasks
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.spec import Vm
 
@@ -15,11 +14,10 @@ from novacron.vm.spec import Vm
 class PortSettings:
     """*sync* applies the saved VMs to this host's guest networks."""
 
-    def __init__(
-        self, inventory: Inventory, tasks: Tasks, fence: Fence, sync: Callable[[], Awaitable[None]]
-    ) -> None:
-        self._inventory = inventory
-        self._tasks = tasks
+    def __init__(self, host: Host, fence: Fence, sync: Callable[[], Awaitable[None]]) -> None:
+        self._inventory = host.inventory
+        self._tasks = host.tasks
+        self._releases = host.admission.releases
         self._fence = fence
         self._sync = sync
 
@@ -35,7 +33,9 @@ class PortSettings:
                     why=f"the VM is busy with a task ({busy})",
                     remedy="wait for the task, or cancel it: novacron task list",
                 )
-            return change(vm)
+            changed = change(vm)
+            self._releases.check_change(vm, changed)
+            return changed
 
         vm = await self._inventory.modify(self._inventory.find_vm(reference).id, unless_busy)
         try:

@@ -46,7 +46,7 @@ class NetworkServices(FeatureServices):
             lambda: host.admission.view([])["cordoned"],
             why_no_failover,
         )
-        ports = PortSettings(inventory, host.tasks, Fence(context.hooks), self.host_networks.sync)
+        ports = PortSettings(host, Fence(context.hooks), self.host_networks.sync)
         self.firewalls = Firewalls(inventory, catalog, ports)
         self.nics = Nics(host, vms.overlays, catalog, self.reservations, ports, vms.vms.view)
         self.networks = NetworkAdministration(

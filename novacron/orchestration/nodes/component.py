@@ -24,6 +24,7 @@ class Nodes(Feature["NodeServices"]):
         self._vms = vms
         self._environment = environment
         orchestration.hooks.vm_names.provide(self, lambda services: services.names)
+        orchestration.hooks.peer_releases.provide(self, lambda services: services.peer_releases)
 
     def build(self) -> NodeServices:
         from novacron.orchestration.nodes.wiring import NodeServices

@@ -8,6 +8,7 @@ from novacron.orchestration.controller import BackgroundWork, Loop
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.hooks import PeerRelease
 from novacron.orchestration.nodes.forwarder import Forwarder
 from novacron.orchestration.nodes.names import VmNameRegistry
 from novacron.orchestration.nodes.neighbours import Neighbours
@@ -15,6 +16,7 @@ from novacron.orchestration.nodes.own import OwnHost
 from novacron.orchestration.nodes.renames import follow_renames
 from novacron.orchestration.spec_versions import serve_spec_version
 from novacron.orchestration.vms.wiring import VmServices
+from novacron.vm.versions import SPEC_VERSION
 
 
 class NodeServices(FeatureServices):
@@ -42,6 +44,17 @@ class NodeServices(FeatureServices):
             peers, self.neighbours, self.names, vms.vms, host.tasks, vms.trash_store
         )
         serve_spec_version(peers)
+
+    def peer_releases(self) -> Sequence[PeerRelease]:
+        return [
+            PeerRelease(
+                one.node.id,
+                one.node.name,
+                one.host.spec_version if one.host else SPEC_VERSION,
+                protects_vms=one.state != "older",
+            )
+            for one in self.neighbours.cached()
+        ]
 
     def background_work(self) -> Sequence[BackgroundWork]:
         return (

@@ -310,6 +310,7 @@ class Disks:
         vm, disk = self._find_disk(request)
         check_writable(vm, disk, "limit")
         limits = request.model_dump(exclude={"vm", "disk"}, exclude_none=True)
+        self._admission.releases.check_change(vm, with_disk(disk.model_copy(update=limits), vm))
         arguments = LimitDiskTask(id=vm.id, disk=disk.id, limits=limits)
         return await self._enqueue_disk_task(arguments, vm, caller)
 

@@ -135,7 +135,7 @@ class VmService:
         return {
             **self._node,
             "pending_rollback": describe_pending(pending) if pending else "",
-            "exposed": self._fence.exposed(vm),
+            "exposed": self._fence.exposed(vm) or self._admission.releases.why_exposed(vm),
             "replica": self._fence.replica(vm),
         }
 

@@ -59,6 +59,7 @@ def test_a_cluster_upgrades_one_host_at_a_time(site: Site) -> None:
 
     upgrade(site, first)
     guests.wait_for_counting(first, "db")
+    assert "without fail-over" in first.attempt("sudo novacron vm edit db --protect").stderr
     for source, destination in (first, second), (second, first):
         source.novacron(f"vm migrate web --to {destination.name}")
     upgrade(site, second)

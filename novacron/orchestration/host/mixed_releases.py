@@ -1,0 +1,84 @@
+"""Keeps a change from ending a VM's replication or fail-over while other nodes run older releases."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from novacron.orchestration.host.hooks import Hooks, PeerRelease
+from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.vm.spec import Vm
+from novacron.vm.versions import SPEC_VERSION, check_receiver, required_version
+
+
+class MixedReleases:
+    """Judges by what the other nodes last reported; one that never did counts as up to date."""
+
+    def __init__(self, hooks: Hooks) -> None:
+        self._hooks = hooks
+
+    def check_change(self, before: Vm, after: Vm) -> None:
+        """Raise VmConflictError if the nodes that protect *before* could not take *after* over."""
+        if not (protection := _protection(after)):
+            return
+        peers = self._protecting_peers(after)
+        if not _all_too_old(peers, after) or (_protection(before) and _all_too_old(peers, before)):
+            return
+        newest = max(peers, key=lambda one: one.spec_version)
+        try:
+            check_receiver(_without_snapshots(after), newest.spec_version, "", newest.name)
+        except VmUnavailableError as exc:
+            raise VmConflictError(
+                f"this change would leave {before.name} without {protection}",
+                why=exc.why,
+                remedy=f"upgrade {newest.name} first, or {_how_to_give_up(after)}",
+            ) from exc
+
+    def check_migration(self, vm: Vm, node_id: str) -> None:
+        """Raise VmConflictError if that node's release would drop the protection of *vm*."""
+        for peer in self._peers() if _protection(vm) else ():
+            if peer.id == node_id and not peer.protects_vms:
+                raise VmConflictError(
+                    f"a migration to {peer.name} would leave {vm.name} without {_protection(vm)}",
+                    why=f"the release on {peer.name} has neither replicas nor fail-over",
+                    remedy=f"upgrade {peer.name} first, or {_how_to_give_up(vm)}",
+                )
+
+    def why_exposed(self, vm: Vm) -> str:
+        """Return why other nodes' releases keep *vm* from failing over, or an empty string."""
+        if vm.on_node_loss == "restart" and _all_too_old(self._peers(), vm):
+            return "every other node's release is too old for the VM's settings"
+        return ""
+
+    def _peers(self) -> Sequence[PeerRelease]:
+        releases = self._hooks.peer_releases.loaded
+        return () if releases is None else releases()
+
+    def _protecting_peers(self, vm: Vm) -> Sequence[PeerRelease]:
+        """Return the holder of the replica, since a new one needs a full copy; else all nodes."""
+        leases, peers = self._hooks.leases.loaded, self._peers()
+        replica = leases.replica(vm) if leases is not None else None
+        return [one for one in peers if replica and one.name == replica["node"]] or peers
+
+
+def _all_too_old(peers: Sequence[PeerRelease], vm: Vm) -> bool:
+    newest = max((one.spec_version for one in peers), default=SPEC_VERSION)
+    return newest < SPEC_VERSION and newest < required_version(_without_snapshots(vm))
+
+
+def _without_snapshots(vm: Vm) -> Vm:
+    """A replica has no snapshots, so what only they use does not count for a replicated VM."""
+    return vm.model_copy(update={"snapshots": ()}) if vm.replicate_seconds else vm
+
+
+def _protection(vm: Vm) -> str:
+    kinds = {"replication": vm.replicate_seconds, "fail-over": vm.on_node_loss == "restart"}
+    return " and ".join(name for name, is_on in kinds.items() if is_on)
+
+
+def _how_to_give_up(vm: Vm) -> str:
+    options = {
+        "--replicate off": vm.replicate_seconds,
+        "--on-node-loss wait": vm.on_node_loss == "restart",
+    }
+    chosen = " ".join(option for option, is_on in options.items() if is_on)
+    return f"do without: novacron vm edit {vm.name} {chosen}"
