@@ -120,6 +120,25 @@ def copy_checkout(target: Path) -> None:
         shutil.copy2(CHECKOUT / path, target / path, follow_symlinks=False)
 
 
+def shell_on(system: Path, checkout: Path) -> Callable[..., str]:
+    """A way to run commands in *checkout* on the Debian root *system*."""
+
+    def shell(line: str, *, network: bool = True) -> str:
+        # The registries may be a mirror that only this machine's names and CAs know.
+        trust = ("SSL_CERT_FILE", "PIP_CERT", "NODE_EXTRA_CA_CERTS")
+        return run(
+            *("systemd-nspawn", "--quiet", "--register=no", "--keep-unit", "--as-pid2"),
+            *("--console=pipe", "--resolv-conf=copy-host", "--bind-ro=/etc/hosts"),
+            f"--bind-ro={CA_BUNDLE}:/run/ca.crt",
+            *(f"--setenv={name}=/run/ca.crt" for name in trust),
+            *(() if network else ("--private-network",)),
+            *(f"--bind={checkout}:/usr/src/novacron", "--chdir=/usr/src/novacron"),
+            *(f"--directory={system}", "sh", "-ec", line),
+        )
+
+    return shell
+
+
 @contextmanager
 def build_machine(suite: str) -> Iterator[tuple[Path, Callable[..., str]]]:
     """A copy of the checkout on a Debian that has only make, and a way to run commands there."""
@@ -132,20 +151,7 @@ def build_machine(suite: str) -> Iterator[tuple[Path, Callable[..., str]]]:
         fcntl.flock(lock, fcntl.LOCK_EX)
         copy_checkout(Path(checkout))
         with overlay(root, changes) as system:
-
-            def shell(line: str, *, network: bool = True) -> str:
-                # The registries may be a mirror that only this machine's names and CAs know.
-                trust = ("SSL_CERT_FILE", "PIP_CERT", "NODE_EXTRA_CA_CERTS")
-                return run(
-                    *("systemd-nspawn", "--quiet", "--register=no", "--keep-unit", "--as-pid2"),
-                    *("--console=pipe", "--resolv-conf=copy-host", "--bind-ro=/etc/hosts"),
-                    f"--bind-ro={CA_BUNDLE}:/run/ca.crt",
-                    *(f"--setenv={name}=/run/ca.crt" for name in trust),
-                    *(() if network else ("--private-network",)),
-                    *(f"--bind={checkout}:/usr/src/novacron", "--chdir=/usr/src/novacron"),
-                    *(f"--directory={system}", "sh", "-ec", line),
-                )
-
+            shell = shell_on(system, Path(checkout))
             shell("command -v make || { apt-get update; apt-get install make; }")
             yield Path(checkout), shell
 
@@ -185,6 +191,50 @@ def released_checkout(commit: str) -> Path:
         shutil.rmtree(directory / ".venv")
 
     return cached(f"release-{commit}", commit, build)
+
+
+def released_package(commit: str, suite: str) -> Path:
+    """The package of an earlier release, as its own guide builds it."""
+
+    def build(directory: Path) -> None:
+        def unpack(source: Path) -> str:
+            run("sh", "-c", 'git archive "$0" | tar -x -C "$1"', commit, source, cwd=CHECKOUT)
+            return manual.build_command("Install", source)
+
+        if suite == this_suite():
+            with tempfile.TemporaryDirectory(prefix="novacron-build-") as name:
+                run("sh", "-c", unpack(Path(name)), cwd=Path(name))
+                shutil.copy(*Path(name).glob("dist/novacron_*.deb"), directory)
+            return
+        with build_machine(suite) as (checkout, shell):
+            (checkout / commit).mkdir()
+            shell(f"cd {commit}; {unpack(checkout / commit)}")
+            shutil.copy(*checkout.glob(f"{commit}/dist/novacron_*.deb"), directory)
+
+    [found] = cached(f"package-{commit}-{suite}", commit, build).iterdir()
+    return found
+
+
+def upgrade_packages(suite: str, successor: str) -> Path:
+    """What a host of *suite* with etcd downloads to become *successor*, with apt's index of it."""
+    root = debian_root(suite)
+
+    def build(directory: Path) -> None:
+        with (
+            tempfile.TemporaryDirectory(prefix="novacron-build-", dir="/var/tmp") as changes,
+            overlay(root, Path(changes)) as system,
+        ):
+            shell = shell_on(system, directory)
+            shell(
+                f"apt-get install etcd-server; sed -i s/{suite}/{successor}/g /etc/apt/sources.list"
+            )
+            shell("apt-get clean; apt-get update; apt-get full-upgrade --download-only")
+            for file in system.glob("var/cache/apt/archives/*.deb"):
+                # apt escapes the colon of an epoch, and would escape that again in a URL.
+                shutil.copy(file, directory / file.name.replace("%3a", "."))
+        run("sh", "-c", "dpkg-scanpackages . >Packages", cwd=directory)
+
+    return cached(f"upgrade-{suite}-{successor}", str(root.stat().st_mtime_ns), build)
 
 
 def locked_wheels(suite: str, checkout: Path) -> Path:

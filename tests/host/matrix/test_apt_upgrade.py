@@ -1,0 +1,33 @@
+"""A cluster of 3012f1f5 upgrades through a signed apt repository under running VMs."""
+
+from __future__ import annotations
+
+import pytest
+
+from novacron import __version__
+from tests.host import builds
+from tests.host.hosts import Site
+from tests.host.matrix.apt_server import RELEASE, AptServer, Cluster, follow
+
+pytestmark = pytest.mark.timeout(3600)
+
+
+def test_a_cluster_upgrades_one_host_at_a_time(site: Site) -> None:
+    server = AptServer(site)
+    server.publish(builds.released_package(RELEASE, site.suite))
+    cluster = Cluster(site, server)
+    holder = cluster.hosts[0].json("vm show mail")["replica"]["node"]
+
+    server.publish(builds.package(site.suite))
+    remaining = list(cluster.hosts)
+    while remaining:
+        host = remaining.pop(0)
+        follow(host, "Upgrade NovaCron")
+        cluster.check_no_guest_stopped()
+        assert cluster.qemu_pids() == cluster.processes
+        older = ", ".join(f"{one.name} (0.1.0)" for one in remaining)
+        notes = [line for line in host.novacron("nodes").splitlines() if line.startswith("older")]
+        assert notes == ([f"older than NovaCron {__version__}: {older}"] if remaining else [])
+
+    assert host.json("vm show mail")["replica"]["node"] == holder
+    assert {"vm", "shutdown", "launcher", "etcd", "peers"} <= host.passed_checks()
