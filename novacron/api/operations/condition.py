@@ -198,6 +198,9 @@ def _cluster_state_reasons(services: Services) -> Iterator[Reason]:
 
 def _host_reasons(orchestration: Orchestration) -> Iterator[Reason]:
     host = orchestration.host
+    if (accelerator := host.hypervisor.accelerator) is not None and accelerator.lost:
+        text = f"the host has lost KVM, so its VMs start emulated: {accelerator.why}"
+        yield Reason("kvm.lost", "critical", text, "run `novacron doctor`")
     for record in host.inventory.unreadable:
         yield Reason("record.unreadable", "warning", record.notice)
     if (vms := orchestration.feature(Vms).loaded) is None:

@@ -102,6 +102,14 @@ async def test_an_unmounted_pool_a_full_disk_and_a_lost_quorum_are_critical(
         assert (found["state"], codes(found)) == ("critical", ["cluster.state"])
 
 
+async def test_emulation_counts_only_on_a_host_that_had_kvm(node: Node) -> None:
+    hypervisor = node.real[Orchestration].host.hypervisor
+    emulated = (await hypervisor.capabilities()).accelerator
+    assert codes(await node.get("/condition")) == []
+    hypervisor.accelerator = emulated._replace(lost=True)
+    assert codes(await node.get("/condition")) == ["kvm.lost"]
+
+
 def test_an_older_release_is_unknown_but_shows_its_pools() -> None:
     host = HostStatus("id", "b", "0.1.0", pools=[PoolSpace("local", False, 10, 4)])
     found = condition._unknown_condition(MissingNode(Peer("id", "b"), "older", ""), host)
