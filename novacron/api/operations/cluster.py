@@ -35,20 +35,20 @@ class Cluster(Group):
         `nodes` shows which nodes did not respond; their VMs have their last known values. A VM that
         another node has taken over is listed only there.
         """
-        own = list((await self._use(Vms)).vms.list())
+        vms = (await self._use(Vms)).vms
         if self._orchestration.context.is_standalone:
-            return {"vms": own, "elsewhere": [], "nodes": []}
+            return {"vms": list(vms.list()), "elsewhere": [], "nodes": []}
         others = (await self._use(Nodes)).neighbours
         neighbours = await others.query_all() if request.fresh else others.cached()
-        moved = {
-            vm["id"]
-            for vm in own
-            for one in neighbours
-            if one.state == "answers" and _supersedes(one.vms.get(vm["id"]), vm)
-        }
-        own = [vm for vm in own if vm["id"] not in moved]
         failover = await self._orchestration.feature(VmFailover).use_if_up()
         stranded = await failover.stranded.list(neighbours) if failover else []
+        answering = [one.vms for one in neighbours if one.state == "answers"]
+        # Listed last: a returning node may have dropped a VM during the queries.
+        own = [
+            vm
+            for vm in vms.list()
+            if not any(_supersedes(theirs.get(vm["id"]), vm) for theirs in answering)
+        ]
         return {
             "vms": own,
             "elsewhere": _list_remote_vms({vm["id"] for vm in own}, neighbours, stranded),
@@ -124,14 +124,15 @@ class Cluster(Group):
         An unreachable node is reported as unknown, not dead: other nodes may still reach it.
         """
         # Imported lazily to keep boot fast.
-        from novacron.api.operations.condition import ClusterCondition
+        from novacron.api.operations.condition import PeerConditions, check_condition
 
         nodes = await self._use(Nodes)
-        conditions = ClusterCondition()
+        conditions = PeerConditions()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(conditions.check_own, self._services)
-            nursery.start_soon(conditions.query_peers, nodes.forwarder, caller.principal)
+            nursery.start_soon(conditions.query, nodes.forwarder, caller.principal)
             neighbours = {one.node.id: one for one in await nodes.neighbours.query_all()}
+        # After the queries, which may find that the node with a VM's replica is down.
+        own_condition = await check_condition(self._services)
         own = await nodes.own.status()
         names = {own.id: own.name} | {id: one.node.name for id, one in neighbours.items()}
         sees = {own.id: own.sees} | {
@@ -152,7 +153,7 @@ class Cluster(Group):
             if id == own.id:
                 found |= _host_fields(own._asdict()) | {"status": "up", "why": "", "heard_at": None}
                 found["vms"] = _count_running_and_all_vms(nodes.local_vms.list())
-                found["condition"] = conditions.own
+                found["condition"] = own_condition
             else:
                 one = neighbours.get(id)
                 found["condition"] = conditions.of_peer(id, one)

@@ -25,6 +25,7 @@ from novacron.orchestration.nodes.condition import (
     space_reasons,
     verdict,
     vm_reasons,
+    with_quorum_exposure,
     worst,
 )
 from novacron.orchestration.peer_calls import Empty
@@ -60,25 +61,21 @@ async def check_condition(services: Services) -> JsonObject:
     reasons += _storage_reasons(services, orchestration, stores)
     reasons += _cluster_state_reasons(services)
     if orchestration is not None:
-        reasons += _host_reasons(orchestration)
+        reasons += _host_reasons(services, orchestration)
     reasons += list(component_reasons(view.degraded(), {one.code for one in reasons}))
     if services.monitoring is not None:
         reasons += alert_reasons(services.monitoring.firing_alerts())
     return verdict(reasons, stores)
 
 
-class ClusterCondition:
-    """The conditions of all nodes, for one API call. Each node judges itself."""
+class PeerConditions:
+    """The conditions of the other nodes, for one API call. Each node judges itself."""
 
     def __init__(self) -> None:
-        self.own: JsonObject = {}
         self._reported: dict[str, JsonObject] = {}
         self._missing: dict[str, MissingNode] = {}
 
-    async def check_own(self, services: Services) -> None:
-        self.own = await check_condition(services)
-
-    async def query_peers(self, forwarder: Forwarder, principal: Principal) -> None:
+    async def query(self, forwarder: Forwarder, principal: Principal) -> None:
         found, missing = await forwarder.gather("condition.read", Empty(), principal)
         self._reported = {node.id: condition for node, condition in found}
         self._missing = {one.node.id: one for one in missing}
@@ -196,7 +193,7 @@ def _cluster_state_reasons(services: Services) -> Iterator[Reason]:
         yield Reason("cluster.unchecked", "unknown", text, remedy)
 
 
-def _host_reasons(orchestration: Orchestration) -> Iterator[Reason]:
+def _host_reasons(services: Services, orchestration: Orchestration) -> Iterator[Reason]:
     host = orchestration.host
     if (accelerator := host.hypervisor.accelerator) is not None and accelerator.lost:
         text = f"the host has lost KVM, so its VMs start emulated: {accelerator.why}"
@@ -206,8 +203,13 @@ def _host_reasons(orchestration: Orchestration) -> Iterator[Reason]:
     if (vms := orchestration.feature(Vms).loaded) is None:
         yield Reason("node.unchecked", "unknown", "the node's VMs are not loaded")
         return
-    down: list[str] = []
+    down: dict[str, str] = {}
     if (nodes := orchestration.feature(Nodes).loaded) is not None:
-        neighbours = nodes.neighbours
-        down = [one.node.name for one in neighbours.cached() if neighbours.why_down(one.node.id)]
-    yield from vm_reasons(vms.vms.list(), host.tasks.all_busy(), down, time.time())
+        peers = (one.node for one in nodes.neighbours.cached())
+        down = {one.id: one.name for one in peers if nodes.neighbours.why_down(one.id)}
+    listed = vms.vms.list()
+    service = services.state.started_service if services.state is not None else None
+    voters = service.voter_list.current if service is not None else None
+    if voters is not None and voters.engine == "etcd":
+        listed = with_quorum_exposure(listed, voters.nodes, {*down, orchestration.context.own.id})
+    yield from vm_reasons(listed, host.tasks.all_busy(), down.values(), time.time())

@@ -119,6 +119,19 @@ def component_reasons(degraded: Sequence[JsonObject], found: Collection[str]) ->
         )
 
 
+def with_quorum_exposure(
+    vms: Sequence[JsonObject], voters: Collection[str], without: Collection[str]
+) -> Sequence[JsonObject]:
+    """Mark the fail-over *vms* as exposed if the *voters* have no quorum *without* those nodes."""
+    if 2 * sum(one not in without for one in voters) > len(voters):
+        return vms
+    why = "the other voters would have no quorum without this node"
+    return [
+        {**vm, "exposed": vm["exposed"] or why} if vm["on_node_loss"] == "restart" else vm
+        for vm in vms
+    ]
+
+
 def vm_reasons(
     vms: Iterable[JsonObject], busy: Collection[str], down_nodes: Collection[str], now: float
 ) -> Iterator[Reason]:

@@ -57,6 +57,13 @@ def test_a_vm_counts_only_for_a_fault(changes: dict[str, Any], expected: list[st
     assert found(condition.vm_reasons([vm(**changes)], {"busy"}, {"dead"}, NOW)) == expected
 
 
+def test_fail_over_is_lost_while_the_other_voters_would_have_no_quorum() -> None:
+    vms = [vm(on_node_loss="restart"), vm("db", on_node_loss="wait")]
+    assert condition.with_quorum_exposure(vms, ("a", "b", "c"), {"a", "no voter"}) == vms
+    web, db = condition.with_quorum_exposure(vms, ("a", "b", "c"), {"a", "b"})
+    assert (bool(web["exposed"]), db["exposed"]) == (True, "")
+
+
 def test_vms_with_the_same_fault_share_one_short_reason() -> None:
     vms = [vm(f"v{n}", state="paused", why="a disk failed") for n in range(200)]
     [reason] = condition.vm_reasons(vms, (), (), NOW)
