@@ -188,7 +188,7 @@ def test_calls_uploads_and_websockets_take_the_proxy_and_the_path(
     client(url, login).put("upload", [b"disk"], 4)
     assert rest.uploaded == [("/vms/api/v1/upload", {}, b"disk")]
     assert streams.run(first_message, client(url, login)) == b"login:"
-    assert proxy.asked == [f"CONNECT {address}"] * 4
+    assert proxy.asked == [f"CONNECT {address}"] * 5
     assert all("Proxy-Authorization: Basic bWU6aHVzaA==" in head for head in proxy.heads)
     assert "nct_1" not in str(proxy.heads)
 

@@ -48,7 +48,7 @@ def look(made: Known) -> Known:
         c.start()
         wait_until(lambda: len(serving_voters(a)) == len(NAMES), every=0.2)
         # ca96932b does not start a VM with its node while a task holds it, as the clone did.
-        if a.ask("vms/web")["state"] == "stopped":
+        if a.ask("vms/web")["state"] in ("stopped", "unknown"):
             run_task(a, "POST", "vms/web/start", {})
         found["guests"] = {
             name: _guest(node, name)
