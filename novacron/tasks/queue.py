@@ -23,8 +23,9 @@ from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.errors import DatabaseError, NovaCronError, VmConflictError
 from novacron.tasks.entry import TaskEntry
 from novacron.tasks.events import Events
+from novacron.tasks.failures import describe_failure
 from novacron.tasks.progress import Progress, Speed
-from novacron.tasks.record import Task, TaskArguments, Undo, UndoStep, error_to_dict
+from novacron.tasks.record import Task, TaskArguments, Undo, UndoStep
 from novacron.tasks.references import find, matching_ids
 from novacron.tasks.rollback import Rollbacks, Trashed, pending_rollback_error, with_trashed
 from novacron.tasks.stored_records import UnreadableRecord, load_records
@@ -271,6 +272,7 @@ class Tasks:
     def close(self) -> None:
         """Stop starting tasks. Running ones are rolled back when the node next starts."""
         self._nursery = None
+        self._rollbacks.close()
 
     def list(self, state: str = "all") -> Sequence[JsonObject]:
         """List tasks, newest first."""
@@ -384,7 +386,7 @@ class Tasks:
 
     async def _run_task_with_retries(self, entry: TaskEntry) -> None:
         try:
-            while entry.task.state not in ENDED:
+            while entry.task.state not in ENDED and self._nursery is not None:
                 await self._run_one_attempt(entry)
         except DatabaseError as exc:
             # The records cannot be written: the node rolls the task back at its next start.
@@ -429,18 +431,7 @@ class Tasks:
                 await handler(TaskContext(self, entry))
                 return
             except Exception as exc:
-                cause = _unwrap_group(exc)
-                if isinstance(cause, NovaCronError):
-                    error = error_to_dict(cause)
-                    retry = cause.retryable and entry.task.attempts < task.most_attempts
-                else:
-                    log.exception("task %s (%s) failed unexpectedly", task.id, task.kind)
-                    error = {
-                        "what": f"{task.kind} of {task.subject} failed unexpectedly",
-                        "why": type(cause).__name__,
-                        "remedy": "see the node's log",
-                        "code": "task.unexpected",
-                    }
+                error, retry = describe_failure(entry.task, exc)
             except BaseExceptionGroup as exc:
                 # After a cancellation, other errors no longer matter.
                 cancelled, _ = exc.split(trio.Cancelled)
@@ -449,7 +440,7 @@ class Tasks:
                 raise cancelled from None
         if entry.task.state in ENDED:
             return
-        with trio.CancelScope(shield=True):
+        with self._rollbacks.shielded():
             retry &= await self._rollbacks.run(entry)
             if error is None:
                 await self._end_cancelled(entry)
@@ -588,10 +579,3 @@ class Tasks:
 
     def _find_task(self, reference: str) -> TaskEntry:
         return find(reference, self._entries, lambda entry: "", "task", "novacron task list")
-
-
-def _unwrap_group(exc: Exception) -> Exception:
-    """Unwrap the error from the exception groups of a handler's nurseries."""
-    while isinstance(exc, ExceptionGroup) and len(exc.exceptions) == 1:
-        exc = exc.exceptions[0]
-    return exc

@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 from pydantic import Field
 
 from novacron.component import JsonObject
-from novacron.errors import NovaCronError, VmConflictError, VmError
+from novacron.errors import VmConflictError, VmError
 from novacron.stored import Stored, new_id
 from novacron.tasks.progress import Progress
 
@@ -76,12 +76,6 @@ class Task(Stored):
             "error": self.error,
             "result": self.result,
         }
-
-
-def error_to_dict(exc: NovaCronError) -> dict[str, str]:
-    """Return the stored form of a task's error."""
-    fields = {"what": exc.what, "why": exc.why, "remedy": exc.remedy, "code": exc.code}
-    return fields | {"node": exc.node} if exc.node else fields
 
 
 def check_done(task: Task) -> None:
