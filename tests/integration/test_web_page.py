@@ -133,7 +133,8 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     two.start(one)
     # The node that serves the page is not the first by name.
     log_in(browser, two)
-    browser.wait(f"{NODE_CELLS}.join() === 'node-a,node-b'")
+    # In the table of nodes, then in that of their data directories and pools.
+    browser.wait(f"{NODE_CELLS}.join() === 'node-a,node-b,node-a,node-a,node-b,node-b'")
     log_in(browser, one)
     browser.wait_for_text("node-b up")
     capacity = one.ask("node/capacity")
@@ -280,7 +281,7 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     look(browser, "tasks")
     visit(browser, "Overview")
     browser.wait_for_text(f"% of {capacity['cpus']} CPU", ".grid")
-    browser.wait_for_text(" firing: ", ".banner")
+    browser.wait_for_text(" firing: ", "p.banner")
     look(browser, "overview")
 
     visit(browser, "VMs")
