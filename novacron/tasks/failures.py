@@ -11,7 +11,8 @@ log = logging.getLogger("novacron.tasks")
 
 
 def error_to_dict(exc: NovaCronError) -> dict[str, str]:
-    return {"what": exc.what, "why": exc.why, "remedy": exc.remedy, "code": exc.code}
+    error = {"what": exc.what, "why": exc.why, "remedy": exc.remedy, "code": exc.code}
+    return error | {"node": exc.node} if exc.node else error
 
 
 def deadline_error(task: Task) -> dict[str, str]:

@@ -105,7 +105,9 @@ class Tasks:
         events: Events,
         settings: OrchestrationSettings,
         missing_handlers: Callable[[], str] = str,
+        node_name: Callable[[], str] = str,  # for the errors of tasks; empty if standalone
     ) -> None:
+        self._node_name = node_name
         self._missing_handlers = missing_handlers
         self._records = records
         self.events = events
@@ -534,7 +536,7 @@ class Tasks:
         ended: dict[str, Any] = {
             "state": state,
             "finished_at": time.time(),
-            "error": error,
+            "error": {"node": node} | error if error and (node := self._node_name()) else error,
             "result": with_trashed(result or {}, entry.task.result.get("trash")),
         }
         if state == "done":

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
+from novacron.record import Record
 from novacron.vm.errors import VmUnavailableError
 
 if TYPE_CHECKING:
@@ -103,11 +104,15 @@ class Leases(Protocol):
 
     def exposed(self, vm: Vm) -> str: ...
 
+    def doubt(self, id: str) -> str: ...
+
     def replica(self, vm: Vm) -> JsonObject | None: ...
 
 
 class Ownership(Protocol):
     async def confirm(self, id: str, *, starting: bool) -> None: ...
+
+    def is_superseded(self, vm: Vm) -> bool: ...
 
 
 class ClusterVmNames(Protocol):
@@ -119,6 +124,16 @@ class ClusterVmNames(Protocol):
 
     def reconcile(self, name: str) -> None:
         """Update the cluster's claim on *name* after a local reservation has ended."""
+
+
+class PeerRelease(Record):
+    """What the release of another node can do for this node's VMs."""
+
+    id: str
+    name: str
+    spec_version: int
+    protects_vms: bool
+    """Whether it has replicas and fail-over at all."""
 
 
 class NicClaims(Protocol):
@@ -198,6 +213,7 @@ class Hooks:
         self.before_task: Hook[Callable[[Task], Awaitable[None]]] = Hook()
         # nodes
         self.vm_names: Hook[ClusterVmNames] = Hook()
+        self.peer_releases: Hook[Callable[[], Sequence[PeerRelease]]] = Hook()
         # guest_networks
         self.nic_claims: Hook[NicClaims] = Hook()
         self.network_checks: Hook[NetworkChecks] = Hook()

@@ -34,10 +34,13 @@ def build_host(
         if admit := hooks.admit_write.loaded:
             await admit(path, size_bytes, what)
 
+    def name_in_cluster() -> str:
+        return context.own.name if context.peers.all_nodes() else ""
+
     records = RecordsWithReserve(data)
     events = Events()
     inventory = Inventory(records, events.publish)
-    tasks = Tasks(records, events, context.settings, missing_handlers)
+    tasks = Tasks(records, events, context.settings, missing_handlers, name_in_cluster)
     evidence = NodeEvidence(inventory, tasks, context.peers)
     pools = Pools(vm_settings, data, evidence, count_trash_entries, context.own.name, admit_write)
     hypervisor = Hypervisor(

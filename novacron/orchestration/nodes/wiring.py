@@ -8,6 +8,7 @@ from novacron.orchestration.controller import BackgroundWork, Loop
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.context import NodeContext
+from novacron.orchestration.host.hooks import PeerRelease
 from novacron.orchestration.nodes.departures import Departures
 from novacron.orchestration.nodes.forwarder import Forwarder
 from novacron.orchestration.nodes.names import VmNameRegistry
@@ -16,6 +17,7 @@ from novacron.orchestration.nodes.own import OwnHost
 from novacron.orchestration.nodes.renames import follow_renames
 from novacron.orchestration.spec_versions import serve_spec_version
 from novacron.orchestration.vms.wiring import VmServices
+from novacron.vm.versions import SPEC_VERSION
 
 
 class NodeServices(FeatureServices):
@@ -44,6 +46,17 @@ class NodeServices(FeatureServices):
         )
         self.departures = Departures(context)
         serve_spec_version(peers)
+
+    def peer_releases(self) -> Sequence[PeerRelease]:
+        return [
+            PeerRelease(
+                one.node.id,
+                one.node.name,
+                one.host.spec_version if one.host else SPEC_VERSION,
+                protects_vms=one.state != "older",
+            )
+            for one in self.neighbours.cached()
+        ]
 
     def background_work(self) -> Sequence[BackgroundWork]:
         return (
