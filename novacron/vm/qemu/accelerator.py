@@ -44,8 +44,9 @@ async def choose(configured: str, launcher: Launcher, marker: Path) -> Accelerat
     if configured != "auto":
         return found
     has_worked = await trio.Path(marker).exists()
-    # Before a host's first success only its CPU tells that KVM is worth waiting for.
-    if found.name == "tcg" and (has_worked or (_host_is_booting() and await _cpu_has_kvm())):
+    if found.name == "tcg" and (
+        has_worked or (_host_is_booting() and await _expects_kvm(launcher))
+    ):
         found = await _probe_again(found, launcher)
         found = found._replace(lost=found.name == "tcg" and has_worked)
     if found.name == "kvm" and not has_worked:
@@ -70,7 +71,12 @@ def _host_is_booting() -> bool:
     return time.clock_gettime(time.CLOCK_BOOTTIME) < HOST_BOOT_SECONDS
 
 
-async def _cpu_has_kvm() -> bool:
+async def _expects_kvm(launcher: Launcher) -> bool:
+    """Return whether KVM is worth waiting for on a host where it has never worked."""
+    # Only a system service races with udev, and a container gets no devices from it.
+    is_service = launcher.socket.is_relative_to("/run/novacron-launcher")
+    if not is_service or await trio.Path("/run/systemd/container").exists():
+        return False
     return not {"vmx", "svm"}.isdisjoint((await trio.Path("/proc/cpuinfo").read_text()).split())
 
 

@@ -85,7 +85,7 @@ class Cluster:
         guests.start_linux(
             second, "mail", f"--disk 16M --replicate 30s --on-node-loss restart --on {second.name}"
         )
-        guests.start_linux(third, "web", f"--disk 16M --on {third.name}")
+        guests.start_linux(second, "web", f"--disk 16M --on {third.name}")
         self._booted = self._boot_ids()
         self.wait_until_protected()
         self.processes = self.qemu_pids()

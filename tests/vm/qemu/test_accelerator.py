@@ -7,6 +7,7 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
+import trio
 
 from novacron.vm.qemu import accelerator
 from novacron.vm.qemu.accelerator import Accelerator, choose, parse_probe_output, probe
@@ -64,7 +65,7 @@ KVM, EMULATION = Accelerator("kvm", "works"), Accelerator("tcg", "no device")
 
 @pytest.mark.usefixtures("autojump_clock")
 @pytest.mark.parametrize(
-    ("has_worked", "cpu_has_kvm", "booting", "failures", "expected"),
+    ("has_worked", "expects_kvm", "booting", "failures", "expected"),
     [
         (False, False, False, 0, KVM),
         (True, False, True, 40, KVM),
@@ -80,13 +81,13 @@ async def test_a_host_that_should_have_kvm_waits_for_it_and_knows_when_it_is_los
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
     has_worked: bool,
-    cpu_has_kvm: bool,
+    expects_kvm: bool,
     booting: bool,
     failures: int,
     expected: Accelerator,
 ) -> None:
     monkeypatch.setattr(accelerator, "probe", AsyncMock(side_effect=[EMULATION] * failures + [KVM]))
-    monkeypatch.setattr(accelerator, "_cpu_has_kvm", AsyncMock(return_value=cpu_has_kvm))
+    monkeypatch.setattr(accelerator, "_expects_kvm", AsyncMock(return_value=expects_kvm))
     monkeypatch.setattr(accelerator, "_host_is_booting", lambda: booting)
     marker = tmp_path / "kvm-worked"
     if has_worked:
@@ -98,3 +99,12 @@ async def test_a_host_that_should_have_kvm_waits_for_it_and_knows_when_it_is_los
 async def test_emulation_that_the_operator_chose_is_no_loss(tmp_path: Path) -> None:
     (tmp_path / "kvm-worked").touch()
     assert not (await choose("tcg", AsyncMock(), tmp_path / "kvm-worked")).lost
+
+
+async def test_a_node_that_is_no_system_service_does_not_wait_for_a_first_kvm(
+    launcher: Launcher, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr(accelerator, "probe", AsyncMock(side_effect=[EMULATION, KVM]))
+    monkeypatch.setattr(accelerator, "_host_is_booting", lambda: True)
+    monkeypatch.setattr(trio.Path, "read_text", AsyncMock(return_value="flags : vmx"))
+    assert await choose("auto", launcher, tmp_path / "kvm-worked") == EMULATION
