@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
+import shlex
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from guest.build import APPEND, build
 from tests.host import guests, manual
 from tests.host.builds import run
 from tests.host.hosts import Host, Site, wait_for
@@ -82,10 +84,13 @@ class Cluster:
         first.novacron("image import counter.qcow2 --pool team")
         protected = "--image counter --memory 64M --on-node-loss restart"
         first.novacron(f"vm create db {protected} --pool team --on {first.name}")
-        guests.start_linux(
-            second, "mail", f"--disk 16M --replicate 30s --on-node-loss restart --on {second.name}"
-        )
-        guests.start_linux(second, "web", f"--disk 16M --on {third.name}")
+        for file, name in zip(build(print), ("kernel", "initrd"), strict=True):
+            first.put(file, "upload")
+            first.novacron(f"image import upload --kind boot --name {name}")
+        linux = f"--kernel kernel --initrd initrd --append {shlex.quote(APPEND)} --memory 192M"
+        replicated = "--replicate 30s --on-node-loss restart"
+        first.novacron(f"vm create mail {linux} --disk 16M {replicated} --on {second.name}")
+        first.novacron(f"vm create web {linux} --disk 16M --on {third.name}")
         self._booted = self._boot_ids()
         self.wait_until_protected()
         self.processes = self.qemu_pids()

@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 import trio
+import trio.testing
 
 from novacron.vm.qemu import accelerator
 from novacron.vm.qemu.accelerator import Accelerator, choose, parse_probe_output, probe
@@ -63,7 +64,6 @@ async def test_a_device_that_only_the_launcher_may_open_is_tested(
 KVM, EMULATION = Accelerator("kvm", "works"), Accelerator("tcg", "no device")
 
 
-@pytest.mark.usefixtures("autojump_clock")
 @pytest.mark.parametrize(
     ("has_worked", "expects_kvm", "booting", "failures", "expected"),
     [
@@ -78,6 +78,7 @@ KVM, EMULATION = Accelerator("kvm", "works"), Accelerator("tcg", "no device")
     ],
 )
 async def test_a_host_that_should_have_kvm_waits_for_it_and_knows_when_it_is_lost(
+    autojump_clock: trio.testing.MockClock,
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
     has_worked: bool,
