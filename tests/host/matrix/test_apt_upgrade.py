@@ -6,7 +6,7 @@ import pytest
 
 from novacron import __version__
 from tests.host import builds
-from tests.host.hosts import Site
+from tests.host.hosts import Site, wait_for
 from tests.host.matrix.apt_server import RELEASE, AptServer, Cluster, follow
 
 pytestmark = pytest.mark.timeout(3600)
@@ -28,6 +28,11 @@ def test_a_cluster_upgrades_one_host_at_a_time(site: Site) -> None:
         older = ", ".join(f"{one.name} (0.1.0)" for one in remaining)
         notes = [line for line in host.novacron("nodes").splitlines() if line.startswith("older")]
         assert notes == ([f"older than NovaCron {__version__}: {older}"] if remaining else [])
+        if remaining:
+            for destination in host, remaining[-1]:
+                host.novacron(f"vm migrate web --to {destination.name}")
+            wait_for(lambda host=host: len(host.qemu_pids()) == 1, "the source's QEMU to end")
+            cluster.processes = cluster.qemu_pids()
 
     assert host.json("vm show mail")["replica"]["node"] == holder
     assert {"vm", "shutdown", "launcher", "etcd", "peers"} <= host.passed_checks()
