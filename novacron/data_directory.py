@@ -46,6 +46,11 @@ class DataDirectory(Record):
         return self.root / "boot"
 
     @property
+    def early_failure(self) -> Path:
+        """The cause of the last boot's failure, if it came too early for a boot report."""
+        return self.boot / "early-failure.json"
+
+    @property
     def models(self) -> Path:
         """The directory of the models that were trained on this node."""
         return self.root / "models"

@@ -30,7 +30,7 @@ from novacron.errors import NovaCronError
 from novacron.network.authorization import with_authorization
 from novacron.network.contacts import PeerResolver, parse_address
 from novacron.network.errors import NetworkStoppingError, NotServingYetError
-from novacron.network.handshakes import Handshakes
+from novacron.network.handshakes import Handshakes, LateRenewalHandler
 from novacron.network.id_conflicts import IN_USE, IdConflictMonitor, OwnIdConflicts
 from novacron.network.listener import AcceptLoop
 from novacron.network.member_file import MemberFile
@@ -102,6 +102,7 @@ class Network(ObservableComponent, Component):
         self._watchers: list[ExpulsionWatcher] = []
         self._last_certificates: dict[str, tuple[str, str]] = {}
         self._port = 0
+        self.serve_late_renewal: LateRenewalHandler | None = None
         self._reset_runtime_state()
 
     def _reset_runtime_state(self) -> None:
@@ -297,6 +298,7 @@ class Network(ObservableComponent, Component):
             self._identity.node_id, self._identity.node_name, local.address, self._port
         )
         self._members = Members(own, self._registry)
+        certificates.is_removed = self._members.removed.__contains__
         if self._data is not None:
             self._member_file = MemberFile(
                 self._data.members, self._members, certificates.cluster_hashes
@@ -425,7 +427,7 @@ class Network(ObservableComponent, Component):
 
     async def _serve_incoming_connection(self, incoming: TlsIncoming) -> None:
         assert self._handshakes is not None
-        session = await self._handshakes.accept(incoming)
+        session = await self._handshakes.accept(incoming, self.serve_late_renewal)
         if session is not None:
             self._register_session(session, None)
             await self._run_session_until_closed(session)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 import trio
@@ -26,8 +26,12 @@ from novacron.protocol.session import LocalParty
 from novacron.protocol.states import Role
 from novacron.security import Security
 from novacron.security.errors import PeerRejectedError, ReplacedAuthorityError, RevokedError
+from novacron.security.pki.material import LATE_RENEWAL_PREAMBLE
 
 logger: Final = logging.getLogger("novacron.network")
+
+LateRenewalHandler = Callable[[trio.SocketStream, str], Awaitable[None]]
+"""Answers the request on a stream without TLS; also gets the sender's address."""
 
 
 class Handshakes:
@@ -50,12 +54,22 @@ class Handshakes:
         self.rejection_reason = ""
         """Why peers reject this node (revoked, or retired CA); cleared by the next session."""
 
-    async def accept(self, incoming: TlsIncoming) -> PeerSession | None:
-        """Perform the handshake on an incoming connection; log a failure and return None."""
+    async def accept(
+        self, incoming: TlsIncoming, serve_late_renewal: LateRenewalHandler | None = None
+    ) -> PeerSession | None:
+        """Perform the handshake on an incoming connection; log a failure and return None.
+
+        A node with an expired certificate gets no session, only *serve_late_renewal*.
+        """
         started_at = trio.current_time()
         stream = session = None
         try:
             with trio.move_on_at(started_at + self._settings.handshake_timeout):
+                if serve_late_renewal is not None and (
+                    plain := await incoming.stream_after(LATE_RENEWAL_PREAMBLE)
+                ):
+                    await serve_late_renewal(plain, incoming.peer_address)
+                    return None
                 stream = await incoming.handshake()
             if stream is None:
                 HANDSHAKE_FAILURES.inc(Role.ACCEPTOR, "handshake_timeout")

@@ -218,6 +218,14 @@ class TlsIncoming:
         self.peer_host: str = address[0]
         self.peer_address = join_address(address[0], address[1])
 
+    async def stream_after(self, preamble: bytes) -> trio.SocketStream | None:
+        """Wait for the first bytes; return the rest as a plain stream if they are *preamble*."""
+        with contextlib.suppress(OSError):  # the handshake reports it
+            if await self._socket.recv(len(preamble), socket.MSG_PEEK) == preamble:
+                await self._socket.recv(len(preamble))
+                return trio.SocketStream(self._socket)
+        return None
+
     async def handshake(self) -> TlsStream:
         """Perform the mutual TLS handshake; on failure, close the connection and raise."""
         transport = trio.SocketStream(self._socket)

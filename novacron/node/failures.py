@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import sys
@@ -10,7 +11,8 @@ from pathlib import Path
 from novacron.boot.node_view import EngineView
 from novacron.boot.process_start import ProcessStart
 from novacron.component import JsonObject, NodeState
-from novacron.durable import write_atomically
+from novacron.data_directory import DataDirectory
+from novacron.durable import make_directory, write_atomically
 from novacron.errors import NovaCronError
 
 
@@ -39,6 +41,16 @@ def early_report(view: EngineView, start: ProcessStart, error: Exception) -> Jso
     view.seconds = round(start.elapsed(), 6)
     view.fail(None, error, view.seconds)
     return view.report()
+
+
+def save_early_failure(data: DataDirectory, report: JsonObject) -> None:
+    """Leave the cause of a boot that stored no report for ``novacron doctor``, if that is possible."""
+    with contextlib.suppress(OSError):
+        # Never leave a file that the node's user cannot replace.
+        if data.root.stat().st_uid == os.geteuid():
+            make_directory(data.boot)
+            cause = {"started": report["started"], "failure": report["failure"]}
+            write_atomically(data.early_failure, json.dumps(cause).encode())
 
 
 def write_report(path: Path, report: JsonObject) -> None:

@@ -9,7 +9,7 @@ import logging
 import signal
 import sys
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import trio
@@ -31,11 +31,11 @@ from novacron.durable import write_atomically
 from novacron.environment import Identity
 from novacron.errors import BootError
 from novacron.http import preload_imports
-from novacron.lock import DataDirectoryLock
+from novacron.lock import DataDirectoryBusyError, DataDirectoryLock
 from novacron.log import bind
 from novacron.log.early import configure
 from novacron.node.composition import boot_engine_options, resolve
-from novacron.node.failures import early_report, new_view, write_report
+from novacron.node.failures import early_report, new_view, save_early_failure, write_report
 from novacron.node.process_state import ProcessState
 from novacron.node.ready.signal import ReadyFile
 
@@ -76,12 +76,16 @@ class NodeProcess:
                 stack.callback(DataDirectoryLock(self._data, self._node.boot_id).release)
                 # Before anything can fail, but under the lock: the file may be a running node's.
                 ready_file.clear()
+                with suppress(OSError):
+                    self._data.early_failure.unlink()
                 self._state = BootState(self._data, self._node.boot_id)
                 stack.callback(self._state.close)
                 return self._run_boot_engine(ready_file)
         except BootError as exc:
             # Before the engine runs nothing was entered, so there is nothing to roll back.
             report = early_report(self._node, self._start, exc)
+            if not isinstance(exc, DataDirectoryBusyError):  # the directory is another node's
+                save_early_failure(self._data, report)
             if self._args.report:
                 write_report(Path(self._args.report), report)
             self._dispatch_boot_event(events.BootFailed(report["seconds"], report["failure"]))

@@ -19,7 +19,7 @@ from novacron.config.options import find_data_directory, load_from, overrides_fr
 from novacron.data_directory import DataDirectory
 from novacron.errors import BootError, ConfigError, NotFoundError
 from novacron.lock import check_owner
-from novacron.node.failures import early_report, explain, new_view, write_report
+from novacron.node.failures import early_report, explain, new_view, save_early_failure, write_report
 from novacron.sealed import CorruptFileError, read_sealed
 
 
@@ -50,8 +50,10 @@ def run(args: argparse.Namespace, start: ProcessStart, interpreter_seconds: floa
             sys.stderr.write(
                 "The last configuration that worked can be booted with --last-known-good.\n"
             )
+        report = early_report(new_view(start), start, exc)
+        save_early_failure(DataDirectory(find_data_directory(args, os.environ)), report)
         if args.report:
-            write_report(Path(args.report), early_report(new_view(start), start, exc))
+            write_report(Path(args.report), report)
         return exits.CONFIG
     try:
         check_owner(data)
@@ -61,10 +63,15 @@ def run(args: argparse.Namespace, start: ProcessStart, interpreter_seconds: floa
             write_report(Path(args.report), early_report(new_view(start), start, exc))
         return exits.FAILED
     prelude.append(span("configuration", prelude[-1]["end"], start.elapsed()))
-    from novacron.node.process import NodeProcess
+    try:
+        from novacron.node.process import NodeProcess
 
-    prelude.append(span("components", prelude[-1]["end"], start.elapsed()))
-    return NodeProcess(args, loaded, data, start, prelude).run()
+        prelude.append(span("components", prelude[-1]["end"], start.elapsed()))
+        return NodeProcess(args, loaded, data, start, prelude).run()
+    except Exception as exc:
+        # A missing library or a bug. Without a journal, the traceback is kept nowhere.
+        save_early_failure(data, early_report(new_view(start), start, exc))
+        raise
 
 
 def _remove_stale(ready_file: Path) -> None:

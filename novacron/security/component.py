@@ -105,7 +105,9 @@ class Security(ObservableComponent, ReloadableComponent):
         names = certificate_names(
             network.listen_address, network.advertise_address, api.listen_address
         )
-        self.certificates = Certificates(directory, settings, self.keyring, names, now=now)
+        self.certificates = Certificates(
+            directory, settings, self.keyring, names, seeds=network.seeds, now=now
+        )
         self.tokens = NodeTokens(directory, now=now)
         self.audit = AuditLog.from_settings(settings, directory, now=now)
         self.clock = ClockRecord(directory, now=now)
@@ -139,7 +141,7 @@ class Security(ObservableComponent, ReloadableComponent):
 
         Raises:
           SecretReferenceError, KeyringError, KeyModuleError: The keys are unusable.
-          KeyModuleUnavailableError: The HSM does not respond.
+          KeyModuleUnavailableError, RenewalPendingError: The HSM or the voters do not respond.
           CertificateError, ClockSetBackError: The certificates are unusable.
           StorageFailedError: A disk error occurred.
         """
@@ -234,6 +236,10 @@ class Security(ObservableComponent, ReloadableComponent):
         details = {"boot_id": self._node.boot_id, "first": created, "warnings": warnings}
         try:
             await self.record("node.start", "node", **details)
+            if expired := self.certificates.renewed_expired:
+                serial = self.certificates.material.serial
+                _LOG.info("renewed the expired certificate", extra={"serial": serial})
+                await self.record("certificate.renew", f"certificate:{serial}", expired=expired)
             await trio.to_thread.run_sync(self.clock.advance)
         except (AuditUnavailableError, StorageFailedError) as exc:
             # Keep serving: health reports the failure, and the audit log itself refuses changes.

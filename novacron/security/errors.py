@@ -49,6 +49,16 @@ class CertificateError(SecurityError, InvalidError):
     code: ClassVar[str] = "security.certificate"
 
 
+class CertificateExpiredError(CertificateError):
+    """The certificate that this node got from its cluster has expired."""
+
+
+class RenewalPendingError(SecurityError, TransientError):
+    """This node's certificate has expired, and no node with the CA key has renewed it yet."""
+
+    code: ClassVar[str] = "security.renewal_pending"
+
+
 class ClockSetBackError(SecurityError, InvalidError):
     """The clock is so far behind that certificates are not valid yet."""
 

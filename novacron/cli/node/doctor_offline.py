@@ -13,6 +13,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from novacron import rights
+from novacron.boot.report_store import ReportStore
 from novacron.cli.client import ResourceMissingError
 from novacron.cli.context_file import LOCAL
 from novacron.cli.node.logs import LogFiles
@@ -65,6 +66,9 @@ def diagnose(args: argparse.Namespace, error: NovaCronError) -> list[tuple[str, 
                 remedy = f"check the service's node: sudo novacron doctor --data-dir {SERVICE_DATA}"
             findings["node"] = node._replace(remedy=remedy)
     if not isinstance(error, ConfigError | DeniedError):
+        findings["boot"] = _failed_boot_finding(data)
+        if findings["boot"] is not None and node.code == "node.not_running" and service is None:
+            findings["node"] = node._replace(remedy="see the finding about the boot")
         findings["last-error"] = _last_error_finding(data, in_journal=service is not None)
     # Runs as the caller, to find what the node's user cannot access. It opens no file.
     findings["data"] = _check_data_directory(data.root, service.get("User") if service else None)
@@ -146,6 +150,26 @@ def check_systemd_unit(name: str, unit: Mapping[str, str]) -> Finding:
             f"systemctl enable --now {name}",
         )
     return warning("service.busy", f"{name} is {state}", "wait, and try again", journal)
+
+
+def _failed_boot_finding(data: DataDirectory) -> Finding | None:
+    """Report why the last boot failed, if it did. The log may not have been open by then."""
+    with rights.as_node():
+        # The next boot that gets far enough to store a report deletes the first file.
+        for path in (data.early_failure, *ReportStore(data).paths()[:1]):
+            with contextlib.suppress(OSError, ValueError, KeyError, TypeError, AttributeError):
+                boot = json.loads(path.read_bytes())
+                if not (failure := boot["failure"]):
+                    return None
+                cause = ": ".join(filter(None, (failure["what"], failure.get("why"))))
+                return failed(
+                    "boot.failed",
+                    " ".join(
+                        f"the last boot failed, {format_relative(boot['started'])}: {cause}".split()
+                    ),
+                    failure.get("remedy") or "fix the cause, then start the node",
+                )
+    return None
 
 
 def _last_error_finding(data: DataDirectory, *, in_journal: bool) -> Finding | None:

@@ -243,7 +243,7 @@ def _renew_joined_node_certificate(args: argparse.Namespace, node: StoredNode) -
         raise NodeNotRunningError(
             "cannot renew the certificate",
             why="the node is not running, and must request its certificate from a peer",
-            remedy="start the node; if its certificate has expired, join again with `novacron join`",
+            remedy="start the node, which also renews a certificate that has expired",
         ) from exc
     return client.post("certificate/renew", None, "renew the certificate")
 
@@ -277,7 +277,7 @@ def revoke_certificates(args: argparse.Namespace) -> int:
     issuer = node.issuer()
     node.audit("certificate.revoke", f"certificate:{args.target[:64]}", reason=args.reason)
     serials = issuer.revoke(args.target, args.reason)
-    text = f"Revoked {', '.join(serials) if serials else 'nothing: no matching certificate is valid'}.\n"
+    text = f"Revoked {', '.join(serials) if serials else 'nothing: the node has no certificate'}.\n"
     text += "A running node closes their connections within two seconds and notifies its peers."
     return report(args, {"revoked": serials}, text)
 

@@ -30,7 +30,7 @@ from novacron.security import Security
 from novacron.security.errors import NotAuthorityError
 from novacron.security.pki import inspection
 from novacron.security.pki.join_tokens import JoinToken, parse_id
-from novacron.security.pki.ledger import IssuedCertificate, key_holders
+from novacron.security.pki.ledger import RETENTION_SECONDS, IssuedCertificate, key_holders
 from novacron.security.pki.record_merge import (
     AuthorityRecords,
     merge_certificate,
@@ -304,8 +304,21 @@ class CaRecordSync:
             return own if known is None or own.supersedes(known, issuing) else known
 
         put = partial(self._publish_changed_records, collections)
-        await put(CERTIFICATES, CertificateRecord, local.certificates, merge_certificate)
-        await put(REVOCATIONS, RevocationRecord, local.revocations, lambda known, own: known or own)
+        # Voters of older releases delete old records; publishing those again would never end.
+        horizon = self._security.now() - RETENTION_SECONDS
+        certificates = {
+            serial: entry
+            for serial, entry in local.certificates.items()
+            if entry.not_after > horizon or serial in collections.view(CERTIFICATES)
+        }
+        revocations = {
+            serial: entry
+            for serial, entry in local.revocations.items()
+            if entry.at > horizon
+            or (serial in certificates and certificates[serial].not_after > self._security.now())
+        }
+        await put(CERTIFICATES, CertificateRecord, certificates, merge_certificate)
+        await put(REVOCATIONS, RevocationRecord, revocations, lambda known, own: known or own)
         await put(ROTATION_REPORTS, RotationReportRecord, local.reports, newer_rotation_report)
         await self._prune(collections, local)
         # Using a published token needs a quorum, so publish only if another node could accept it.
@@ -382,11 +395,12 @@ class CaRecordSync:
         self, collections: Collections, entries: Mapping[str, IssuedCertificate]
     ) -> None:
         """Send certificates issued by this non-voter to a voter, so that they can be revoked."""
-        view = collections.view(CERTIFICATES)
+        view, horizon = collections.view(CERTIFICATES), self._security.now() - RETENTION_SECONDS
         unknown = [
             entry
             for serial, entry in entries.items()
-            if serial not in view or (entry.node_revoked and not view[serial].node_revoked)
+            if (serial not in view and entry.not_after > horizon)
+            or (serial in view and entry.node_revoked and not view[serial].node_revoked)
         ]
         if not unknown or not self._issuers:
             return

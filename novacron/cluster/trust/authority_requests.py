@@ -162,7 +162,7 @@ class AuthorityRequests:
         raise RenewalError(
             "cannot renew the node certificate",
             why="; ".join(failures) if failures else "no peer is connected",
-            remedy="check that a node with the CA key is running and reachable through network.seeds; if the certificate expires, this node must join again",
+            remedy="check that a node with the CA key is running and reachable through network.seeds; once the certificate has expired, restart this node",
             key="network.seeds",
         )
 
@@ -278,9 +278,14 @@ class AuthorityRequests:
         return peer
 
     def _issue_renewed_certificate(self, sign: Sign) -> bytes:
+        from novacron.security.pki.inspection import load_der
+
         try:
             peer = self._verify_sender(sign)
-            grant = self._security.issuer().renew(peer.node_id, peer.serial, sign.request)
+            presented = load_der(sign.certificate)
+            grant = self._security.issuer().renew(
+                peer.node_id, peer.serial, sign.request, presented
+            )
         except NovaCronError as exc:
             # A session transmits only an error's `what`.
             raise RequestRefusedError(exc.why or exc.what) from exc

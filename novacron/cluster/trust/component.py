@@ -106,6 +106,7 @@ class ClusterTrust(ObservableComponent):
         await nursery.start(self._run_background_tasks)
         for method, handler in self._peer_request_handlers().items():
             self._network.register_handler(method, handler)
+        self._network.serve_late_renewal = self._serve_late_renewal
 
     async def _run_background_tasks(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -154,6 +155,7 @@ class ClusterTrust(ObservableComponent):
         """Remove the peer request handlers and cancel the background tasks."""
         for method in self._peer_request_handlers():
             self._network.remove_handler(method)
+        self._network.serve_late_renewal = None
         nursery, self._nursery = self._nursery, None
         if nursery is not None:
             nursery.cancel_scope.cancel()
@@ -182,6 +184,11 @@ class ClusterTrust(ObservableComponent):
         if method == messages.KEY:
             return await self._keys.handle_key_request(session)
         return await self._keys.handle_holder_query(session)
+
+    async def _serve_late_renewal(self, stream: trio.SocketStream, address: str) -> None:
+        from novacron.cluster.trust.late_renewals import serve_late_renewal
+
+        await serve_late_renewal(self._security, self._network, self._records, stream, address)
 
     async def admission(self) -> NodeAdmission:
         """Return the service that handles join tokens, joins and revocations."""
@@ -284,7 +291,7 @@ class ClusterTrust(ObservableComponent):
             "issues": certificates.holds_authority_key,
             "issuers": sorted(self._issuers),
             "revocation_list": current.number,
-            "revoked": len(current.entries),
+            "revoked": current.certificate_count,
             "renewal_attempts": renewal.attempts if renewal is not None else 0,
             "renewal_failure": (renewal.failure if renewal is not None else "") or None,
         }
@@ -514,7 +521,7 @@ class ClusterTrust(ObservableComponent):
             "activated a new CRL",
             extra={
                 "number": current.number,
-                "entries": len(current.entries),
+                "entries": current.certificate_count,
                 "source": source.node_id if source is not None else "this node",
             },
         )

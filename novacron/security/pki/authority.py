@@ -110,7 +110,13 @@ class Authority:
             return self.publish(renewed).pem()
 
     def issue(
-        self, node_id: str, names: Sequence[str], days: float, now: float, backdate_seconds: float
+        self,
+        node_id: str,
+        names: Sequence[str],
+        days: float,
+        now: float,
+        backdate_seconds: float,
+        revoked_with: Sequence[str] = (),
     ) -> bytes:
         """Return a new private key and certificate for the CA's own node as PEM, without saving.
 
@@ -119,7 +125,14 @@ class Authority:
         """
         key = inspection.generate_p256_key()
         certificate = self.certify(
-            key.public_key(), node_id, names, days, now, backdate_seconds, holder=True
+            key.public_key(),
+            node_id,
+            names,
+            days,
+            now,
+            backdate_seconds,
+            holder=True,
+            revoked_with=revoked_with,
         )
         return (
             inspection.serialize_private_key(key)
@@ -137,16 +150,18 @@ class Authority:
         backdate_seconds: float,
         *,
         holder: bool = False,
+        revoked_with: Sequence[str] = (),
     ) -> x509.Certificate:
         """Issue a node certificate for *key*. The caller has verified proof of possession.
 
         *holder* marks the node as the CA holder, so that joining nodes can trust it with their
-        token. A CSR cannot request this.
+        token. A CSR cannot request this. For *revoked_with*, see :mod:`.lineage`.
         """
         ca = self.certificate()
         end = min(now + days * _DAY_SECONDS, ca.not_valid_after_utc.timestamp())
         usage = x509.oid.ExtendedKeyUsageOID
         uris = [inspection.NODE_URI + node_id, *([inspection.AUTHORITY_URI] if holder else [])]
+        uris += [inspection.REVOKED_WITH_URI + serial for serial in revoked_with]
         builder = (
             x509.CertificateBuilder()
             .issuer_name(ca.subject)

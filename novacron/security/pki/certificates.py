@@ -21,7 +21,12 @@ from novacron.data_directory import DataDirectory
 from novacron.disk_full import is_disk_full
 from novacron.observe import Counter, Gauge
 from novacron.record import Record
-from novacron.security.errors import CertificateError, PeerRejectedError, StorageFailedError
+from novacron.security.errors import (
+    CertificateError,
+    CertificateExpiredError,
+    PeerRejectedError,
+    StorageFailedError,
+)
 from novacron.security.keys.keyring import Keyring
 from novacron.security.pki import key_files
 from novacron.security.pki.material import Material, MaterialSource
@@ -63,8 +68,10 @@ class Certificates:
         keyring: Keyring,
         names: Sequence[str],
         *,
+        seeds: Sequence[str] = (),
         now: Callable[[], float] = time.time,
     ) -> None:
+        self._seeds = seeds
         self._directory = directory
         self._settings = settings
         self._keyring = keyring
@@ -76,6 +83,10 @@ class Certificates:
         self._roots: tuple[list[x509.Certificate], list[x509.Certificate]] | None = None
         self._mutex = threading.Lock()
         self.revocations = Revocations(directory)
+        self.is_removed: Callable[[str], bool] = lambda node_id: False
+        """Whether a node was removed from the cluster; set by the network component."""
+        self.renewed_expired = ""
+        """The serial of the expired certificate that :meth:`open` replaced, if any."""
 
     def open(self, node_id: str) -> list[str]:
         """Load and verify the node's certificates, issuing missing ones; return warnings.
@@ -83,14 +94,22 @@ class Certificates:
         Raises:
           CertificateError: A certificate is unusable.
           ClockSetBackError: A certificate is not yet valid.
+          RenewalPendingError: The certificate has expired, and no peer has renewed it.
           KeyringError: The CA key cannot be decrypted.
         """
         self.close()
         self._source = self._open_external_ca_source(node_id) or self._open_built_in_ca_source(
             node_id
         )
+        self.renewed_expired = ""
         try:
             self._material = self._source.material()
+        except CertificateExpiredError:
+            from novacron.security.pki.late_renewal import renew_expired
+
+            joined = cast("JoinedMaterial", self._source)
+            self.renewed_expired = renew_expired(joined, self._keyring, self._seeds)
+            self._material = joined.material()
         except StorageFailedError as exc:
             if self._source.kind == "own" and is_disk_full(exc):
                 # Maintenance renews it once there is space.
@@ -328,10 +347,10 @@ class Certificates:
         CA cross-signs its successor, is accepted.
 
         Raises:
-          PeerRejectedError: The certificate is untrusted, outside its validity period, revoked, or
-            has no node id.
+          PeerRejectedError: The certificate is untrusted, outside its validity period, revoked, has
+            no node id, or was renewed after expiry by a node that has been removed.
         """
-        from novacron.security.pki import inspection
+        from novacron.security.pki import inspection, lineage
 
         try:
             certificate = inspection.load_der(der)
@@ -368,7 +387,12 @@ class Certificates:
                 f"the certificate must have exactly one URI SAN {inspection.NODE_URI}<id>"
             )
         serial = f"{certificate.serial_number:x}"
-        revoked = self.revocations.find(serial)
+        inherited = lineage.inherited_serials(certificate)
+        self.revocations.remember_inherited(serial, inherited)
+        revoked: object = self.revocations.find(serial)
+        if revoked is None and len(inherited) > 1 and self.is_removed(node_id):
+            # A removed voter still has the CA key, and must not outlast its certificate with it.
+            revoked = "succeeds one that expired, and the node was removed from the cluster"
         if revoked is not None:
             error = _peer_rejected_error(
                 f"the certificate {serial} of node {node_id} {revoked}",

@@ -30,6 +30,7 @@ from novacron.security.errors import CertificateError, ClockSetBackError
 CA_NAME_PREFIX = "NovaCron authority "  # precedes the cluster name in the CA's common name
 NODE_URI = "urn:novacron:node:"
 AUTHORITY_URI = "urn:novacron:authority"  # a URI SAN only of nodes that hold the CA key
+REVOKED_WITH_URI = "urn:novacron:revoked-with:"  # precedes a serial; see lineage.py
 _MAX_CHAIN_LENGTH = 8
 X509_ERRORS: tuple[type[Exception], ...] = (
     ValueError,
@@ -159,6 +160,12 @@ def _subject_alt_names(certificate: x509.Certificate, *kinds: type[x509.GeneralN
 def is_ca_holder(certificate: x509.Certificate) -> bool:
     """Return whether the certificate marks its node as a holder of the CA key."""
     return AUTHORITY_URI in _subject_alt_names(certificate, x509.UniformResourceIdentifier)
+
+
+def revoked_with(certificate: x509.Certificate) -> list[str]:
+    """Return the other serials whose revocation the certificate declares to apply to it."""
+    uris = _subject_alt_names(certificate, x509.UniformResourceIdentifier)
+    return [uri.removeprefix(REVOKED_WITH_URI) for uri in uris if uri.startswith(REVOKED_WITH_URI)]
 
 
 def node_name(certificate: x509.Certificate) -> str | None:

@@ -5,6 +5,7 @@ All methods block. Decisions are made under the ledger lock, so threads and proc
 
 from __future__ import annotations
 
+import math
 import re
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -16,6 +17,7 @@ from novacron.config.schema import SecuritySettings
 from novacron.data_directory import DataDirectory
 from novacron.record import Record
 from novacron.security.errors import (
+    CertificateError,
     JoinConflictError,
     NotAuthorityError,
     RequestRefusedError,
@@ -24,7 +26,7 @@ from novacron.security.errors import (
     TokenNotFoundError,
 )
 from novacron.security.keys.keyring import Keyring
-from novacron.security.pki import inspection, key_files
+from novacron.security.pki import inspection, key_files, lineage
 from novacron.security.pki.authority import Authority
 from novacron.security.pki.authority_copy import VoterAuthority
 from novacron.security.pki.join_tokens import JoinTokens
@@ -87,6 +89,14 @@ def check_holds_authority(directory: DataDirectory, settings: SecuritySettings) 
             remedy="run this on a voter or the first node: `novacron cluster status` lists the nodes "
             "that hold the CA key",
         )
+
+
+def _parse(entry: IssuedCertificate) -> x509.Certificate | None:
+    """Return the certificate of a ledger entry, or None if it is corrupt."""
+    try:
+        return inspection.load_certificates(entry.certificate.encode(), entry.serial)[0]
+    except CertificateError:
+        return None
 
 
 class CertificateIssuer:
@@ -153,10 +163,13 @@ class CertificateIssuer:
                 )
             return self._issue_and_record(csr, entries, token, claimed.node_name)
 
-    def renew(self, node_id: str, serial: str, request: bytes) -> CertificateGrant:
+    def renew(
+        self, node_id: str, serial: str, request: bytes, presented: x509.Certificate | None = None
+    ) -> CertificateGrant:
         """Issue a new certificate to *node_id*, which authenticated with the certificate *serial*.
 
-        Each renewal needs a new key; a repeated CSR gets the existing certificate.
+        Each renewal needs a new key; a repeated CSR gets the existing certificate. *presented* is
+        the certificate *serial*, by default from the ledger.
 
         Raises:
           RequestRefusedError: The CSR is invalid, or the presented certificate is revoked.
@@ -171,7 +184,12 @@ class CertificateIssuer:
         with self.ledger.locked() as entries:
             now = self.now()
             revoked = {entry.serial for entry in entries if entry.revoked is not None}
-            if serial in revoked or self._revocations.find(serial) is not None:
+            recorded = (_parse(entry) for entry in entries if entry.serial == serial)
+            presented = presented or next(recorded, None)
+            inherited = lineage.serials_for_successor(presented, now) if presented else ()
+            if any(
+                each in revoked or self._revocations.find(each) for each in (serial, *inherited)
+            ):
                 raise csr_rejected_error("the presented certificate is revoked")
             self._reject_reused_key(csr, entries)
             for entry in reversed(entries):
@@ -183,12 +201,32 @@ class CertificateIssuer:
                     return self._build_grant(entry, csr)
             self._enforce_issuance_limits(csr, entries)
             bound = [entry.node_name for entry in entries if entry.node_id == node_id]
-            return self._issue_and_record(csr, entries, None, bound[-1] if bound else "")
+            node_name, backdate = bound[-1] if bound else "", 0.0
+            if node_id == self.node_id and presented and now >= inspection.validity(presented)[1]:
+                # Nothing confirms the clock at boot. If it is ahead, this stays valid once it is set.
+                backdate = now - inspection.validity(presented)[0]
+            return self._issue_and_record(csr, entries, None, node_name, inherited, backdate)
+
+    def check_late_renewal(self, expired: x509.Certificate, request: bytes) -> None:
+        """Raise RequestRefusedError unless *expired* is the last certificate issued to its node.
+
+        Otherwise a key from an old backup or a discarded disk would be good for ever. A later
+        certificate for the key of the CSR *request* is that of a lost response.
+        """
+        node_id, serial = inspection.node_name(expired), f"{expired.serial_number:x}"
+        issued = [entry for entry in self.ledger.read() if entry.node_id == node_id]
+        own = next((entry for entry in issued if entry.serial == serial), None)
+        if own is None:
+            raise csr_rejected_error("the expired certificate is not on its list of issued ones")
+        key = check_csr(request).key_hash
+        if any(entry.issued > own.issued and entry.key != key for entry in issued):
+            raise csr_rejected_error("the node has received a later certificate")
 
     def renew_own(self, names: Sequence[str]) -> tuple[bytes, CertificateGrant]:
         """Issue a new PEM key and certificate for this voter itself. Raises like :meth:`renew`."""
-        key, serial = inspection.generate_p256_key(), f"{self.own_certificate().serial_number:x}"
-        grant = self.renew(self.node_id, serial, create_csr(key, self.node_id, names))
+        key, own = inspection.generate_p256_key(), self.own_certificate()
+        request = create_csr(key, self.node_id, names)
+        grant = self.renew(self.node_id, f"{own.serial_number:x}", request, own)
         return inspection.serialize_private_key(key), grant
 
     def _is_from_current_ca(self, entry: IssuedCertificate) -> bool:
@@ -254,16 +292,25 @@ class CertificateIssuer:
             )
 
     def _issue_and_record(
-        self, csr: Csr, entries: list[IssuedCertificate], token: str | None, node_name: str
+        self,
+        csr: Csr,
+        entries: list[IssuedCertificate],
+        token: str | None,
+        node_name: str,
+        inherited: Sequence[str] = (),
+        min_backdate: float = 0.0,
     ) -> CertificateGrant:
         if node_name:
             every = dict.fromkeys((*csr.names, canonical_name(node_name)))
             csr = csr._replace(names=tuple(every))
         holder = csr.node_id == self.node_id
-        days, backdate = self.settings.certificate_days, self.settings.clock_tolerance
+        days, backdate = (
+            self.settings.certificate_days,
+            max(self.settings.clock_tolerance, min_backdate),
+        )
         names, now = self._available_names(csr, entries), self.now()
         certificate = self.authority.certify(
-            csr.key, csr.node_id, names, days, now, backdate, holder=holder
+            csr.key, csr.node_id, names, days, now, backdate, holder=holder, revoked_with=inherited
         )
         # Derive the issuer from the certificate: the CA may be rotated between two reads.
         issuer = inspection.find_issuer(certificate, self.authority.certificates(), (), self.now())
@@ -337,7 +384,7 @@ class CertificateIssuer:
         )
 
     def revoke(self, target: str, reason: str = "unspecified") -> list[str]:
-        """Revoke a node's valid certificates, or one certificate; return the serial numbers.
+        """Revoke a node's valid certificates (else its last), or one certificate; return the serials.
 
         *target* is a node id, an id prefix of at least four characters, a certificate name, or a
         serial number. Idempotent.
@@ -397,7 +444,9 @@ class CertificateIssuer:
             nodes = {each for each in known if each.startswith(target)}
         if target not in known and target not in LOOPBACK:
             now = self.now()
-            nodes |= {one.node_id for one in entries if target in one.names and one.is_valid(now)}
+            named = [one for one in entries if target in one.names and one.revoked is None]
+            # A node whose certificate has expired can still renew it.
+            nodes |= {one.node_id for one in [one for one in named if one.is_valid(now)] or named}
         if serial == f"{own.serial_number:x}" or nodes == {own_id}:
             raise JoinConflictError(
                 "refusing to revoke this node's own certificate",
@@ -416,11 +465,9 @@ class CertificateIssuer:
             )
         if nodes:
             now = self.now()
-            return {
-                entry.serial
-                for entry in entries
-                if entry.node_id in nodes and (now < entry.not_after)
-            }
+            issued = [entry for entry in entries if entry.node_id in nodes]
+            valid = {entry.serial for entry in issued if now < entry.not_after}
+            return valid or {entry.serial for entry in issued[-1:]}
         if _SERIAL.fullmatch(serial) is not None:
             # Not in the ledger: this node's own certificate, or one lost in a restore.
             return {serial}
@@ -431,7 +478,7 @@ class CertificateIssuer:
         )
 
     def active_revocations(self, entries: Sequence[IssuedCertificate]) -> dict[str, Revocation]:
-        """Return the CRL entries whose certificates have not expired."""
+        """Return the CRL entries whose certificates can still be used or renewed."""
         return self._unexpired_revocations(self._revocations.current.entries, entries)
 
     def _required_revocations(self, entries: Sequence[IssuedCertificate]) -> dict[str, Revocation]:
@@ -443,7 +490,9 @@ class CertificateIssuer:
         known = dict(self._revocations.current.entries)
         for entry in entries:
             if entry.revoked is not None:
-                known.setdefault(entry.serial, Revocation(entry.revoked, entry.reason))
+                revocation = known.setdefault(entry.serial, Revocation(entry.revoked, entry.reason))
+                if entry.node_revoked and (certificate := _parse(entry)) is not None:
+                    known.setdefault(lineage.inherited_serials(certificate)[0], revocation)
         return self._unexpired_revocations(known, entries)
 
     def _unexpired_revocations(
@@ -451,6 +500,10 @@ class CertificateIssuer:
     ) -> dict[str, Revocation]:
         horizon = self.now() - 86400.0
         ends = {entry.serial: entry.not_after for entry in entries}
+        # Expiry does not end a node's last certificate, since it can still be renewed.
+        last = {entry.node_id: entry for entry in entries}.values()
+        ends |= {entry.serial: math.inf for entry in last if not entry.node_revoked}
+        ends |= dict.fromkeys(filter(lineage.is_node_serial, known), math.inf)
         return {
             serial: each
             for serial, each in known.items()

@@ -2,7 +2,7 @@
 
 ``pki/node.pem`` holds the key and certificate, ``pki/ca.pem`` the CA pinned by the join token, and
 ``pki/joined.json`` the time and source of the join. A peer renews the certificate while the node
-runs (:mod:`novacron.cluster.trust.component`); once it has expired, the node must rejoin.
+runs (:mod:`novacron.cluster.trust.component`); if it has expired, :mod:`.late_renewal` does at boot.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from novacron import documents
 from novacron.config.schema import SecuritySettings
 from novacron.data_directory import DataDirectory
 from novacron.record import Record
-from novacron.security.errors import CertificateError, NotAuthorityError
+from novacron.security.errors import CertificateError, CertificateExpiredError, NotAuthorityError
 from novacron.security.keys.references import read_secret_file, register
 from novacron.security.pki import key_files, trust_bundle
 from novacron.security.pki.material import Material, MaterialSource
@@ -116,12 +116,15 @@ class JoinedMaterial(MaterialSource):
         """Return when to renew the certificate, in seconds since the epoch; 0 for immediately.
 
         Renewal is immediate if names are missing, the CA was rotated, or a voter's certificate is
-        not yet valid. The window depends on the certificate's own validity period, which the CA
+        dated ahead. The window depends on the certificate's own validity period, which the CA
         chooses.
         """
         missing = set(self.required_names) - set(material.names) - set(self.joined.left_out)
         # Needs the CA key: a peer will not renew a certificate that it considers invalid.
-        early = self.now() < material.not_before and key_files.list_ca_key_copies(self.directory)
+        # One that lasts far too long was renewed while the clock was ahead.
+        longest = 2 * self.settings.certificate_days * 86400.0
+        misdated = self.now() < max(material.not_before, material.not_after - longest)
+        early = misdated and key_files.list_ca_key_copies(self.directory)
         if missing or early or material.issuer != material.authorities[0]:
             return 0.0
         return material.not_after - self._renewal_window_seconds(material)
@@ -161,8 +164,13 @@ class JoinedMaterial(MaterialSource):
         try:
             check_granted(data, data, roots, self.node_id, str(self.path), self.now())
         except CertificateError as exc:
-            why, issuer = exc.why, load_certificates(data, str(self.path))[0].issuer
-            if bundle is not None and bundle.former and issuer == roots[0].subject:
+            why, own = exc.why, load_certificates(data, str(self.path))[0]
+            if self.now() >= own.not_valid_after_utc.timestamp():
+                remedy = (
+                    "check the clock (timedatectl); the node renews the certificate when it starts"
+                )
+                raise CertificateExpiredError(exc.what, why=why, remedy=remedy) from exc
+            if bundle is not None and bundle.former and own.issuer == roots[0].subject:
                 why += f": the cluster CA was rotated (as of {documents.format_time(bundle.made)}) before this node got a certificate from the new CA"
             remedy = REJOIN_REMEDY.format(node_id=self.node_id)
             if key_files.list_ca_key_copies(self.directory):

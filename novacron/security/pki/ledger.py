@@ -81,13 +81,26 @@ def prune_expired(entries: Collection[IssuedCertificate], now: float) -> list[Is
     """Return the ledger entries without those past their retention period.
 
     A rejoin entry lasts as long as the node's revocation, or that would hit its renewals again.
+    A node may be off for any time, so its last entry stays, to renew or to revoke it; so does the one
+    before, which the node still has if a response was lost.
     """
+    history: dict[str, list[IssuedCertificate]] = {}
+    for one in sorted(entries, key=lambda entry: entry.issued):
+        history.setdefault(one.node_id, []).append(one)
+    last = {
+        one.serial
+        for each in history.values()
+        for one in each[-2:]
+        if one is each[-1] or one.revoked is None
+    }
     horizon = now - RETENTION_SECONDS
     revoked = {one.node_id for one in entries if one.node_revoked and one.not_after > horizon}
     return [
         one
         for one in entries
-        if one.not_after > horizon or (one.token is not None and one.node_id in revoked)
+        if one.not_after > horizon
+        or one.serial in last
+        or (one.token is not None and one.node_id in revoked)
     ]
 
 

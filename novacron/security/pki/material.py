@@ -24,6 +24,8 @@ from novacron.security.pki.trust_bundle import TrustBundle
 from novacron.security.pki.trust_bundle import read as read_bundle
 from novacron.security.storage import disk_errors, read_record
 
+LATE_RENEWAL_PREAMBLE = b"novacron-renew/1 "
+"""Sent to the peer port instead of a TLS handshake; see :mod:`.late_renewal`."""
 _DAY_SECONDS = 86400.0
 _TIMES = ("not_before", "not_after", "ca_not_after")
 

@@ -95,10 +95,23 @@ class OwnMaterial(MaterialSource):
         with disk_errors("read", self.path):
             data = read_secret_file(self.path, key="system.data_dir") if self.path.exists() else b""
         if not data or force or not self._is_reusable(data, roots, authority.bundle(), now):
-            data = authority.issue(self.node_id, self.required_names, days, now, backdate)
+            inherited = self._serials_for_successor(data, now)
+            data = authority.issue(
+                self.node_id, self.required_names, days, now, backdate, inherited
+            )
             write_file(self.path, data)
         register(data.partition(b"-----BEGIN CERTIFICATE")[0])
         return self._save_verified(data, ca_data)
+
+    def _serials_for_successor(self, data: bytes, now: float) -> tuple[str, ...]:
+        """Return the serials that a new certificate inherits from the PEM *data*, if it is usable."""
+        from novacron.security.pki import inspection, lineage
+
+        with contextlib.suppress(CertificateError):
+            old = inspection.load_certificates(data, str(self.path))[0]
+            if inspection.node_name(old) == self.node_id:
+                return lineage.serials_for_successor(old, now)
+        return ()
 
     def _is_reusable(self, data: bytes, roots: Any, bundle: TrustBundle | None, now: float) -> bool:
         """Return whether the certificate on disk can stay in use instead of being reissued.

@@ -20,6 +20,7 @@ from novacron.durable import write_atomically
 from novacron.observe import Gauge
 from novacron.record import Record
 from novacron.security.errors import RevocationListError
+from novacron.security.pki.lineage import is_node_serial
 from novacron.security.storage import (
     disk_errors,
     file_lock,
@@ -58,6 +59,11 @@ class RevocationList(Record):
     number: int
     entries: Mapping[str, Revocation]  # by hexadecimal serial
     pem: bytes
+
+    @property
+    def certificate_count(self) -> int:
+        """The number of revoked certificates, without the entries that stand for whole nodes."""
+        return sum(not is_node_serial(serial) for serial in self.entries)
 
 
 EMPTY_CRL: Final = RevocationList(0, {}, b"")
@@ -168,10 +174,25 @@ class Revocations:
         self.current = EMPTY_CRL
         self._earlier_path = directory.pki / "crl-earlier.json"
         self._earlier: dict[str, Revocation] = {}
+        self._inherited: dict[str, Sequence[str]] = {}
 
     def find(self, serial: str) -> Revocation | None:
         """Return the revocation of the certificate with the hex *serial*, or None."""
-        return self.current.entries.get(serial) or self._earlier.get(serial)
+        for each in (serial, *self._inherited.get(serial, ())):
+            if found := self.current.entries.get(each) or self._earlier.get(each):
+                return found
+        return None
+
+    def remember_inherited(self, serial: str, inherited: Sequence[str]) -> None:
+        """Let :meth:`find` apply revocations of the *inherited* serials to a verified certificate."""
+        self._inherited.pop(serial, None)
+        self._inherited[serial] = inherited
+        if len(self._inherited) > MAX_CRL_ENTRIES:
+            self._inherited.pop(list(self._inherited)[0], None)  # noqa: RUF015 - threads add to it
+
+    def revoked_serials(self) -> set[str]:
+        """Return the serials on the CRL, and those seen since the boot that inherit one of them."""
+        return {*self.current.entries, *filter(self.find, list(self._inherited))}
 
     @property
     def changed_on_disk(self) -> bool:
@@ -289,7 +310,7 @@ class Revocations:
     def _set_current_crl(self, found: RevocationList, stamp: documents.Stamp | None) -> None:
         self.current, self._stamp = found, stamp
         _NUMBER.set(found.number)
-        _ENTRIES.set(len(found.entries))
+        _ENTRIES.set(found.certificate_count)
 
     def _verification_cache_key(self, data: bytes) -> str:
         return hashlib.sha256(data + ",".join(self._authorities).encode()).hexdigest()

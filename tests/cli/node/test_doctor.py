@@ -7,9 +7,14 @@ import os
 
 import pytest
 
+from novacron.boot.process_start import process_start
+from novacron.boot.report import BootReport
+from novacron.boot.report_store import ReportStore
 from novacron.cli.node import doctor_offline
 from novacron.cli.node.doctor import format_findings
 from novacron.cli.node.doctor_offline import check_systemd_unit, last_error
+from novacron.errors import BootError
+from novacron.node.failures import early_report, new_view, save_early_failure
 from novacron.orchestration.doctor.findings import failed, ok, report, warning
 from tests.prerequisites import tmpfs
 
@@ -80,6 +85,22 @@ def test_a_stopped_node_shows_its_last_error(data_directory, doctor):
     assert status == 1
     assert codes(found) == {"node": "node.not_running", "last-error": "node.last_error", "data": ""}
     assert found["last-error"]["summary"] == "cannot listen"
+
+
+def test_the_cause_of_a_failed_boot_is_named_without_a_log(data_directory, doctor):
+    def boot(error):
+        return early_report(new_view(start := process_start()), start, error)
+
+    def summary():
+        return doctor(data_directory.root)[1].get("boot", {}).get("summary", "")
+
+    store = ReportStore(data_directory)
+    store.write(BootReport(boot(BootError("cannot use node.pem", why="it expired"))))
+    assert summary().endswith("cannot use node.pem: it expired")
+    store.write(BootReport(boot(BootError("")) | {"failure": None}))
+    assert summary() == ""
+    save_early_failure(data_directory, boot(ImportError("no trio")))
+    assert "no trio" in summary()
 
 
 def test_an_invalid_configuration(data_directory, doctor):

@@ -50,7 +50,7 @@ class EtcdDenyList:
         with self._mutex:
             owners = self._remember_serials(known) | self._read_issued_serials()
             denied = {serial for serial, node in owners.items() if node not in allowed}
-            denied |= self._security.certificates.revocations.current.entries.keys()
+            denied |= self._security.certificates.revocations.revoked_serials()
             if denied != self._written or not self.path.exists():
                 write_atomically(self.path, _build_crl(denied))
                 self._written = denied
