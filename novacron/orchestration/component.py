@@ -118,7 +118,7 @@ class Orchestration(Announcer, ObservableComponent):
         self._has_host, self._load_deadline = True, None
         for feature in self.features.values():
             feature.attach(self.host, self.context)
-        self.warn(await open_host(self.host, self.rbd_pools))
+        self.warn(await open_host(self.host, self.rbd_pools, self.context.own.id))
 
     def warn(self, notices: Iterable[str]) -> None:
         """Show *notices* in the node's status, and log them."""

@@ -18,6 +18,7 @@ from novacron.network.session import PeerSession
 from novacron.security.pki import join_journal
 from novacron.security.pki.issuer import CertificateIssuer
 from novacron.security.pki.join_journal import GrantedJoin, PendingJoin
+from novacron.security.pki.lineage import is_node_serial
 from novacron.security.pki.requests import create_csr
 from tests.network.authority import Identity, node_id
 from tests.network.conftest import View
@@ -94,8 +95,9 @@ class TrustNode:
 
     @property
     def revoked(self) -> Collection[str]:
-        """Serials on it."""
-        return self.security.certificates.revocations.current.entries.keys()
+        """Serials of the certificates on it."""
+        listed = self.security.certificates.revocations.current.entries
+        return {serial for serial in listed if not is_node_serial(serial)}
 
     async def stop(self) -> None:
         await self.trust.shutdown()

@@ -1,4 +1,4 @@
-"""Operations on the cluster's Ceph pools."""
+"""Operations on the cluster's pools: those in Ceph, and shared directories."""
 
 from __future__ import annotations
 
@@ -7,11 +7,13 @@ from typing import TYPE_CHECKING
 from novacron.api.operations.operation import Group, operation
 from novacron.component import JsonObject
 from novacron.orchestration.ceph.component import Ceph
+from novacron.orchestration.storage.component import Storage
 
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.orchestration.ceph.pools import CephPools
     from novacron.orchestration.ceph.requests import AddPool, RemovePool
+    from novacron.orchestration.storage.requests import AddSharedPool
 
 
 class CephPoolAdministration(Group):
@@ -26,7 +28,15 @@ class CephPoolAdministration(Group):
         Adding it again updates its monitors and key."""
         return await (await self._pools()).add(request)
 
+    @operation("pool.add_shared", "POST /shared-pools", answer="AddedPool", creates=True)
+    async def add_shared_pool(self, caller: Caller, request: AddSharedPool) -> JsonObject:
+        """Add a directory that every host mounts as a storage pool of all nodes. It is refused
+        unless every node that is up sees the same storage; the others check when they return."""
+        return await (await self._use(Storage)).shared_pools.add(request)
+
     @operation("pool.remove", "DELETE /pools/{pool}", answer="Deleted")
     async def remove_pool(self, caller: Caller, request: RemovePool) -> JsonObject:
-        """Remove an empty Ceph pool from all nodes. Nothing is deleted in Ceph."""
+        """Remove an empty shared directory or Ceph pool from all nodes. No data is deleted."""
+        if (shared := (await self._use(Storage)).shared_pools).has(request.pool):
+            return await shared.remove(request.pool, force=request.force)
         return await (await self._pools()).remove(request)

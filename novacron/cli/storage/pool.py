@@ -9,7 +9,7 @@ from novacron.cli.client import client_for
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import cell, print_result, table
 from novacron.cli.storage import give_up
-from novacron.cli.stored import Subparsers
+from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.cli.task_progress import EXIT_FAILED
 from novacron.cli.vm.arguments import parse_name, read_secret
 
@@ -20,7 +20,7 @@ def register(subparsers: Subparsers) -> None:
         subparsers,
         "pool",
         "List, add and check storage pools",
-        "Storage pools hold disks and images. Directories are configured in vm.pools, and in\nvm.shared_pools if all nodes mount them. Pools in Ceph are added with `pool add`.",
+        "Storage pools hold disks and images. A node's own directories are configured in vm.pools.\nShared directories and pools in Ceph are added to all nodes with `pool add`.",
         [("novacron pool", "show the free space")],
     )
     add_node_action(
@@ -56,34 +56,34 @@ def register(subparsers: Subparsers) -> None:
     )
     accept.add_argument("pool", metavar="POOL", help="storage pool name")
     give_up.register(actions)
-    _register_ceph_actions(actions)
+    _register_add_and_remove(actions)
     add_shared_options(actions)
 
 
-def _register_ceph_actions(actions: Subparsers) -> None:
+def _register_add_and_remove(actions: Subparsers) -> None:
     add = add_node_action(
         actions,
         "add",
-        add_ceph_pool,
-        "Add a pool in Ceph",
-        "Add a pool of an existing Ceph cluster to all nodes. Adding it again updates its monitors and key.",
+        add_pool,
+        "Add a shared directory or a pool in Ceph",
+        "Add a pool to all nodes, also to those that are down or join later. Each node checks that a shared\ndirectory is the same storage. Adding a Ceph pool again updates its monitors and key.",
         [
+            ("novacron pool add team --shared /mnt/team", "a directory that every host mounts"),
             (
                 "novacron pool add fast --rbd vms --ceph-config ceph.conf --keyring novacron.keyring",
                 "",
-            )
+            ),
         ],
     )
     add.add_argument("pool", type=parse_name, metavar="NAME", help="storage pool name")
-    add.add_argument("--rbd", required=True, metavar="POOL", help="the pool's name in Ceph")
-    add.add_argument(
-        "--ceph-config", required=True, metavar="FILE", help="a ceph.conf with mon_host"
-    )
+    kind = add.add_mutually_exclusive_group(required=True)
+    kind.add_argument("--shared", metavar="DIRECTORY", help="where every host mounts the storage")
+    kind.add_argument("--rbd", metavar="POOL", help="the pool's name in Ceph")
+    add.add_argument("--ceph-config", metavar="FILE", help="with --rbd: a ceph.conf with mon_host")
     add.add_argument(
         "--keyring",
-        required=True,
         metavar="FILE",
-        help="the client's keyring; - for standard input",
+        help="with --rbd: the client's keyring; - for standard input",
     )
     add.add_argument(
         "--ceph-user",
@@ -94,9 +94,9 @@ def _register_ceph_actions(actions: Subparsers) -> None:
     remove = add_node_action(
         actions,
         "remove",
-        remove_ceph_pool,
-        "Remove a pool in Ceph",
-        "Remove an empty pool and its key from all nodes. Nothing is deleted in Ceph.",
+        remove_pool,
+        "Remove a shared directory or a pool in Ceph",
+        "Remove an empty pool, and a Ceph pool's key, from all nodes. No data is deleted.",
         [("novacron pool remove fast", "")],
     )
     remove.add_argument("pool", metavar="POOL", help="storage pool name")
@@ -107,19 +107,39 @@ def _register_ceph_actions(actions: Subparsers) -> None:
     )
 
 
-def add_ceph_pool(args: argparse.Namespace) -> int:
-    request = {"name": args.pool, "rbd_pool": args.rbd.strip(), "ceph_user": args.ceph_user.strip()}
-    request |= {"ceph_config": read_secret(args.ceph_config), "keyring": read_secret(args.keyring)}
-    pool = client_for(args).post("pools", request)
+def add_pool(args: argparse.Namespace) -> int:
+    what = f"cannot add pool {args.pool}"
+    if args.shared is not None:
+        if args.ceph_config or args.keyring or args.ceph_user:
+            raise ArgumentError(what, why="the options for Ceph apply only to --rbd")
+        if not args.shared.startswith("/") or not args.shared.strip("/"):
+            why = "--shared needs the absolute path of a directory on the hosts"
+            raise ArgumentError(what, why=why, remedy="give a path such as /mnt/team")
+        pool = client_for(args).post("shared-pools", {"name": args.pool, "path": args.shared})
+    else:
+        if not (args.ceph_config and args.keyring):
+            raise ArgumentError(what, why="--rbd requires --ceph-config and --keyring")
+        request = {
+            "name": args.pool,
+            "rbd_pool": args.rbd.strip(),
+            "ceph_user": args.ceph_user.strip(),
+        }
+        request |= {
+            "ceph_config": read_secret(args.ceph_config),
+            "keyring": read_secret(args.keyring),
+        }
+        pool = client_for(args).post("pools", request)
     text = f"added pool {pool['name']} at {pool['path']}"
+    if pool.get("nodes"):
+        text += f" on {', '.join(pool['nodes'])}"
     if pool.get("state") == "given-up":
         text += (
             f"; that name was given up, so run `novacron pool accept {pool['name']}` on each node"
         )
-    return print_result(args, pool, cell(text))
+    return print_result(args, pool, "\n".join(map(cell, (text, *pool.get("notes", ())))))
 
 
-def remove_ceph_pool(args: argparse.Namespace) -> int:
+def remove_pool(args: argparse.Namespace) -> int:
     query = "?force=true" if args.force else ""
     response = client_for(args).delete(f"pools/{quote_segment(args.pool)}{query}")
     return print_result(args, response, cell(f"removed pool {response['deleted']}"))

@@ -19,6 +19,7 @@ from novacron.cli.output.progress import format_size
 from novacron.cli.output.progress_bar import ProgressDisplay
 from novacron.cli.stored import ArgumentError
 from novacron.cli.task_progress import Task, TaskRunner, task_error
+from novacron.errors import NovaCronError
 
 BLOCK_BYTES = 1024 * 1024
 _MAX_NAME_LENGTH = 63
@@ -104,9 +105,10 @@ def upload_image(runner: TaskRunner, query: Mapping[str, object], text: str) -> 
     )
 
 
-def resolve_image(runner: TaskRunner, text: str, kind: str) -> str:
+def resolve_image(runner: TaskRunner, text: str, kind: str, pool: str | None = None) -> str:
     """Resolve an image name or local file to an image, uploading the file if it is new.
 
+    If the VM's *pool* is shared, the file goes there, or the VM could not run on another node.
     Raises ArgumentError if *text* is neither, ApiError if the node rejects the upload.
     """
     from novacron.vm.storage.images.names import KNOWN_SUFFIXES, name_from_source
@@ -118,16 +120,25 @@ def resolve_image(runner: TaskRunner, text: str, kind: str) -> str:
     with file:
         runner.progress.show(f"reading {path.name}")
         digest = hashlib.file_digest(file, "sha256").hexdigest()
+    shared = pool if pool and _is_shared(runner, pool) else ""
     for image in runner.client.get(f"images?sha256={digest}")["images"]:
-        if image["kind"] == kind:
+        if image["kind"] == kind and (not shared or image["pool"] == shared):
             return str(image["id"])
     # Add the digest, since file names such as vmlinuz are not unique.
-    name = f"{name_from_source(text)[: _MAX_NAME_LENGTH - 9].rstrip('-.')}-{digest[:8]}"
-    query = {"name": name, "kind": kind, "sha256": digest}
+    suffix = f"-{shared[:20].rstrip('-.')}-{digest[:8]}" if shared else f"-{digest[:8]}"
+    name = name_from_source(text)[: _MAX_NAME_LENGTH - len(suffix)].rstrip("-.") + suffix
+    query = {"name": name, "kind": kind, "sha256": digest, "pool": shared}
     task = runner.wait_for(upload_image(runner, query, text))
     if task["state"] != "done":
         raise task_error(task)
     return name
+
+
+def _is_shared(runner: TaskRunner, pool: str) -> bool:
+    with contextlib.suppress(NovaCronError):  # A restricted token may not list the pools.
+        pools = runner.client.get("pools")["pools"]
+        return any(one["name"] == pool and one["shared"] for one in pools)
+    return False
 
 
 @contextlib.contextmanager

@@ -296,8 +296,8 @@ def create_vm(args: argparse.Namespace) -> int:
             nics[0]["network"] = default_network(runner.client, nics[0])
         for option, kind in (("kernel", "boot"), ("initrd", "boot")):
             if given := getattr(args, option, None):
-                body[option] = resolve_image(runner, given, kind)
-        if isos := [resolve_image(runner, given, "iso") for given in args.iso or ()]:
+                body[option] = resolve_image(runner, given, kind, args.pool)
+        if isos := [resolve_image(runner, given, "iso", args.pool) for given in args.iso or ()]:
             body |= {"iso": isos[0], "extra_isos": isos[1:] or None}
         body = _drop_unset(body)
         if args.disk == 0 and args.os == "windows":

@@ -36,7 +36,7 @@ class VmRecord(SharedRecord):
     pool_stamps: dict[str, str] = Field(default_factory=dict)
     """Both distinguish the VM's shared pools from others with the same name."""
     abridged: bool = False
-    """Whether snapshots are omitted because they exceed the cluster state's size limit."""
+    """Whether snapshots, and then user data, are omitted to fit the cluster state's size limit."""
     missing: bool = False
     """Whether the VM's node lacks its record, as after a restore of the data directory."""
 
@@ -88,9 +88,10 @@ class VmRecord(SharedRecord):
                 for one in spec["snapshots"]
             ]
             record = self.model_copy(update={"spec": spec})
-        if record.spec["snapshots"] and len(record.model_dump_json().encode()) > MAX_VALUE_BYTES:
-            short = {"spec": record.spec | {"snapshots": []}, "abridged": True}
-            record = record.model_copy(update=short)
+        # The copy in the VM's shared pool stays whole, and `vm recover` reads that.
+        for omitted in ({"snapshots": []}, _PRIVATE):
+            if len(record.model_dump_json().encode()) > MAX_VALUE_BYTES:
+                record = record.model_copy(update={"spec": record.spec | omitted, "abridged": True})
         return record
 
 

@@ -80,8 +80,8 @@ class CephPools:
     async def remove(self, request: RemovePool) -> JsonObject:
         if (server := self._saved.servers.get(request.pool)) is None:
             raise VmNotFoundError(
-                f"Ceph pool {request.pool} not found",
-                remedy="see `novacron pool`; a directory is removed from the configuration",
+                f"pool {request.pool} was not added with `pool add`",
+                remedy="see `novacron pool`; a pool in vm.pools is removed from the configuration",
                 key="vm.pools",
             )
         for area, contents in () if request.force else _CONTENTS.items():

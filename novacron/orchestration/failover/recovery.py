@@ -161,7 +161,8 @@ class VmRecovery:
         if record.obstacle or record.abridged:
             raise VmUnavailableError(
                 f"{record.name} cannot run without {record.node_name}",
-                why=record.obstacle or "the record of the VM's snapshots is missing from its pool",
+                why=record.obstacle
+                or "the VM's record is too large for the cluster state, and no shared pool has a copy",
                 remedy=f"bring {record.node_name} back, or import a backup of the VM",
             )
         if record.replicated:

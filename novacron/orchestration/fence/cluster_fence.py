@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from typing import Final
 
 import trio
@@ -12,11 +13,14 @@ from novacron.orchestration.fence import MARK_KIND
 from novacron.orchestration.fence.engine import Failover
 from novacron.orchestration.host.failover_checks import failover_blocker
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.record_size import why_too_large
 from novacron.orchestration.vms.replica_status import ReplicationStatus
 from novacron.stored import Stored
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools
+
+log = logging.getLogger("novacron.failover")
 
 QUORUM_WAIT_SECONDS: Final = 20.0
 """How long a task waits to learn whether this node owns its VM."""
@@ -53,6 +57,25 @@ class ClusterFence:
         """Ids of the VMs that other nodes may take over."""
         self.engine: Failover | None = None
         self._connected = trio.Event()
+        self.too_large: dict[str, str] = {}
+        """Why a protected VM's record does not fit the cluster state, by id."""
+        for vm in inventory.vms.values():
+            self._note_record_size(None, vm)
+        inventory.observers.append(self._note_record_size)
+
+    def _note_record_size(self, before: Vm | None, vm: Vm | None) -> None:
+        """Track the VMs that an earlier release, an import or a restore stored too large."""
+        was_known = before is not None and self.too_large.pop(before.id, "")
+        if vm is not None and (why := why_too_large(vm, self._inventory.images)):
+            self.too_large[vm.id] = why
+            if not was_known:
+                log.error("VM cannot fail over: %s", why, extra={"vm": vm.name})
+
+    @property
+    def health_problem(self) -> str:
+        """Name the VMs that are unprotected until an operator shrinks their records."""
+        names = ", ".join(sorted(self._inventory.vms[id].name for id in self.too_large))
+        return f"{names} cannot fail over: {next(iter(self.too_large.values()))}" if names else ""
 
     async def open(self) -> None:
         """Load the fail-over marks. Raises DatabaseError."""
@@ -110,6 +133,8 @@ class ClusterFence:
         if vm.on_node_loss != "restart":
             return ""
         if why := failover_blocker(vm, self._inventory.images, self._pools.all()):
+            return why
+        if why := self.too_large.get(vm.id, ""):
             return why
         if vm.replicate_seconds and not self._replication.record_of_vm(vm.id).holder:
             return "no other node has a replica of the VM yet"

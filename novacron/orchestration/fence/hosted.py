@@ -133,6 +133,7 @@ class HostedVms:
             or vm.on_node_loss != "restart"
             or (vm.move is not None and vm.move.state != "arrived")
             or self.failover_obstacle(vm)
+            or id in self._fence.too_large
             or self._ownership.is_superseded(vm)
         ):
             return None

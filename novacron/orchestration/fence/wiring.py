@@ -67,6 +67,10 @@ class FenceServices(FeatureServices):
         found = await trio.to_thread.run_sync(probe_virtualisation, HostFiles())
         self._hypervisor = found["kind"]
 
+    @property
+    def health_problem(self) -> str:
+        return self.fence.health_problem
+
     def background_work(self) -> Sequence[BackgroundWork]:
         return (
             Loop("renew the lease", self._hold_lease),

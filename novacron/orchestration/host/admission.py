@@ -24,6 +24,7 @@ from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.names import VmNameGuard
 from novacron.orchestration.host.ports import check_ports
+from novacron.orchestration.host.record_size import check_record_growth
 from novacron.record import Record
 from novacron.stored import Stored
 from novacron.tasks.stored_records import load_records
@@ -306,6 +307,7 @@ class VmAdmission:
             if why := failover_blocker(vm, {}, pools):
                 raise VmUnavailableError(f"{vm.name} cannot run here", why=why)
         elif request.purpose in _NEW or request.purpose is Purpose.EDIT:
+            check_record_growth(request.error_summary, vm, request.before)
             # In other operations a VM that loses fail-over is shown as exposed and keeps running.
             policy_changes = request.changes(lambda vm: (vm.on_node_loss, vm.replicate_seconds))
             added = _pools_used_by(vm) - _pools_used_by(request.before)

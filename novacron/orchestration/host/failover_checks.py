@@ -61,6 +61,6 @@ def check_can_fail_over(vm: Vm, images: Mapping[str, Image], pools: Sequence[Poo
         raise VmConflictError(
             f"{vm.name} cannot restart on another node",
             why=why,
-            remedy="replicate the VM's disks with --replicate 5m, or use only pools that every node mounts and list them in vm.shared_pools; `novacron pool` shows which are shared",
+            remedy="replicate the VM's disks with --replicate 5m, or keep its disks, ISOs and kernel in pools that were added with `novacron pool add`; `novacron pool` shows which are shared",
             key="vm.shared_pools",
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from pathlib import Path
 
 from novacron.database.host_records import HostRecords
 from novacron.orchestration.host import Host
@@ -12,13 +13,26 @@ from novacron.orchestration.host.guest_networks import Ports
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.pool_evidence import NodeEvidence
 from novacron.orchestration.host.power import VmPower
+from novacron.stored import Stored
 from novacron.tasks.events import Events
 from novacron.tasks.queue import Tasks
+from novacron.tasks.stored_records import load_records
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.storage.pool import GIVEN_UP_RECORD, LOCAL
+from novacron.vm.storage.pool import GIVEN_UP_RECORD, LOCAL, Pool
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.rbd.saved_pools import SavedRbdPools
 from novacron.vm.storage.volumes import owned_pools
+
+SAVED_POOL_KIND = "shared_pool"
+
+
+class SavedPool(Stored):
+    """A shared directory that was added for the whole cluster, and that this node has verified."""
+
+    name: str
+    path: str
+    id: str
+    stamp: str = ""
 
 
 def build_host(
@@ -45,10 +59,13 @@ def build_host(
     return host, SavedRbdPools(data, pools)
 
 
-async def open_host(host: Host, rbd_pools: SavedRbdPools) -> list[str]:
+async def open_host(host: Host, rbd_pools: SavedRbdPools, node_id: str) -> list[str]:
     """Load the stored records and return warnings for the operator. Raises DatabaseError."""
     notices = await host.records.open()
     await rbd_pools.load()
+    for saved in await load_saved_pools(host.records):
+        if saved.name not in host.pools.configured():
+            host.pools.add(Pool(saved.name, Path(saved.path), shared=True, node=node_id))
     await host.inventory.open()
     await host.tasks.open()
     await host.admission.open()
@@ -56,6 +73,11 @@ async def open_host(host: Host, rbd_pools: SavedRbdPools) -> list[str]:
         await load_given_up_pools(host)
     unreadable = (*host.inventory.unreadable, *host.tasks.unreadable)
     return [*notices, *(record.notice for record in unreadable)]
+
+
+async def load_saved_pools(records: HostRecords) -> list[SavedPool]:
+    """Load the cluster's shared directories; an unreadable one comes back from the cluster state."""
+    return (await load_records(records, SAVED_POOL_KIND, SavedPool, "pool"))[0]
 
 
 async def load_given_up_pools(host: Host) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.power import check_not_handed_over
+from novacron.orchestration.host.record_size import check_record_growth
 from novacron.tasks.queue import Tasks
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.spec import Vm
@@ -35,7 +36,9 @@ class PortSettings:
                     why=f"the VM is busy with a task ({busy})",
                     remedy="wait for the task, or cancel it: novacron task list",
                 )
-            return change(vm)
+            changed = change(vm)
+            check_record_growth(f"cannot change {vm.name}", changed, vm)
+            return changed
 
         vm = await self._inventory.modify(self._inventory.find_vm(reference).id, unless_busy)
         try:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 class Storage(Feature["StorageServices"]):
     name: ClassVar[str] = "storage"
-    peer_calls: ClassVar[tuple[str, ...]] = ("pool.identity", "pool.probe")
+    peer_calls: ClassVar[tuple[str, ...]] = ("pool.identity", "pool.probe", "pool.check_shared")
 
     def __init__(self, orchestration: Orchestration, vms: Vms) -> None:
         super().__init__(orchestration, vms)

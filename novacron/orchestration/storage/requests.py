@@ -64,6 +64,15 @@ class OfPool(Request):
     pool: Reference = Field(description="The storage pool's name.")
 
 
+class AddSharedPool(Request):
+    name: Name = Field(description="The storage pool's name.")
+    path: str = Field(
+        pattern=r"^/[^\x00-\x1f]+$",
+        max_length=1024,
+        description="The absolute path at which every host mounts the storage.",
+    )
+
+
 class GiveUpPool(OfPool):
     dry_run: bool = Field(False, description="Only list what would be lost.")
 

@@ -12,6 +12,7 @@ import trio
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.host.guest_networks import Reservations
+from novacron.orchestration.host.record_size import check_room_for_snapshot
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_restore
 from novacron.orchestration.vms.overlays import MergeOverlays, Overlays
 from novacron.orchestration.vms.power_commands import StartTask
@@ -92,6 +93,8 @@ class VmRestores:
             clone = f"novacron vm clone {vm.name} NEW --snapshot {target.name}"
             remedy = "; ".join(filter(None, (exc.remedy, f"or copy the snapshot's disks: {clone}")))
             raise type(exc)(exc.what, why=exc.why, remedy=remedy, key=exc.key) from exc
+        if target.displaced is None:
+            check_room_for_snapshot(f"cannot restore {vm.name}", vm)
         if target.displaced is None and len(trash_entries_of_vm(vm)) >= MAX_TRASH_ENTRIES_PER_VM:
             raise VmCapacityError(
                 f"cannot restore {vm.name}",

@@ -10,6 +10,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.record_size import check_room_for_snapshot
 from novacron.orchestration.storage.requests import DeleteSnapshot, RestoreSnapshot, TakeSnapshot
 from novacron.orchestration.storage.restores import VmRestores, vm_at_snapshot
 from novacron.orchestration.storage.temporary_snapshots import reader_of
@@ -104,6 +105,7 @@ class Snapshots:
                     remedy=f"choose another name, or delete the snapshot: novacron vm snapshots {vm.name} --delete {snapshot.name}",
                 )
         self._overlays.check_snapshot_limit(vm)
+        check_room_for_snapshot(f"cannot create another snapshot of {vm.name}", vm)
         memory = arguments.memory and vm.id in self._power.guests
         if memory:
             check_state_can_be_saved(

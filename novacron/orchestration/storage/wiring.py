@@ -20,6 +20,7 @@ from novacron.orchestration.storage.exports import VmExports
 from novacron.orchestration.storage.pool_proofs import PoolSharingProofs
 from novacron.orchestration.storage.pools import PoolService
 from novacron.orchestration.storage.restores import VmRestores
+from novacron.orchestration.storage.shared_pools import SharedPools
 from novacron.orchestration.storage.snapshots import Snapshots
 from novacron.orchestration.storage.temporary_snapshots import TemporarySnapshots
 from novacron.orchestration.storage.trash import Trash
@@ -37,6 +38,7 @@ class StorageServices(FeatureServices):
         self.sharing = PoolSharing(host.pools, context.peers)
         self.proofs = PoolSharingProofs(host.records, host.pools, self.sharing, context.peers)
         self.pools = PoolService(host, context, overlays, store, self.sharing, self.proofs)
+        self.shared_pools = SharedPools(host, context, self.pools)
         self.restores = VmRestores(host, overlays, store, reservations)
         self.snapshots = Snapshots(host, overlays, self.restores)
         self.disks = Disks(host, overlays, self.restores, store)
@@ -49,6 +51,11 @@ class StorageServices(FeatureServices):
 
     async def open(self) -> None:
         await load_given_up_pools(self._host)
+        await self.shared_pools.open()
+
+    @property
+    def health_problem(self) -> str:
+        return self.shared_pools.health_problem
 
     @cached_property
     def lost_pools(self) -> LostPools:
@@ -61,4 +68,5 @@ class StorageServices(FeatureServices):
         return (
             self.temporary_snapshots.controller,
             self.trash.controller,
+            self.shared_pools.controller,
         )

@@ -132,6 +132,7 @@ RULES: dict[str, Rule] = {
     "image.read": Rule(Role.VIEWER),
     "image.import": Rule(Role.OPERATOR, changes=True),
     "pool.add": Rule(Role.ADMIN, changes=True),
+    "pool.add_shared": Rule(Role.ADMIN, changes=True),
     "pool.remove": Rule(Role.ADMIN, changes=True),
     "pool.check": Rule(Role.OPERATOR, changes=True),
     "pool.give_up": Rule(Role.OPERATOR, changes=True),
@@ -237,6 +238,7 @@ RULES: dict[str, Rule] = {
     "host.versions": Rule(None, node=True),
     # Whether a pool is mounted, and whether two nodes share its storage.
     "pool.identity": Rule(None, node=True),
+    "pool.check_shared": Rule(None, node=True),
     "pool.probe": Rule(None, node=True),
     # Whether a node can use a backup target, and whether a restic of its own holds a lock there.
     "backup.probe": Rule(None, node=True),

@@ -18,6 +18,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from novacron.durable import fsync_directory, make_directory, write_durably
+from novacron.environment.identity import decode_identity
 from novacron.record import Record
 from novacron.vm.storage import mounts
 from novacron.vm.storage.pool import DIRECTORY_MODE, LOCAL, Pool
@@ -46,6 +47,14 @@ def read_identity(directory: Path) -> str:
         raise PoolMismatchError(f"{path} is corrupt: line {exc.lineno} is not valid JSON") from None
     except (ValueError, KeyError, TypeError, AttributeError):
         raise PoolMismatchError(f'{path} is corrupt: it has no "id" with a UUID') from None
+
+
+def read_node_id(path: Path) -> str:
+    """Return the id in the node's identity file, which marks its unfinished files in a pool."""
+    try:
+        return decode_identity(path.read_bytes())
+    except (OSError, ValueError):
+        return "unnamed"
 
 
 def read_stamp(directory: Path) -> str:

@@ -16,6 +16,7 @@ import contextlib
 import errno
 import logging
 import os
+from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Container, Iterable, Mapping
 from functools import partial
 from pathlib import Path
@@ -26,7 +27,6 @@ import trio
 from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.durable import make_directory
-from novacron.environment.identity import decode_identity
 from novacron.record import Record
 from novacron.text import format_size
 from novacron.vm.errors import VmCapacityError, VmError, VmNotFoundError, VmUnavailableError
@@ -62,7 +62,7 @@ POLL_INTERVAL_SECONDS = 5.0
 ABSENT_POLL_INTERVAL_SECONDS = 1.0
 PEER_POLL_INTERVAL_SECONDS = 30.0
 CLEAN_UP_INTERVAL_SECONDS = 60.0
-_ADD_HINT = "add it to the configuration, or with `novacron pool add` if it is in Ceph"
+_ADD_HINT = "add it to the configuration, or with `novacron pool add` if it is shared or in Ceph"
 _NOT_WRITABLE = (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EACCES, errno.EPERM)
 
 
@@ -115,19 +115,24 @@ class Pools:
         self.unusable_at_start: dict[str, VmError] = {}
         self._stamps: dict[str, str] = {}
         self._status_changed = trio.Event()
-        self._limiters = {name: trio.CapacityLimiter(2) for name in self._pools}
+        self._limiters = defaultdict[str, trio.CapacityLimiter](lambda: trio.CapacityLimiter(2))
         self._locks = {name: trio.Lock() for name in self._pools}
         self._with_leftovers: set[str] = set()
         self.given_up: set[str] = set()
 
     def add(self, pool: Pool) -> None:
-        """Add a pool that has a server; :meth:`monitor` connects to it."""
-        assert pool.server is not None
+        """Add a pool of the cluster, which is not in the configuration; :meth:`monitor` polls it."""
         self._pools[pool.name] = pool
-        self._status[pool.name] = PoolStatus("new", pool.server.id)
-        self._limiters[pool.name], self._locks[pool.name] = trio.CapacityLimiter(2), trio.Lock()
+        self._status[pool.name] = PoolStatus("new", pool.server.id if pool.server else "")
+        self._locks[pool.name] = trio.Lock()
         self._with_leftovers.add(pool.name)
         self._signal_change()
+
+    async def expect_identity(self, pool: Pool, id: str) -> None:
+        """Remember the identity of a pool's directory, which is absent while it lacks that."""
+        await trio.to_thread.run_sync(
+            self._known.remember, pool.name, KnownPool(str(pool.path), id)
+        )
 
     def remove(self, name: str) -> None:
         del self._pools[name]
@@ -176,7 +181,7 @@ class Pools:
         Returns the problems. An absent pool is left as it is, and disturbs no other. It has
         started once the pools may be used; a hung mount delays only the rest.
         """
-        node = await trio.to_thread.run_sync(_read_node_id, self._node_identity)
+        node = await trio.to_thread.run_sync(pool_identity.read_node_id, self._node_identity)
         await trio.to_thread.run_sync(kill_orphans)
         problems = list(self._misconfigured)
         # An unreachable Ceph must not delay the start of other pools' VMs.
@@ -505,7 +510,7 @@ class Pools:
 
     async def _identify_locked(self, pool: Pool, on_peers: str, initialize: bool) -> PoolStatus:
         """Verify or adopt the pool's identity and remove leftovers. The pool's lock is held."""
-        pool = self._pools[pool.name]
+        pool = self._pools.get(pool.name, pool)
         try:
             status = await self.in_thread(pool, self._verify_identity)
             if status is None:
@@ -586,10 +591,3 @@ def pools_of(vm: Vm, images: Mapping[str, Image]) -> set[str]:
         | {disk.pool for disk in vm.disks if disk.file}
         | {image.pool for image in boot_images if image}
     )
-
-
-def _read_node_id(path: Path) -> str:
-    try:
-        return decode_identity(path.read_bytes())
-    except (OSError, ValueError):
-        return "unnamed"

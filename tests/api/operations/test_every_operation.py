@@ -45,7 +45,6 @@ ONLY_BY_ERROR = {
     "replica.delete": "needs the replica of a VM that has run",
     "ml.rollback": "needs two trained models",
     "pool.add": "needs Ceph",
-    "pool.remove": "needs Ceph",
 }
 """Only their problem document is validated. Each shares its response record with another."""
 ELSEWHERE = {
@@ -221,6 +220,9 @@ async def images_and_pools(call: Rest) -> None:
     ceph = {"rbd_pool": "vms", "ceph_config": "", "keyring": ""}
     await call.fails("pool.add", "vm.invalid", name="ceph", **ceph)
     await call.fails("pool.remove", "vm.not_found", pool="ceph")
+    (shared := Path(lost["path"] + "-shared")).mkdir()
+    assert (await call("pool.add_shared", name="nfs", path=str(shared)))["state"] == "available"
+    await call("pool.remove", pool="nfs")
 
 
 async def vms(call: Rest) -> None:

@@ -368,6 +368,12 @@ class Pool(Response):
     driver: str = Field("directory", description="directory, or rbd for a pool in Ceph.")
 
 
+class AddedPool(Pool):
+    """A shared directory that was added; `nodes` are those that use it."""
+
+    notes: list[str] = Field(description="A sentence about each node that does not use it yet.")
+
+
 class PoolList(Response):
     """The storage pools of a node."""
 
