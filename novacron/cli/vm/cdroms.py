@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 
 from novacron.cli.actions import (
     add_group,
@@ -57,7 +58,10 @@ def change_iso(args: argparse.Namespace) -> int:
     path = f"vms/{quote_segment(args.name)}/cdroms/{quote_segment(args.drive)}"
     state = "is empty" if args.iso is None else f"holds {args.iso}"
     with TaskRunner(args) as runner:
-        body = {"iso": args.iso and resolve_image(runner, args.iso, "iso")}
+        pool = None
+        if args.iso and os.path.exists(os.path.expanduser(args.iso)):
+            pool = runner.client.get(f"vms/{quote_segment(args.name)}").get("pool")
+        body = {"iso": args.iso and resolve_image(runner, args.iso, "iso", pool)}
         return runner.run(
             [lambda client: client.post(path, body)],
             lambda task: cell(f"drive {args.drive} of {task['subject']} {state}"),

@@ -6,6 +6,7 @@ may forward one once and the node needs no direct session with a holder.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -31,7 +32,7 @@ from novacron.network import Network
 from novacron.network.session import PeerSession
 from novacron.retry import Backoff, RetryPolicy
 from novacron.security import Security
-from novacron.security.errors import NotAuthorityError, RequestRefusedError
+from novacron.security.errors import CertificateExpiredError, NotAuthorityError, RequestRefusedError
 from novacron.security.keys.references import register
 from novacron.security.pki.certificates import PeerIdentity
 from novacron.security.pki.trust_bundle import ISSUING, SETTLED
@@ -139,6 +140,11 @@ class AuthorityRequests:
             self.failure, self._key = "", b""
 
     async def _obtain_new_certificate(self, joined: JoinedMaterial) -> None:
+        if self._security.now() >= self._security.certificates.material.not_after:
+            # No voter was up in time, or the clock was far behind at boot. Sessions refuse it now.
+            await trio.to_thread.run_sync(self._renew_expired, joined)
+            await self._security.renew_certificate(force=False)
+            return
         if self._security.certificates.holds_authority_key:
             await trio.to_thread.run_sync(lambda: joined.renew_with(self._security.issuer()))
             await self._security.renew_certificate(force=False)
@@ -162,9 +168,19 @@ class AuthorityRequests:
         raise RenewalError(
             "cannot renew the node certificate",
             why="; ".join(failures) if failures else "no peer is connected",
-            remedy="check that a node with the CA key is running and reachable through network.seeds; once the certificate has expired, restart this node",
+            remedy="check that a node with the CA key is running and reachable through network.seeds",
             key="network.seeds",
         )
+
+    def _renew_expired(self, joined: JoinedMaterial) -> None:
+        from novacron.security.pki.late_renewal import renew_expired
+
+        certificates = self._security.certificates
+        # An earlier attempt or a command may have replaced the file already.
+        with contextlib.suppress(CertificateExpiredError):
+            joined.material()
+            return
+        renew_expired(joined, self._security.keyring, certificates.seeds)
 
     def _sessions_ca_holders_first(self) -> Sequence[PeerSession]:
         """Return the peer connections to try, those to holders of the CA key first."""

@@ -89,7 +89,8 @@ class VmRecord(SharedRecord):
             ]
             record = self.model_copy(update={"spec": spec})
         # The copy in the VM's shared pool stays whole, and `vm recover` reads that.
-        for omitted in ({"snapshots": []}, _PRIVATE):
+        omissions: list[dict[str, Any]] = [{"snapshots": []}, _PRIVATE]
+        for omitted in omissions:
             if len(record.model_dump_json().encode()) > MAX_VALUE_BYTES:
                 record = record.model_copy(update={"spec": record.spec | omitted, "abridged": True})
         return record

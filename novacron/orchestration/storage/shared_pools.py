@@ -30,6 +30,7 @@ from novacron.orchestration.peers import Node, UnknownRequestError
 from novacron.orchestration.storage.pools import PoolService
 from novacron.orchestration.storage.requests import AddSharedPool
 from novacron.vm.errors import VmConflictError
+from novacron.vm.qemu.access import DEFAULT_USER
 from novacron.vm.storage import pool_identity, shared_directory
 from novacron.vm.storage.pool import Pool, PoolUnavailableError, pool_unavailable_error
 
@@ -198,7 +199,7 @@ class SharedPools:
                 await self._pools.in_thread(pool, lambda one: (one.path / probe).unlink())
 
     def _ids(self) -> dict[str, int]:
-        return shared_directory.user_ids(self._settings.user)
+        return shared_directory.user_ids(self._settings.user or DEFAULT_USER)
 
     async def _ask(self, node: Node, request: CheckRequest) -> str:
         response = await POOL_CHECK_SHARED.call(

@@ -71,7 +71,7 @@ class Certificates:
         seeds: Sequence[str] = (),
         now: Callable[[], float] = time.time,
     ) -> None:
-        self._seeds = seeds
+        self.seeds = seeds
         self._directory = directory
         self._settings = settings
         self._keyring = keyring
@@ -108,7 +108,7 @@ class Certificates:
             from novacron.security.pki.late_renewal import renew_expired
 
             joined = cast("JoinedMaterial", self._source)
-            self.renewed_expired = renew_expired(joined, self._keyring, self._seeds)
+            self.renewed_expired = renew_expired(joined, self._keyring, self.seeds)
             self._material = joined.material()
         except StorageFailedError as exc:
             if self._source.kind == "own" and is_disk_full(exc):

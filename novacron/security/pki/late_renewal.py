@@ -1,4 +1,4 @@
-"""Renewal at boot of a joined node's certificate that expired while the node was off.
+"""Renewal of a joined node's certificate after it has expired, usually at boot.
 
 A voter uses its copy of the CA key. Any other node must ask a voter, but TLS accepts no expired
 certificate, and should not. So it sends one signed line to the peer port instead of a handshake, and
@@ -43,6 +43,13 @@ RESPONSE_TIMEOUT_SECONDS: Final = 4.0
 TOTAL_TIMEOUT_SECONDS: Final = 7.0
 """Less than the security component may take to start."""
 MAX_ADDRESSES: Final = 64
+_MALFORMED: Final[tuple[type[Exception], ...]] = (
+    NovaCronError,
+    KeyError,
+    OverflowError,
+    RecursionError,
+    *inspection.X509_ERRORS,
+)
 _CONTEXT: Final = b"novacron: renew my expired certificate with this request\0"
 
 
@@ -68,7 +75,7 @@ def read_request(line: bytes) -> tuple[LateRequest, x509.Certificate]:
         certificate = inspection.load_certificates(message.certificate.encode(), "")[0]
         proof = bytes.fromhex(message.proof)
         proven = inspection.is_valid_signature(certificate, message.signed_text(), proof)
-    except (NovaCronError, KeyError, OverflowError, RecursionError, *inspection.X509_ERRORS) as exc:
+    except _MALFORMED as exc:
         raise RequestRefusedError("renewal refused", why="the request is malformed") from exc
     if not proven:
         raise RequestRefusedError(
@@ -122,7 +129,7 @@ def renew_through_peers(
         f"cannot renew {source.path}",
         why=f"{expired}, and "
         + (f"no node renewed it ({'; '.join(answers[:5])})" if answers else "no node is reachable"),
-        remedy="check the clock (timedatectl), start a voter, then start this node again, which systemd does by itself; if the voters refuse, "
+        remedy="check the clock (timedatectl) and start a voter; without systemd, start this node again afterwards; if the voters refuse, "
         + REJOIN_REMEDY.format(node_id=source.node_id),
     )
 

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Final
 
 from novacron.durable import write_durably
-from novacron.vm.qemu.access import DEFAULT_USER
 from novacron.vm.storage import pool_identity
 from novacron.vm.storage.pool import Pool, pool_unavailable_error
 
@@ -28,11 +27,11 @@ def read_mounted_identity(pool: Pool) -> str:
         raise pool_unavailable_error(pool.name, str(exc), "mount the pool's storage") from exc
 
 
-def user_ids(qemu_user: str | None) -> dict[str, int]:
+def user_ids(qemu_user: str) -> dict[str, int]:
     """Return the ids that own a pool's files, which NFS compares by number."""
     ids = {"the node's user": os.geteuid(), "the node's group": os.getegid()}
     with contextlib.suppress(KeyError):
-        ids["QEMU's user"] = pwd.getpwnam(qemu_user or DEFAULT_USER).pw_uid
+        ids["QEMU's user"] = pwd.getpwnam(qemu_user).pw_uid
     return ids
 
 

@@ -114,6 +114,24 @@ def test_a_kernel_is_sent_unless_the_node_has_it(
     assert body["initrd"] == image_view()["id"]
 
 
+@pytest.mark.parametrize("option", ["--kernel", "--iso"])
+def test_a_file_is_sent_to_the_shared_pool_of_its_vm(
+    run: Run, node: DataDirectory, rest: Answers, tmp_path: Path, option: str
+) -> None:
+    (file := tmp_path / "linux").write_bytes(b"k")
+    digest = hashlib.sha256(b"k").hexdigest()
+    local = [image_view(kind=kind, pool="local") for kind in ("boot", "iso")]
+    rest.by_path[f"/api/v1/images?sha256={digest}"] = (200, {"images": local})
+    rest.by_path["/api/v1/pools"] = (200, {"pools": [{"name": "team", "shared": True}]})
+    ends(rest, "/api/v1/images/upload")
+    ends(rest, VMS)
+    rest.by_path[f"{VMS}/web"] = (200, vm_view())
+    assert run("vm", "create", "web", "--pool", "team", option, str(file), *at(node))[0] == 0
+    [(_, query, _)] = rest.uploaded
+    assert (query["pool"], query["name"]) == ("team", f"linux-team-{digest[:8]}")
+    assert posted(rest)[option[2:]] == query["name"]
+
+
 def test_windows_leaves_its_defaults_to_the_node(
     run: Run, node: DataDirectory, rest: Answers
 ) -> None:

@@ -26,6 +26,7 @@ from novacron.security.pki import inspection
 from novacron.security.pki.inspection import NODE_URI
 from novacron.security.pki.issuer import MAX_PER_NODE_PER_DAY, CertificateGrant, CertificateIssuer
 from novacron.security.pki.join_tokens import JoinTokens
+from novacron.security.pki.lineage import node_serial_for
 from novacron.security.pki.requests import create_csr
 from tests.cluster.cluster import new_key, request_for
 from tests.cluster.trust.test_requests import signed
@@ -233,17 +234,25 @@ def test_every_valid_certificate_of_a_node_is_revoked_and_the_list_grows(holder:
     assert holder.revocations.find(other.serial) is None
     holder.issuer.revoke(other.serial)
     assert holder.revocations.current.number == 2
-    assert set(holder.revocations.current.entries) == {first.serial, second.serial, other.serial}
+    assert set(holder.revocations.current.entries) == {
+        first.serial,
+        second.serial,
+        other.serial,
+        node_serial_for(first.serial),
+    }
     states = {entry.serial: entry.state(holder.clock.time) for entry in holder.issuer.ledger.read()}
     assert set(states.values()) == {"revoked"}
 
 
-def test_what_has_expired_leaves_the_list(holder: Holder) -> None:
-    holder.issuer.revoke(holder.join(OTHER_ID).serial)
+def test_what_has_expired_leaves_the_list_unless_it_could_be_renewed(holder: Holder) -> None:
+    replaced = holder.join(OTHER_ID).serial
+    last = holder.issuer.renew(OTHER_ID, replaced, request_for(OTHER_ID)).serial
+    holder.issuer.revoke(replaced)
+    holder.issuer.revoke(last)
     holder.clock.time += 92 * SECONDS_A_DAY
     kept = holder.join(THIRD_ID).serial
     holder.issuer.revoke(kept)
-    assert set(holder.revocations.current.entries) == {kept}
+    assert set(holder.revocations.current.entries) == {last, kept}
 
 
 def test_a_list_goes_on_from_one_that_a_lost_ledger_does_not_know(holder: Holder) -> None:

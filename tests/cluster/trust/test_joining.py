@@ -12,7 +12,7 @@ import pytest
 from novacron.cluster.trust.join import join
 from novacron.config.schema import SecuritySettings, Settings
 from novacron.data_directory import DataDirectory
-from novacron.security.errors import CertificateError, RequestRefusedError
+from novacron.security.errors import CertificateError, RenewalPendingError, RequestRefusedError
 from novacron.security.keys.keyring import Keyring
 from novacron.security.pki import join_journal
 from novacron.security.pki.certificates import Certificates
@@ -137,14 +137,14 @@ def test_cut_short_at_any_step_a_boot_goes_on_and_nothing_is_lost(
     assert steps > 5
 
 
-def test_an_expired_certificate_says_that_the_node_has_to_join_again(
+def test_an_expired_certificate_that_nobody_renews_says_how_to_join_again(
     tmp_path: Path, holder: Holder
 ) -> None:
     directory = prepared(tmp_path / "node")
     grant_to(holder, directory)
     opened(directory, holder)
     holder.clock.time += 91 * SECONDS_A_DAY
-    with pytest.raises(CertificateError, match="expired at") as caught:
+    with pytest.raises(RenewalPendingError, match="expired at") as caught:
         opened(directory, holder)
     assert "novacron join" in caught.value.remedy
     assert f"--node-id {OTHER_ID}" in caught.value.remedy

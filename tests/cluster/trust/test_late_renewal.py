@@ -59,7 +59,7 @@ class Site:
 
     @asynccontextmanager
     async def running(self, node: TrustNode, *seeds: TrustNode) -> AsyncIterator[None]:
-        node.security.certificates._seeds = [seed.address for seed in seeds]
+        node.security.certificates.seeds = [seed.address for seed in seeds]
         failure = None
         async with trio.open_nursery() as nursery:
             try:
@@ -108,6 +108,15 @@ async def test_voters_renew_at_boot_and_the_others_through_them(site: Site) -> N
     assert not list(site.other.directory.pki.glob("renewal-*"))
     for node, action in ((site.other, "certificate.renew"), (site.voter, "renew_expired")):
         assert any(f'{action}"' in log.read_text() for log in node.directory.audit.glob("*.*"))
+
+
+async def test_a_running_node_renews_after_its_clock_has_caught_up(site: Site) -> None:
+    async with site.running(site.first):
+        site.days_ago = 199
+        async with site.running(site.other, site.first):
+            site.days_ago = 0
+            await site.other.trust.renew()
+            await site.other.network.reach(site.first.address)
 
 
 async def test_an_expired_certificate_opens_no_session(site: Site) -> None:

@@ -104,6 +104,17 @@ async def test_a_node_that_returns_with_a_copy_does_not_use_it(cluster, nfs, tmp
         assert not shared._saved
 
 
+async def test_replaced_storage_is_accepted_once_for_all_nodes(cluster, nfs):
+    async with cluster("ab") as (a, b):
+        old = (await add(a, nfs))["id"]
+        (nfs / "pool.json").unlink()
+        with pytest.raises(PoolUnavailableError):
+            await add(a, nfs)
+        new = (await a.parts.pools.accept(a.parts.pools.get("nfs"))).id
+        assert (await add(a, nfs))["id"] == new != old
+        await until(lambda: b.parts.pools.status(b.parts.pools.get("nfs")).id == new)
+
+
 async def test_a_pool_of_the_configuration_can_be_handed_over_to_the_cluster(cluster):
     async with cluster("ab") as (a, b):
         await create(b.parts, "db", pool="team", start=False)
