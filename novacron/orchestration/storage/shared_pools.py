@@ -31,7 +31,7 @@ from novacron.orchestration.storage.pools import PoolService
 from novacron.orchestration.storage.requests import AddSharedPool
 from novacron.vm.errors import VmConflictError
 from novacron.vm.qemu.access import DEFAULT_USER
-from novacron.vm.storage import pool_identity, shared_directory
+from novacron.vm.storage import shared_directory
 from novacron.vm.storage.pool import Pool, PoolUnavailableError, pool_unavailable_error
 
 log = logging.getLogger("novacron.vm")
@@ -116,11 +116,9 @@ class SharedPools:
         pool = self._pool_here(name, path)
         # With another identity, only after `pool accept`: else an empty mount point could pass.
         await self._pools.require_present({name} & self._pools.configured().keys())
+        if before is not None and name not in self._saved:
+            await self._pools.in_thread(pool, partial(shared_directory.check_identity, before.id))
         found = await self._pools.in_thread(pool, shared_directory.read_mounted_identity)
-        if before is not None and found != before.id and name not in self._saved:
-            raise pool_unavailable_error(
-                name, f"{pool.path} is not mounted on this node", "mount it"
-            )
         taken = {one.id: other for other, one in known.items()}
         taken |= {self._pools.status(one).id: one.name for one in self._pools.all()}
         if found and taken.get(found, name) != name:
@@ -128,8 +126,7 @@ class SharedPools:
                 what, why=f"{path} is already the pool {taken[found]}", remedy="use that pool"
             )
         checked, unchecked = await self._check_on_other_nodes(what, pool, path)
-        id = await self._pools.in_thread(pool, lambda one: pool_identity.create_identity(one.path))
-        stamp = await self._pools.in_thread(pool, lambda one: pool_identity.read_stamp(one.path))
+        id, stamp = await self._pools.in_thread(pool, shared_directory.initialize)
 
         def replace(old: SharedPool | None) -> SharedPool:
             if old is not None and old.id not in ("", id, before and before.id):
@@ -196,7 +193,7 @@ class SharedPools:
             yield CheckRequest(pool=pool.name, path=path, probe=probe, ids=self._ids())
         finally:
             with trio.CancelScope(shield=True), contextlib.suppress(PoolUnavailableError):
-                await self._pools.in_thread(pool, lambda one: (one.path / probe).unlink())
+                await self._pools.in_thread(pool, partial(shared_directory.remove_probe, probe))
 
     def _ids(self) -> dict[str, int]:
         return shared_directory.user_ids(self._settings.user or DEFAULT_USER)
@@ -279,8 +276,7 @@ class SharedPools:
     async def _verify(self, name: str, record: SharedPool) -> None:
         """Raise unless this node's directory is the pool itself, and not a copy."""
         pool = self._pool_here(name, record.path)
-        if await self._pools.in_thread(pool, shared_directory.read_mounted_identity) != record.id:
-            raise pool_unavailable_error(name, f"{pool.path} is not mounted, or is other storage")
+        await self._pools.in_thread(pool, partial(shared_directory.check_identity, record.id))
         connected = self._peers.round_trips()
         for node in sorted(self._peers.all_nodes(), key=lambda one: one.id not in connected)[:8]:
             if not await self._uses_pool(node, name, record.id):
@@ -293,12 +289,7 @@ class SharedPools:
             if problem:
                 raise pool_unavailable_error(name, f"on {node.name}, {problem}")
             return
-        stamp = await self._pools.in_thread(pool, lambda one: pool_identity.read_stamp(one.path))
-        if stamp != record.stamp:
-            why = f"{pool.path} may be a copy, and no node that uses the pool is up to compare"
-            raise pool_unavailable_error(name, why)
-        async with self._probing(pool, record.path):
-            pass  # It can write there.
+        await self._pools.in_thread(pool, partial(shared_directory.check_stamp, record.stamp))
 
     async def _save(self, saved: SavedPool) -> None:
         async with self._saving:

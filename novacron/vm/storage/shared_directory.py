@@ -27,6 +27,26 @@ def read_mounted_identity(pool: Pool) -> str:
         raise pool_unavailable_error(pool.name, str(exc), "mount the pool's storage") from exc
 
 
+def initialize(pool: Pool) -> tuple[str, str]:
+    """Give the directory an identity unless it has one; return that and its stamp."""
+    return pool_identity.create_identity(pool.path), pool_identity.read_stamp(pool.path)
+
+
+def check_identity(id: str, pool: Pool) -> None:
+    """Raise PoolUnavailableError unless the directory is the pool *id*, or a copy of it."""
+    if read_mounted_identity(pool) != id:
+        why = f"{pool.path} is not mounted, or is other storage"
+        raise pool_unavailable_error(pool.name, why, "mount the pool's storage")
+
+
+def check_stamp(stamp: str, pool: Pool) -> None:
+    """Raise PoolUnavailableError unless the directory is writable and no copy of the files."""
+    if pool_identity.read_stamp(pool.path) != stamp:
+        why = f"{pool.path} may be a copy, and no node that uses the pool is up to compare"
+        raise pool_unavailable_error(pool.name, why)
+    _check_writable(pool)
+
+
 def user_ids(qemu_user: str) -> dict[str, int]:
     """Return the ids that own a pool's files, which NFS compares by number."""
     ids = {"the node's user": os.geteuid(), "the node's group": os.getegid()}
@@ -41,6 +61,10 @@ def write_probe(pool: Pool) -> str:
     name = f".probe-{secrets.token_hex(16)}"
     write_durably(pool.path / name, b"", mode=0o644)
     return name
+
+
+def remove_probe(probe: str, pool: Pool) -> None:
+    (pool.path / probe).unlink()
 
 
 def check_probe(probe: str, theirs: Mapping[str, int], own: Mapping[str, int], pool: Pool) -> None:
