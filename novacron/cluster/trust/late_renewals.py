@@ -50,7 +50,8 @@ async def serve_late_renewal(
             # Other errors name this node's files.
             refused = isinstance(exc, RequestRefusedError)
             response = {"refused": exc.why if refused else f"it failed with {exc.code}"}
-            logger.info("refused to renew an expired certificate for %s: %s", address, exc)
+            # Anyone can cause these. The audit log has them, and limits their rate.
+            logger.debug("refused to renew an expired certificate for %s: %s", address, exc)
             with contextlib.suppress(NovaCronError):  # it is refused either way
                 details = {"reason": exc.code, "why": exc.why}
                 await security.audit.append_denied(

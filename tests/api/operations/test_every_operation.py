@@ -219,7 +219,7 @@ async def images_and_pools(call: Rest) -> None:
     await call("pool.check")
     ceph = {"rbd_pool": "vms", "ceph_config": "", "keyring": ""}
     await call.fails("pool.add", "vm.invalid", name="ceph", **ceph)
-    await call.fails("pool.remove", "vm.not_found", pool="ceph")
+    assert await call._error_code(ROWS["pool.remove"], {"pool": "ceph"}) == "vm.not_found"
     (shared := Path(lost["path"] + "-shared")).mkdir()
     assert (await call("pool.add_shared", name="nfs", path=str(shared)))["state"] == "available"
     await call("pool.remove", pool="nfs")

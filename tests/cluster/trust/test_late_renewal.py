@@ -27,6 +27,8 @@ from novacron.security.pki import inspection, late_renewal
 from novacron.security.pki.authority_copy import VoterAuthority
 from novacron.security.pki.material import LATE_RENEWAL_PREAMBLE
 from novacron.security.pki.record_merge import merge_ledger
+from novacron.security.pki.requests import check_csr
+from novacron.security.pki.rotation import CaRotation
 from tests.cluster.cluster import TrustNode, new_key
 from tests.waiting import until
 
@@ -224,6 +226,60 @@ async def test_a_lost_response_is_repeated(site: Site, monkeypatch: pytest.Monke
         issued = site.first.security.issuer().ledger.read()[-1].serial
         async with site.running(site.other, site.first):
             assert serial_of(site.other) == issued
+
+
+async def test_a_forged_response_installs_nothing(
+    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def files() -> list[bytes]:
+        names = ("node.pem", "ca.pem", "crl.pem")
+        return [(site.other.directory.pki / name).read_bytes() for name in names]
+
+    def trust_of(node: TrustNode) -> dict[str, str]:
+        """Revoke something and begin a rotation; return the resulting files."""
+        issuer = node.security.issuer()
+        issuer.revoke(f"{issuer._revocations.current.number + 1:x}" * 32)
+        if issuer.authority.bundle() is None:
+            CaRotation(issuer).begin()
+        crl = (node.directory.pki / "crl.pem").read_text()
+        return {"authority": issuer.authority.path.read_text(), "revocations": crl}
+
+    stranger = TrustNode(4, tmp_path / "stranger")
+    async with site.running(stranger), site.running(site.first):
+        foreign_root = {"authority": stranger.security.issuer().authority.path.read_text()}
+        foreign, older = trust_of(stranger), trust_of(site.first)
+        CaRotation(site.first.security.issuer()).abort()
+        for name, text in zip(("ca.pem", "crl.pem"), trust_of(site.first).values(), strict=True):
+            (site.other.directory.pki / name).write_text(text)
+        before = files()
+        for forged in (
+            {},
+            foreign_root,
+            foreign,
+            older,
+            older | {"revocations": foreign["revocations"]},
+        ):
+
+            def answer(
+                connection: object, line: bytes, deadline: float, forged: Any = forged
+            ) -> Any:
+                csr = check_csr(json.loads(line[len(LATE_RENEWAL_PREAMBLE) :])["request"].encode())
+                authority = stranger.security.issuer().authority
+                made = authority.certify(csr.key, csr.node_id, (), 90, time.time(), 300)
+                return forged | {"certificate": inspection.as_pem(made).decode()}
+
+            monkeypatch.setattr(late_renewal, "_exchange", answer)
+            assert "no node renewed it" in await site.refusal(site.other, site.first)
+            assert files() == before
+
+
+async def test_a_request_that_never_ends_is_cut_off(site: Site) -> None:
+    async with (
+        site.running(site.first),
+        await trio.open_tcp_stream(*split_address(site.first.address)) as stream,
+    ):
+        await stream.send_all(LATE_RENEWAL_PREAMBLE + b"x" * late_renewal.MAX_REQUEST_BYTES)
+        assert b"malformed" in b"".join([part async for part in stream])
 
 
 async def test_bad_requests_get_no_certificate(site: Site, tmp_path: Path) -> None:
