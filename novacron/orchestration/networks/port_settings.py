@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
 from novacron.orchestration.host.power import check_not_handed_over
+from novacron.orchestration.host.record_size import check_record_growth
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.spec import Vm
 
@@ -35,6 +36,7 @@ class PortSettings:
                 )
             changed = change(vm)
             self._releases.check_change(vm, changed)
+            check_record_growth(f"cannot change {vm.name}", changed, vm)
             return changed
 
         vm = await self._inventory.modify(self._inventory.find_vm(reference).id, unless_busy)
