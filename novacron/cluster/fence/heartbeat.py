@@ -91,6 +91,8 @@ class Heartbeat:
         if revision is None:
             return False
         self._last = revision
+        # Again: the watchdog of an earlier, shorter heartbeat may have been marked meanwhile.
+        self._inherited_seconds = max(lease_seconds, self._inherited_seconds)
         self.lease.renew(sent_at, lease_seconds)
         return True
 

@@ -204,8 +204,16 @@ class Failover:
     async def extend_lease(self) -> None:
         """Wait until the running VMs have the long lease; for ever if no quorum confirms it."""
         self._extend_until = self._now() + EXTENSION_SECONDS
+        async with self._owner_lock:
+            pass  # A claim in flight needs the quorum to finish; no other one begins.
         while self._hosted.marked_ids() and not self._is_extended():  # noqa: ASYNC110 - no event
             await trio.sleep(RETRY_SECONDS / 5)
+
+    async def _pass_on_long_lease(self) -> None:
+        """Give the long lease to VMs that started after its heartbeat, which may be the last."""
+        if self._heart.lease.is_long and not self._unconfirmed:
+            with contained("extend the deadlines of fail-over VMs"):
+                await self._renew_watchdog()
 
     def _is_extended(self) -> bool:
         """Return whether the watchdog has a long lease with most of it left."""
@@ -274,6 +282,7 @@ class Failover:
                     if str(exc) != failure:
                         log.warning("cannot renew this node's lease: %s", exc)
                     failure, pause = str(exc), RETRY_SECONDS
+                await self._pass_on_long_lease()
                 if self._freeze_time() <= self._now():
                     self._report_if_freeze_changed(frozen=True)
                 await trio.sleep_until(began + pause)
@@ -305,6 +314,7 @@ class Failover:
 
     async def leave(self) -> None:
         """Extend the lease before a planned shutdown, so that the VMs keep running. Idempotent."""
+        await self._pass_on_long_lease()
         if self._leave_done or not self.has_lease() or not self._owned:
             return
         self._has_left = True
@@ -373,6 +383,9 @@ class Failover:
             return
         async with self._owner_lock:
             if not self.has_lease() or self._hosted.is_busy(id) or id not in self._hosted.vm_ids():
+                return
+            if self._has_left or self._now() < self._extend_until:
+                # A claim that the end of the quorum cuts off would freeze the VM.
                 return
             if self._hosted.is_running(id) and not await self._hosted.set_watchdog(
                 [id], self._lease_expiry()

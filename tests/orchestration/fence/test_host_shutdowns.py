@@ -15,12 +15,12 @@ import pytest
 import trio
 
 from novacron.cluster.fence.core import EXTENSION_SECONDS
-from novacron.cluster.fence.heartbeat import HEARTBEAT_PREFIX, parse_lease_seconds
+from novacron.cluster.fence.heartbeat import HEARTBEAT_PREFIX, Heartbeat, parse_lease_seconds
 from novacron.cluster.state.errors import StateError
 from novacron.orchestration.nodes.departures import Departures
 from novacron.orchestration.peers import Node
 from novacron.vm.errors import VmUnavailableError
-from tests.orchestration.fence.simulation import World
+from tests.orchestration.fence.simulation import Memory, World
 from tests.orchestration.twins import Switchboard
 from tests.sampling import share
 
@@ -241,3 +241,40 @@ def test_a_node_may_be_cut_off_at_any_point_of_its_way_back_to_short_leases(act)
     for seconds in (3, 6, 9, 12):
         site = Site(seconds)
         site.play(partial(story, site, seconds))
+
+
+@pytest.mark.parametrize("how", ["arrives", "starts"])
+def test_a_vm_that_comes_just_as_the_quorum_ends_keeps_running(how):
+    site = Site()
+    first, second, last = site.nodes
+
+    @site.play
+    async def story(nursery):
+        await site.shut_down(first, guest_seconds=0)
+        await last.failover.extend_lease()
+        id = "new" if how == "arrives" else "vm-2"
+        last.records[id] = b"description"
+        last.let_run(id, last.failover.deadline(id, id))
+        last.failover.notify_changed([id])
+        if how == "arrives":
+            await trio.sleep(5)
+            assert id not in last.marks
+        site.lose_power(second)
+        await trio.sleep(120)
+        assert last.executes(id)
+        site.power_on(nursery, first, second)
+        await trio.sleep(20)
+        assert last.failover.why_unprotected(id) == ""
+
+
+async def test_a_long_heartbeat_in_flight_outlasts_the_watchdog_update_of_a_short_one():
+    memory = Memory()
+
+    async def commit(expected, changes, *, within):
+        heart.mark_watchdog_updated()
+        return memory.commit(expected, changes)
+
+    heart = Heartbeat(SimpleNamespace(commit=commit), "a", lambda: None)
+    await heart.send(600)
+    await heart.send()
+    assert parse_lease_seconds(memory.entries[HEARTBEAT_PREFIX + "a"].value) == 600
