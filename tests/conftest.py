@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import shutil
 import signal
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -62,6 +63,26 @@ def pytest_collection_finish() -> None:
     """
     gc.collect()
     gc.freeze()
+
+
+_without_reserves: set[Path] = set()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _disk_reserves_removed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """pytest keeps the data directories, and a node with the default settings allocates 256 MiB."""
+    yield
+    for top in set(tmp_path_factory.getbasetemp().iterdir()) - _without_reserves:
+        _without_reserves.add(top)
+        if not top.is_symlink():
+            _remove_disk_reserves(top)
+
+
+def _remove_disk_reserves(top: Path) -> None:
+    for directory, children, files in os.walk(top):
+        if "identity.json" in files:
+            shutil.rmtree(DataDirectory(Path(directory)).reserve, ignore_errors=True)
+            children.clear()
 
 
 @pytest.fixture(autouse=True)

@@ -10,14 +10,26 @@ from novacron.tasks.record import Task
 log = logging.getLogger("novacron.tasks")
 
 
+def error_to_dict(exc: NovaCronError) -> dict[str, str]:
+    return {"what": exc.what, "why": exc.why, "remedy": exc.remedy, "code": exc.code}
+
+
+def deadline_error(task: Task) -> dict[str, str]:
+    return {
+        "what": f"{task.kind} of {task.subject} timed out",
+        "why": f"the deadline of {task.deadline or 0:g} s was exceeded",
+        "remedy": "",
+        "code": "task.deadline",
+    }
+
+
 def describe_failure(task: Task, exc: Exception) -> tuple[dict[str, str], bool]:
     """Return the error, and whether another attempt may help."""
     cause = exc
     while isinstance(cause, ExceptionGroup) and len(cause.exceptions) == 1:
         cause = cause.exceptions[0]
     if isinstance(cause, NovaCronError):
-        error = {"what": cause.what, "why": cause.why, "remedy": cause.remedy, "code": cause.code}
-        return error, cause.retryable and task.attempts < task.most_attempts
+        return error_to_dict(cause), cause.retryable and task.attempts < task.most_attempts
     log.error("task %s (%s) failed unexpectedly", task.id, task.kind, exc_info=exc)
     return {
         "what": f"{task.kind} of {task.subject} failed unexpectedly",

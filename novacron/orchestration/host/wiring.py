@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from pathlib import Path
 
-from novacron.database.host_records import HostRecords
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import VmAdmission
 from novacron.orchestration.host.context import NodeContext
@@ -12,6 +12,7 @@ from novacron.orchestration.host.guest_networks import Ports
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.host.pool_evidence import NodeEvidence
 from novacron.orchestration.host.power import VmPower
+from novacron.orchestration.host.records import RecordsWithReserve
 from novacron.tasks.events import Events
 from novacron.tasks.queue import Tasks
 from novacron.vm.hypervisor import Hypervisor
@@ -29,12 +30,16 @@ def build_host(
     def count_trash_entries(pool: str) -> int:
         return count(pool) if (count := hooks.count_trash_entries.loaded) else 0
 
-    records = HostRecords(data.root / "vm" / "state.db", data)
+    async def admit_write(path: Path, size_bytes: int, what: str) -> None:
+        if admit := hooks.admit_write.loaded:
+            await admit(path, size_bytes, what)
+
+    records = RecordsWithReserve(data)
     events = Events()
     inventory = Inventory(records, events.publish)
     tasks = Tasks(records, events, context.settings, missing_handlers)
     evidence = NodeEvidence(inventory, tasks, context.peers)
-    pools = Pools(vm_settings, data, evidence, count_trash_entries)
+    pools = Pools(vm_settings, data, evidence, count_trash_entries, context.own.name, admit_write)
     hypervisor = Hypervisor(
         vm_settings, data, pools, lambda guest: power.publish_state(guest), Ports(hooks)
     )

@@ -63,7 +63,7 @@ from novacron.vm.devices.registry import (
     migration_blockers,
     writable_disks,
 )
-from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
+from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmUnresponsiveError
 from novacron.vm.hypervisor import START_TIMEOUT_SECONDS
 from novacron.vm.live import attached_backup, migration, mirroring, overlays
 from novacron.vm.live.migration import MigrationLimits
@@ -270,6 +270,12 @@ class MigrationSource:
                 why=request.why,
                 remedy="check the destination's disk; if no VM there uses the image, delete it and import it again",
             )
+        if request.move in self._migrations and request.no_space:
+            self._migrations[request.move] = VmCapacityError(
+                request.no_space,
+                why="the destination has stopped the migration, and the VM stays where it is",
+                remedy="free space there, or migrate to another node",
+            )
         under_way = request.move in self._migrations or request.move in self._storage.probing
         return LeavingResponse(under_way=under_way)
 
@@ -383,7 +389,7 @@ class MigrationSource:
                 # The destination may start the VM at once, and a disk allows only one writer.
                 await self._power.stop(vm, force=True, timeout_seconds=0)
             else:
-                held = await overlays.mark_paused(guest)
+                held = await overlays.mark_paused(guest, leaving=True)
                 memory = self._memory.sending(
                     task, guest, node, move, terms, indexes, min(lanes, prepared.lanes), flow
                 )
@@ -397,7 +403,7 @@ class MigrationSource:
             taken = await TAKE.call(self._peers, node.id, take)
             if not stopped:
                 resumed_at = taken.resumed_at(requested_at, trio.current_time())
-                downtime = resumed_at - guest.stopped_at if held else 0.0
+                downtime = resumed_at - max(guest.stopped_at, memory_began) if held else 0.0
                 result["downtime_seconds"] = round(downtime, 3)
                 result["memory_seconds"] = round(resumed_at - memory_began, 3)
         result["seconds"] = round(trio.current_time() - began, 3)

@@ -172,6 +172,9 @@ class Replication:
                 check_replicable(vm, self._pools.all())
                 await self._pools.require_present(pools_of(vm, self._inventory.images))
                 await self._release_disk_snapshot(id, rounds)
+                if id in self._power.guests:
+                    # Before a holder is chosen, which would get the blame and lose the replica.
+                    await point_in_time.require_scratch_space(self._pools, vm)
                 node = await self._choose_holder(vm, rounds)
                 await self._check_spec_version(node, vm)
                 rounds.released = False

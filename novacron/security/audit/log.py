@@ -21,8 +21,10 @@ from typing import TYPE_CHECKING, Any, Literal
 from novacron import documents
 from novacron.data_directory import DataDirectory
 from novacron.disk_full import has_been_ready, is_disk_full
+from novacron.disk_reserve import WRITE_RETRIES, make_room
 from novacron.durable import fsync_directory
 from novacron.observe import Counter
+from novacron.security.access.policy import FREES_SPACE
 from novacron.security.audit.denials import DenialBudget
 from novacron.security.audit.head import AuditHead
 from novacron.security.audit.record import GENESIS, AuditEntry, seal
@@ -56,6 +58,11 @@ class _PendingRecord:
         self.entry = entry
         self.written = False
         self.error: StorageFailedError | None = None
+
+    @property
+    def frees_space(self) -> bool:
+        fields = self.entry.fields
+        return fields["action"] in FREES_SPACE and fields["outcome"] != "denied"
 
 
 class AuditLog:
@@ -308,31 +315,17 @@ class AuditLog:
             raise AuditUnavailableError(
                 "cannot write the audit log",
                 why=self.failure,
-                remedy="free space on the disk or repair it; until then changes are refused (audit_on_failure: continue allows them); see the runbook audit-broken",
+                remedy=f"free space on the disk of {self.directory} or repair it; until then changes are refused (audit_on_failure: continue allows them); see the runbook audit-broken",
                 key="security.audit_on_failure",
             ) from error
 
     def _write(self, batch: list[_PendingRecord]) -> None:
         """Write a batch of records, setting ``written`` or ``error`` on each instead of raising."""
         try:
-            with file_lock(self._lock_path):
-                if self._is_position_stale():
-                    self._recover_end_position()
-                entries = [pending.entry for pending in batch]
-                if self._lost:
-                    entries.insert(
-                        0, self._build_system_entry("audit.lost", {"records": self._lost})
-                    )
-                entries = entries or [
-                    self._build_system_entry("audit.resumed", {"after": self.failure})
-                ]
-                before = self._position.path if self._position else None
-                deferred = list(self._deferred)
-                self._write_entries_durably(deferred + entries)
-                del self._deferred[: len(deferred)]
-                self._lost = 0
-                if before is not None and self._position and self._position.path != before:
-                    self._prune_after_rotation()
+            if any(pending.frees_space for pending in batch):
+                self._append_with_reserve(batch)
+            else:
+                self._append(batch)
         except (OSError, StorageFailedError, LockedError) as exc:
             failure = self._record_failure(exc, len(batch))
             for pending in batch:
@@ -348,6 +341,36 @@ class AuditLog:
         for pending in batch:
             pending.written = True
         _RECORDS.inc(by=len(batch))
+
+    def _append_with_reserve(self, batch: list[_PendingRecord]) -> None:
+        for retries_left in reversed(range(WRITE_RETRIES + 1)):
+            # Even if the record fits: the action that follows needs a little space too.
+            make_room(self._data)
+            try:
+                self._append(batch)
+                break
+            except (OSError, StorageFailedError) as exc:
+                if not (retries_left and is_disk_full(exc)):
+                    raise
+                self.close_blocking()
+
+    def _append(self, batch: list[_PendingRecord]) -> None:
+        with file_lock(self._lock_path):
+            if self._is_position_stale():
+                self._recover_end_position()
+            entries = [pending.entry for pending in batch]
+            if self._lost:
+                entries.insert(0, self._build_system_entry("audit.lost", {"records": self._lost}))
+            entries = entries or [
+                self._build_system_entry("audit.resumed", {"after": self.failure})
+            ]
+            before = self._position.path if self._position else None
+            deferred = list(self._deferred)
+            self._write_entries_durably(deferred + entries)
+            del self._deferred[: len(deferred)]
+            self._lost = 0
+            if before is not None and self._position and self._position.path != before:
+                self._prune_after_rotation()
 
     def _is_position_stale(self) -> bool:
         """Return whether the cached end position no longer matches the log on disk."""
