@@ -273,6 +273,7 @@ FREES_SPACE = frozenset(
     | {"replica.delete", "replica.drop", "backup.delete", "backup.target.prune"}
     | {"vm.stop", "vm.pause", "task.cancel", "transfer.cancel", "amst.drop"}
     | {"vm.migrate", "vm.disk.move", "vm.withdraw", "node.cordon", "node.drain"}
+    | {"cluster.shutdown", "shutdown.guests", "shutdown.node", "shutdown.cancel"}
     # A migration sends over a link, which either node may open.
     | {"amst.link"}
 )
