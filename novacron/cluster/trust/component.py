@@ -235,6 +235,8 @@ class ClusterTrust(ObservableComponent):
 
     async def _start_renewal_tasks(self, nursery: trio.Nursery) -> None:
         requests = await trio.to_thread.run_sync(self._get_requests)
+        # The node may have stopped meanwhile, and closed the certificates that these read at once.
+        await trio.lowlevel.checkpoint()
         nursery.start_soon(requests.run_renewals)
         nursery.start_soon(requests.run_rotation_reports, self._bundles.has_old_ca_sessions)
 
