@@ -132,7 +132,9 @@ class DiskGuard:
             except OSError as exc:
                 # It shows in `doctor`, and must not delay the next poll.
                 reserve.refill_error = exc.strerror or str(exc)
-        await self._for_each_guest(pause=False)
+        # If space has appeared during this pass, the next one refills the reserve first.
+        if is_full == reserve.is_full and (is_full or refill):
+            await self._for_each_guest(pause=False)
         self._publish()
         seconds = reserve.usage.free_bytes / FASTEST_BYTES_PER_SECOND
         return min(
