@@ -10,6 +10,7 @@ import runpy
 import sys
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 from tests.model.cluster.plants import PLANTS
 
@@ -29,6 +30,10 @@ def _use_boot_id(file: Path) -> None:
 
 def _skew_clock(seconds: int) -> None:
     """As in tests/trials/skewed_node.py."""
+    from novacron.vm.backups import processes
+
+    # restic's locks have the true time, and are compared with the start of its process.
+    processes.time = SimpleNamespace(time=time.time)
     true_ns = time.time_ns
     time.time_ns = lambda: true_ns() + seconds * 10**9
     time.time = lambda: time.time_ns() / 1e9
