@@ -88,4 +88,4 @@ def check_done(task: Task) -> None:
             error.get("what") or f"{task.kind} of {task.subject} was {task.state}",
             why=error.get("why", ""),
             remedy=error.get("remedy", ""),
-        )
+        ).on_node(error.get("node"))

@@ -24,8 +24,10 @@ from novacron.orchestration.host.failover_checks import (
 from novacron.orchestration.host.guest_networks import Availability, networks_of
 from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.host.inventory import Inventory
+from novacron.orchestration.host.mixed_releases import MixedReleases
 from novacron.orchestration.host.names import VmNameGuard
 from novacron.orchestration.host.ports import check_ports
+from novacron.orchestration.host.record_size import check_record_growth
 from novacron.record import Record
 from novacron.stored import Stored
 from novacron.tasks.stored_records import load_records
@@ -115,6 +117,7 @@ class VmAdmission:
         hooks: Hooks,
     ) -> None:
         self.networks = Availability(hooks)
+        self.releases = MixedReleases(hooks)
         self._settings = settings
         self._records = records
         self._inventory = inventory
@@ -265,8 +268,11 @@ class VmAdmission:
         )
 
     async def _check_spec_version(self, request: _AdmissionRequest) -> None:
-        """Raise unless this node's release supports every setting that the VM uses."""
+        """Raise unless this node's release supports the VM, and those that protect it a change."""
         check_receiver(request.vm, SPEC_VERSION, request.error_summary, "this node")
+        changes_vm = request.purpose in (Purpose.EDIT, Purpose.RESTORE)
+        if changes_vm and (now := self._inventory.vms.get(request.vm.id)) is not None:
+            self.releases.check_change(now, request.vm)
 
     async def _check_placement_rules(self, request: _AdmissionRequest) -> None:
         vm = request.vm
@@ -309,6 +315,7 @@ class VmAdmission:
             if why := failover_blocker(vm, {}, pools):
                 raise VmUnavailableError(f"{vm.name} cannot run here", why=why)
         elif request.purpose in _NEW or request.purpose is Purpose.EDIT:
+            check_record_growth(request.error_summary, vm, request.before)
             # In other operations a VM that loses fail-over is shown as exposed and keeps running.
             policy_changes = request.changes(lambda vm: (vm.on_node_loss, vm.replicate_seconds))
             added = _pools_used_by(vm) - _pools_used_by(request.before)

@@ -10,6 +10,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.record_size import check_room_for_snapshot
 from novacron.orchestration.storage.requests import DeleteSnapshot, RestoreSnapshot, TakeSnapshot
 from novacron.orchestration.storage.restores import VmRestores, vm_at_snapshot
 from novacron.orchestration.storage.temporary_snapshots import reader_of
@@ -25,6 +26,7 @@ from novacron.vm.devices.registry import check_state_can_be_saved, writable_disk
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.live import attached_backup, saved_memory
 from novacron.vm.live import overlays as live_layers
+from novacron.vm.qemu import ram_padding
 from novacron.vm.spec import Snapshot, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.drivers import driver_for
@@ -104,6 +106,7 @@ class Snapshots:
                     remedy=f"choose another name, or delete the snapshot: novacron vm snapshots {vm.name} --delete {snapshot.name}",
                 )
         self._overlays.check_snapshot_limit(vm)
+        check_room_for_snapshot(f"cannot create another snapshot of {vm.name}", vm)
         memory = arguments.memory and vm.id in self._power.guests
         if memory:
             check_state_can_be_saved(
@@ -154,6 +157,7 @@ class Snapshots:
                 await snapshot_disks_and_state()
         else:
             size = vm.memory_bytes
+            padded = ram_padding.is_padded(await ram_padding.running_bytes(guest))
             saved = await saved_memory.save(
                 guest,
                 driver_for(self._pools, vm.pool),
@@ -162,7 +166,11 @@ class Snapshots:
                 lambda part: context.progress("saving memory", int(part * size), size, "bytes"),
             )
             snapshot = snapshot.model_copy(
-                update={"memory_bytes": saved.bytes, "paused_seconds": saved.paused_seconds}
+                update={
+                    "memory_bytes": saved.bytes,
+                    "paused_seconds": saved.paused_seconds,
+                    "padded_ram": padded,
+                }
             )
         result = {
             "id": vm.id,
