@@ -203,7 +203,8 @@ def test_a_full_disk_pauses_its_guests_and_allows_the_remedies(
     full.mount_data_disk(DATA_DISK)
     findings = "sudo novacron doctor --json"
     wait_for(lambda: "disk.full" not in full.attempt(findings).stdout, "the node to see the space")
-    full.novacron("node uncordon")
+    full.novacron("node undrain")
+    wait_for(lambda: witnessed.places()["mail"] == full.name, "the guest to return")
     witnessed.wait_until_protected()
     assert witnessed.starts() == before
 

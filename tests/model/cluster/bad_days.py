@@ -47,7 +47,7 @@ class BadDays(WholeSteps):
                 victim.execute("node", "drain")
                 site.until_counting(site.without([victim]))
         if drains:
-            victim.execute("node", random.choice(("undrain", "uncordon")))
+            victim.execute("node", "undrain")
         site.until_whole()
         assert self._identities() == before, "a full disk restarted a guest"
 
