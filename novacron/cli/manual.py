@@ -40,7 +40,7 @@ COMMAND_GROUPS = {
     },
     "novacron cluster": {
         "Membership": ("status init add join", ""),
-        "Maintenance": ("maintain", ""),
+        "Maintenance": ("maintain shutdown", ""),
         "Backup and recovery": ("backup restore recover", ""),
     },
 }
