@@ -2,6 +2,7 @@
 
 import contextlib
 import glob
+import shutil
 from pathlib import Path
 
 
@@ -18,3 +19,8 @@ def contents(root: Path, pattern: str) -> list[bytes]:
         with contextlib.suppress(FileNotFoundError):
             found.append(path.read_bytes())
     return found
+
+
+def copy_data_directory(source: Path, target: Path) -> None:
+    """Leave out what a node creates only if it runs long enough: sockets, and its disk reserve."""
+    shutil.copytree(source, target, ignore=shutil.ignore_patterns("*.sock", "reserve"))

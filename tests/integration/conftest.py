@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,6 +9,7 @@ import pytest
 
 from tests.integration.node_process import boot_once
 from tests.integration.two_nodes import Pair, for_one_test, start_both, two_nodes
+from tests.listing import copy_data_directory
 
 
 @pytest.fixture(scope="session")
@@ -22,7 +22,7 @@ def booted(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def data(booted: Path, tmp_path: Path) -> Path:
-    shutil.copytree(booted, tmp_path / "data")
+    copy_data_directory(booted, tmp_path / "data")
     return tmp_path / "data"
 
 

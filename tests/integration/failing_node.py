@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Mapping
@@ -17,6 +16,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from tests.integration.fork_server import Boot
+from tests.listing import copy_data_directory
 from tests.prerequisites import require_root
 
 REPOSITORY = Path(__file__).resolve().parents[2]
@@ -75,7 +75,7 @@ class Scene:
 
     def booted_before(self) -> Path:
         """Fill the data directory with what a node leaves that was READY once and stopped."""
-        shutil.copytree(self._lived(NODE_ID), self.data)
+        copy_data_directory(self._lived(NODE_ID), self.data)
         return self.data
 
     def another_booted_before(self) -> Path:

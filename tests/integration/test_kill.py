@@ -21,6 +21,7 @@ from novacron.boot.checkpoint import CHECKPOINTS
 from novacron.cli import main
 from novacron.data_directory import DataDirectory
 from tests.integration.node_process import Event, NodeProcess, boot_once
+from tests.listing import copy_data_directory
 from tests.sampling import share
 
 SHARDS, KILLS = (4, int(os.environ["KILLS"])) if "KILLS" in os.environ else (1, 4)
@@ -164,7 +165,7 @@ def test_a_node_killed_at_a_checkpoint_boots_again(
 ) -> None:
     data = tmp_path / "data"
     if booted:
-        shutil.copytree(reference.data, data)
+        copy_data_directory(reference.data, data)
 
     def written(event: Event) -> bool:
         return (event["event"], event.get("name")) == ("checkpoint_written", checkpoint)
@@ -229,7 +230,7 @@ def test_a_node_killed_at_random_moments_boots_again(
 ) -> None:
     rng = random.Random(shard)
     old = tmp_path / "old"
-    shutil.copytree(reference.data, old / "data")
+    copy_data_directory(reference.data, old / "data")
     for number in range(KILLS):
         fresh = number % 2 == 0
         data = (tmp_path / f"fresh{number}" if fresh else old) / "data"

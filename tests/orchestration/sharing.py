@@ -38,6 +38,7 @@ def state_of(service):
         store=store,
         started_service=service,
         is_standalone=False,
+        available=False,
         uses_external_etcd=False,
     )
 

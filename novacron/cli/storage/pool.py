@@ -77,7 +77,7 @@ def _register_add_and_remove(actions: Subparsers) -> None:
     )
     add.add_argument("pool", type=parse_name, metavar="NAME", help="storage pool name")
     kind = add.add_mutually_exclusive_group(required=True)
-    kind.add_argument("--shared", metavar="DIRECTORY", help="where every host mounts the storage")
+    kind.add_argument("--shared", metavar="MOUNTPOINT", help="where every host mounts the storage")
     kind.add_argument("--rbd", metavar="POOL", help="the pool's name in Ceph")
     add.add_argument("--ceph-config", metavar="FILE", help="with --rbd: a ceph.conf with mon_host")
     add.add_argument(

@@ -13,7 +13,8 @@ from tests.api.nodes import Node, Pair
 from tests.api.routes import OPERATIONS
 from tests.api.vm_layer import SMALL_VM, Vm
 
-PLANS = [row for row in OPERATIONS if row.dry_run == "always"]
+PLANS = [row for row in OPERATIONS if row.dry_run == "always" and row.action != "cluster.shutdown"]
+"""Without the one for administrators, whose role is not forwarded to another node."""
 BODIES: dict[str, dict[str, Any]] = {
     "vm.create.plan": SMALL_VM | {"name": "db"},
     "vm.import.plan": {"descriptor": "name: db\nsata0: local:vm-100-disk-0"},
@@ -35,6 +36,12 @@ def test_every_operation_with_a_dry_run_declares_it() -> None:
         assert (row.dry_run == "always") == row.path.endswith("/plan"), row.name
         on_request = "dry_run" in row.request_record().model_fields
         assert (row.dry_run == "on request") == on_request, row.name
+
+
+async def test_the_plan_of_a_shutdown_on_the_node_that_is_asked(node: Node) -> None:
+    async with calling(node, Role.ADMIN) as client:
+        assert (await client.post("/api/v1/cluster/shutdown/plan")).is_success
+    assert audited(node) == [("cluster.shutdown.plan", True)]
 
 
 async def test_by_rest_on_the_node_that_is_asked_and_on_the_one_that_answers(

@@ -162,7 +162,12 @@ def test_every_value_that_the_node_accepts_is_admitted(document: dict[str, Any])
         least = {
             name: next(
                 value
-                for value in ("lifetimes", *candidates(schemas[name], places[name]), "02:00")
+                for value in (
+                    "lifetimes",
+                    *candidates(schemas[name], places[name]),
+                    "02:00",
+                    "/mnt",
+                )
                 if not any(faults(document, schemas[name], value))
             )
             for name in required

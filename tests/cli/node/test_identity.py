@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from pathlib import Path
 
 import pytest
@@ -13,6 +12,7 @@ from novacron.database.sqlite.schema import initialize, read_state
 from novacron.environment.identity import decode_identity
 from novacron.units import NodeId
 from tests.cli.booted import Booted
+from tests.listing import copy_data_directory
 from tests.security.stand_ins import NODE_ID, OTHER_ID, make_security
 
 
@@ -24,7 +24,7 @@ def copy(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Booted:
     (original.directory.database / "novacron.db").touch()
     initialize(original.directory.database / "novacron.db", NodeId(NODE_ID))
     (original.directory.root / "dwcp" / "outgoing").mkdir(parents=True)
-    shutil.copytree(original.directory.root, tmp_path / "copy")
+    copy_data_directory(original.directory.root, tmp_path / "copy")
     original.directory = DataDirectory(tmp_path / "copy")
     return original
 

@@ -43,7 +43,7 @@ async def test_whatever_would_make_a_record_too_large_is_refused(new_data_direct
         await ended(parts, await parts.snapshots.create(TakeSnapshot(vm="db", name="one"), "test"))
         db = await with_size(parts, db, record_size.MAX_ACCEPTED_BYTES)
         rule = {"firewall": Firewall(rules=(FirewallRule(),))}
-        settings = PortSettings(parts.inventory, parts.tasks, None, None)
+        settings = PortSettings(parts, None, None)
         for grow in (
             lambda: parts.snapshots.create(TakeSnapshot(vm="db", name="two"), "test"),
             lambda: parts.snapshots.restore(RestoreSnapshot(vm="db", snapshot="one"), "test"),

@@ -106,7 +106,7 @@ async def test_the_reserve_is_left_alone(data_directory: DataDirectory, small_di
     await pools.require_space(small, 300_000, "image a")
     with pytest.raises(
         VmCapacityError,
-        match=r"image a .*small: 488\.3 KiB",
+        match=r"image a .*small on this node: 488\.3 KiB",
     ):
         await pools.require_space(small, 500_000, "image a")
 
