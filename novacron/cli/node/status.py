@@ -109,7 +109,8 @@ def show_node_status(args: argparse.Namespace) -> int:
         # The rest of the status still helps, for example while the node stops.
         condition = _unknown_condition("node.unchecked", f"{error.what}: {error.why}")
     if args.watch:
-        args.essence = {**response, "uptime_seconds": None, "condition": without_space(condition)}
+        clocks = dict.fromkeys(("uptime_seconds", "host_uptime_seconds"))
+        args.essence = {**response, **clocks, "condition": without_space(condition)}
     if args.json:
         print(as_json({**response, "condition": condition}))
         return 0
@@ -133,6 +134,8 @@ def _status_fields(response: Mapping[str, Any]) -> dict[str, Any]:
             shown[name] = f"{format_time(value)}, {format_relative(value)}"
         elif name == "ready_seconds" and isinstance(value, int | float):
             shown["ready after"] = format_seconds(value)
+        elif name == "host_uptime_seconds" and isinstance(value, int | float):
+            shown["host uptime"] = format_seconds(value)
         elif name != "uptime_seconds":
             shown[name.replace("_", " ")] = value
     return shown

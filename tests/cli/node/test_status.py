@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import http.client
 import json
 import os
@@ -17,6 +18,7 @@ import pytest
 from novacron.cli import endpoint
 from novacron.cli.client import client_for, is_loopback, split_address
 from novacron.cli.context_file import read_token
+from novacron.cli.node.status import show_node_status
 from novacron.cli.output.tables import cell, pairs, table
 from novacron.cli.parser import build_parser
 from novacron.data_directory import DataDirectory
@@ -387,3 +389,20 @@ def test_tables_and_pairs_show_every_kind_of_value() -> None:
     assert pairs({"list": [{"a": 1, "b": 2}], "empty": {}}) == (
         "list:\n  - a: 1\n    b: 2\nempty: -"
     )
+
+
+def test_passing_time_is_no_change_for_watch(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def essence(state: str, seconds: float) -> object:
+        answers = {
+            "status": {"state": state, "uptime_seconds": seconds, "host_uptime_seconds": seconds},
+            "condition": {"state": "healthy", "reasons": [], "storage": []},
+        }
+        monkeypatch.setattr("novacron.cli.node.status.client_for", lambda args: answers)
+        args = argparse.Namespace(watch=True, json=False)
+        show_node_status(args)
+        return args.essence
+
+    assert essence("ready", 7200.125) == essence("ready", 7202.5) != essence("degraded", 7202.5)
+    assert "7200.125" not in capsys.readouterr().out
