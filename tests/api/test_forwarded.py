@@ -36,6 +36,7 @@ from tests.api.vm_layer import (
     parts,
 )
 from tests.api.websocket.test_streams import opened, refusal
+from tests.waiting import DEADLINE
 
 
 async def test_a_vm_is_stopped_from_another_node_and_its_task_followed(
@@ -101,6 +102,11 @@ async def test_answers_and_errors_are_those_of_the_vms_node(pair: Pair, web_on_b
                 await done(pair.a, found)
             elif status == 200:
                 same = await direct.get(path.replace("/nodes/b", "").replace("@b", ""))
+                # A loop may run, or a feature load, between two readings of a live node.
+                deadline = trio.current_time() + DEADLINE
+                while found.json() != same.json() and trio.current_time() < deadline:
+                    await trio.sleep(0.1)
+                    found, same = await client.get(found.url), await direct.get(same.url)
                 assert found.json() == same.json(), path
 
 
