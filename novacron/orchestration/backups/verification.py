@@ -8,6 +8,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
+from novacron.orchestration.backups import core
 from novacron.orchestration.backups.catalog import BackupCatalog, byte_progress
 from novacron.orchestration.backups.requests import VerifyBackup
 from novacron.orchestration.backups.restores import choose_pool
@@ -82,7 +83,7 @@ class BackupVerification:
             repository, index = await self._catalog.open(task, target.name, vm_id)
             backup = self._catalog.choose(index, target.name, request.source, request.at)
             # It may be that of a later backup, which an intact older one must not cover up.
-            if index.unreadable and not backup.id.startswith(request.source.lower()):
+            if index.unreadable and not core.with_id([backup], request.source):
                 raise repository.damaged(index.unreadable[0])
         except NovaCronError as exc:
             if vm_id:

@@ -1,10 +1,12 @@
 """Restores as a new VM, into an existing one and of everything; verification and attached disks."""
 
 import os
+from types import SimpleNamespace
 
 import pytest
 
 from novacron.api.operations import responses
+from novacron.orchestration.backups import creation
 from novacron.orchestration.backups.requests import (
     AttachBackup,
     ListBackups,
@@ -141,7 +143,11 @@ async def test_damage_is_reported_and_leaves_nothing_behind(a, tmp_path):
     assert [one["complete"] for one in await listed(a)] == [True, False]
 
 
-async def test_an_older_backup_does_not_pass_for_a_later_one_that_is_unreadable(a, b, tmp_path):
+async def test_an_older_backup_does_not_pass_for_a_later_one_that_is_unreadable(
+    a, b, tmp_path, monkeypatch
+):
+    ids = iter(["db" + "1" * 14, "db" + "2" * 14])  # The VM's name must not pass for an id.
+    monkeypatch.setattr(creation, "secrets", SimpleNamespace(token_hex=lambda size: next(ids)))
     await create(a, "db", start=False)
     first, second = (await back_up(a))["backup"], (await back_up(a))["backup"]
     line = f"restic snapshots | grep -F '/{second['id']}.json' | cut -c-8"
