@@ -19,6 +19,7 @@ from novacron.orchestration.controller import Controller
 from novacron.orchestration.host.inventory import Inventory
 from novacron.stored import new_id
 from novacron.tasks.queue import ENDED, Tasks
+from novacron.vm.backups.index import MAX_CLOCK_SKEW_SECONDS
 from novacron.vm.spec import Vm
 
 _failed = Gauge(
@@ -71,7 +72,9 @@ class VerificationRunner:
         if waiting and (first := min(waiting))[0] <= now - RETRY_SECONDS:
             vm = waiting[first]
             self._tried_at[schedule.target, vm.id] = now
-            request = VerifyBackup(target=schedule.target, source=vm.id)
+            # A backup from a clock that was far ahead would be verified in place of every new one.
+            until = time.time() + MAX_CLOCK_SKEW_SECONDS
+            request = VerifyBackup(target=schedule.target, source=vm.id, at=until)
             arguments = VerifyTask(
                 id=new_id(), request=request, schedule=schedule.name, run_at=run_at
             )

@@ -158,6 +158,23 @@ async def test_a_schedule_does_not_verify_an_older_backup_in_place_of_an_unreada
     assert states(await status(b)) == {"db": "failed"}
 
 
+async def test_a_schedule_does_not_verify_a_backup_from_a_clock_that_was_far_ahead(
+    a, calendar, monkeypatch
+):
+    for module in (creation, verification_runner):
+        monkeypatch.setattr(module, "time", calendar)
+    a.stop_work("verify backups by schedule")
+    await create(a, "db", start=False)
+    calendar.days = 1000
+    await back_up(a)
+    await set_schedule(a, all=True, verify="daily")
+    calendar.days = 1
+    await run_once(a)
+    await a.backups.verification_runner._reconcile(WHOLE)
+    [id] = [task["id"] for task in a.tasks.list() if task["kind"] == "backup.verify"]
+    assert (await a.tasks.wait_ended(id)).result["backup"]["schedule"] == "nightly"
+
+
 async def test_a_paused_schedule_does_not_verify(a, calendar, monkeypatch):
     for module in (creation, verification_runner):
         monkeypatch.setattr(module, "time", calendar)
