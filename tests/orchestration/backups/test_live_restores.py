@@ -9,6 +9,7 @@ import trio
 from novacron.api.operations import responses
 from novacron.orchestration.backups import live_copies
 from novacron.orchestration.backups.component import Backups
+from novacron.orchestration.backups.creation import BackupTask
 from novacron.orchestration.backups.holds import HOLDS
 from novacron.orchestration.backups.requests import (
     AttachBackup,
@@ -17,6 +18,7 @@ from novacron.orchestration.backups.requests import (
     ReplaceFromBackup,
     RestoreBackup,
 )
+from novacron.orchestration.backups.runner import RetentionTask
 from novacron.orchestration.migration.requests import MigrateVm
 from novacron.orchestration.requests import DeleteVm, OfVm, StopVm
 from novacron.orchestration.storage.requests import (
@@ -37,7 +39,17 @@ from tests.orchestration.backups.nodes import (
     migrate,
     restored,
 )
-from tests.orchestration.qemu_host import MIB, create, disk_path, failure, layers, state, until
+from tests.orchestration.backups.test_runner import set_schedule
+from tests.orchestration.qemu_host import (
+    MIB,
+    create,
+    disk_path,
+    ended,
+    failure,
+    layers,
+    state,
+    until,
+)
 from tests.orchestration.replicas import write
 from tests.vm.backups.repositories import PASSWORD
 
@@ -192,6 +204,23 @@ async def test_a_vanished_target_loses_no_write(a, copying, tmp_path):
     await do(a, a.commands.start, OfVm(vm="db"))
     await copied(a)
     assert disks(a) == with_write(content, MIB)
+
+
+async def test_retention_on_another_node_spares_a_backup_until_it_is_copied(a, b, copying):
+    async def run(arguments):
+        return await ended(b, await b.tasks.enqueue(arguments, "nightly"))
+
+    vm = await create(b, "original", start=False)
+    await set_schedule(b, all=True, keep_last=1)
+    for due_at in (1, 2):
+        await run(BackupTask(vm=vm.id, target="vault", schedule="nightly", due_at=due_at))
+    older, _ = (one["id"] for one in await listed(b))
+    await do(a, a.backups.restores.restore, LIVE.model_copy(update={"source": older, "name": "db"}))
+    assert (await run(RetentionTask(schedule="nightly")))["deleted"] == []
+
+    copying.set()
+    await copied(a)
+    assert (await run(RetentionTask(schedule="nightly")))["deleted"] == [older]
 
 
 async def test_a_backup_is_released_with_the_vm_that_reads_it(a, b, copying):

@@ -85,6 +85,17 @@ async def test_a_deletion_that_restic_only_claims_is_an_error(vault, tmp_path):
     assert (await vault.index()).backups == [first]
 
 
+async def test_files_stay_that_a_live_restore_began_to_read_during_their_deletion(vault):
+    first = await back_up(vault, "first")
+
+    async def held():
+        assert (await vault.index()).backups == []
+        return set(first.files)
+
+    await vault.delete(await vault.index(), [first], held=held)
+    assert await vault.read(await vault.index(), "first.raw") == b"data"
+
+
 async def test_the_free_space_on_an_openssh_server_is_what_its_user_may_fill(vault, tmp_path):
     (tmp_path / "bin/sftp").write_text(f"#!/bin/sh\ncat >/dev/null; echo '{OPENSSH_DF}'\n")
     (tmp_path / "bin/sftp").chmod(0o755)
