@@ -39,6 +39,7 @@ async def test_the_lock_of_an_unknown_host_stays_and_stops_no_restore(vault, tmp
     [lock] = lock_files(tmp_path / "vault")
     index, vault = await vault.index(), opened(tmp_path, notes.append)
     assert await vault.read(index, "first.json") == b"{}"
+    await opened(tmp_path, notes.append).check()
     assert notes == []
 
     command = f"novacron backup target unlock vault --host {socket.gethostname()}"
