@@ -55,6 +55,7 @@ vms:
   web: {cpus: 3, firewall: {rules: deny any from c}}  # c has no reserved address
   a:
     image: absent  # not found
+    kernel: vmlinuz  # image import --kind boot
     near: nobody  # neither in the file
     pool: fast  # no node has
     boot_order: floppy  # no device

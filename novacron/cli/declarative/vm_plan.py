@@ -147,8 +147,9 @@ class _Planner:
         if image is None and kind == "disk" and is_catalog_name(reference):
             return None  # The scheduler checks the name, and downloads the image.
         if image is None:
+            option = " --kind boot" if kind == "boot" else ""
             self._site.report(
-                line, f"image {reference} not found; add it with `novacron image import`"
+                line, f"image {reference} not found; add it with `novacron image import{option}`"
             )
         elif image["kind"] != kind:
             self._site.report(line, f"image {reference} is of kind {image['kind']}, not {kind}")

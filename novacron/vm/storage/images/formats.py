@@ -229,7 +229,7 @@ def _reject_unsupported_image_format(file: BinaryIO, head: bytes, size: int, nam
         raise import_error(
             name,
             "the file is a Linux kernel or initrd, not a disk",
-            "create a VM with --kernel FILE and --initrd FILE",
+            "import it with --kind boot, or create a VM with --kernel FILE and --initrd FILE",
         )
 
 

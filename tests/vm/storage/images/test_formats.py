@@ -112,3 +112,11 @@ def test_no_content_breaks_it(
     except VmInvalidError as exc:
         found = exc
     assert found.size_bytes >= 0 if isinstance(found, ImageFormat) else found.why and found.remedy
+
+
+def test_the_refusal_of_a_kernel_names_the_option_that_imports_it(disk: Path) -> None:
+    disk.write_bytes(bytes(0x202) + b"HdrS" + bytes(4096))
+    with pytest.raises(VmInvalidError) as caught:
+        _look(disk)
+    assert "--kind boot" in caught.value.remedy
+    assert _look(disk, "boot").kind == "boot"
