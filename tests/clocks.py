@@ -23,4 +23,9 @@ def slowed(clock: MockClock) -> Iterator[None]:
     try:
         yield
     finally:
-        clock.rate = 1
+        resume(clock)
+
+
+def resume(clock: MockClock) -> None:
+    """Return to the real pace, also within :func:`slowed`, once the time-out may strike."""
+    clock.rate = 1

@@ -101,7 +101,7 @@ async def until(node: Node, action: str, *expected: str) -> None:
     """Wait for the outcomes on record: the last is written after the client has heard of it."""
     while len(found := outcomes(node, action)) < len(expected):
         await trio.sleep(0.01)
-    assert tuple(found) == expected
+    assert tuple(found) == expected, found
 
 
 def records(node: Node) -> list[dict[str, Any]]:

@@ -7,10 +7,15 @@ from pathlib import Path
 
 import pytest
 
+from novacron.api.operations import cluster_reader
+from novacron.orchestration.nodes import forwarder, neighbours, own
 from tests.api.calling import Performed, watch_operations
 from tests.api.nodes import Node, Pair, paired, running
 from tests.api.transfers import Sender
 from tests.api.vm_layer import Guest, Vm, create_vm
+
+PEER_SECONDS = 20.0
+"""Below ``api.request_timeout``. With the product's limits, a busy peer counts as unreachable."""
 
 
 @pytest.fixture
@@ -21,8 +26,13 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
 
 
 @pytest.fixture
-async def pair(tmp_path: Path) -> AsyncIterator[Pair]:
+async def pair(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Pair]:
     """The real nodes a and b of one cluster, without VMs."""
+    for module in (forwarder, neighbours):
+        monkeypatch.setattr(module, "QUERY_TIMEOUT_SECONDS", PEER_SECONDS)
+    monkeypatch.setattr(neighbours.Neighbours.query_all, "__defaults__", (PEER_SECONDS,))
+    monkeypatch.setattr(cluster_reader, "TIMEOUT_SECONDS", PEER_SECONDS)
+    monkeypatch.setattr(own, "POOL_TIMEOUT_SECONDS", PEER_SECONDS)
     async with paired(tmp_path) as made:
         yield made
 

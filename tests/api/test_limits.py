@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from novacron.api.gate import ApiGate
 from novacron.api.rest.router import Router
@@ -15,6 +16,7 @@ from novacron.security import Role
 from novacron.security.audit.denials import MAX_PER_SOURCE
 from tests.api.calling import calling, records
 from tests.api.nodes import Node
+from tests.clocks import resume, slowed
 
 
 async def test_a_caller_above_the_rate_is_told_when_to_come_back(node: Node) -> None:
@@ -79,11 +81,16 @@ async def test_an_unauthenticated_body_is_not_read_at_all(node: Node) -> None:
 
 
 async def test_a_call_that_takes_too_long_is_ended(
-    node: Node, monkeypatch: pytest.MonkeyPatch
+    node: Node, monkeypatch: pytest.MonkeyPatch, steered_clock: MockClock
 ) -> None:
-    monkeypatch.setattr(node.environment, "refresh", trio.sleep_forever)
+    async def hang() -> None:
+        resume(steered_clock)
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(node.environment, "refresh", hang)
     async with calling(node, Role.OPERATOR, request_timeout=1.0) as client:
-        answer = await client.post("/api/v1/environment/refresh")
+        with slowed(steered_clock):
+            answer = await client.post("/api/v1/environment/refresh")
     assert (answer.status_code, answer.json()["key"]) == (503, "api.request_timeout")
     assert records(node)[-1]["outcome"] == "failure"
 

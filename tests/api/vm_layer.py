@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from types import SimpleNamespace
@@ -183,6 +183,7 @@ class Guest:
         self.error: OSError | None = None
         """What a connection fails with."""
         self.command_seconds = 0.0
+        self.on_command: Callable[[], None] = lambda: None
         running = SimpleNamespace(
             state="running",
             user_netdev="net0",
@@ -208,5 +209,6 @@ class Guest:
         return await self._connect(Path())
 
     async def _run(self, command: Sequence[str], *_: Any) -> SimpleNamespace:
+        self.on_command()
         await trio.sleep(self.command_seconds)
         return SimpleNamespace(exit_code=0, stdout=b"hello\n", stderr=b"", truncated=False)

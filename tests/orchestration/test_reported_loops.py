@@ -26,6 +26,7 @@ async def test_every_loop_is_listed_and_a_failing_one_shows_its_error(data_direc
         monkeypatch.setattr(usage, "sample_vms", fail)
         usage.controller.enqueue_all()
         await until(lambda: usage.controller.status()["errors"])
+        await until(lambda: node["storage"].services.trash.controller.status()["runs"])
 
         found = await loops()
         failing = {name: one["error"] for name, one in found.items() if one["state"] == "failing"}

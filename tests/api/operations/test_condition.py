@@ -13,7 +13,7 @@ from novacron.api.operations import cluster, condition, responses
 from novacron.cluster.state.component import StateComponent
 from novacron.errors import VmConflictError
 from novacron.orchestration.component import Orchestration
-from novacron.orchestration.nodes import forwarder, neighbours
+from novacron.orchestration.nodes import neighbours
 from novacron.orchestration.nodes.missing import MissingNode
 from novacron.orchestration.nodes.status import HostStatus, PoolSpace
 from novacron.orchestration.nodes.vm_list import VmList
@@ -31,9 +31,6 @@ from tests.integration.commands import Done, run_here
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep the verdict independent of the test host's speed and disk, and of earlier metrics."""
     monkeypatch.setattr(condition, "MEASURE_SECONDS", 60)
-    for module in (forwarder, neighbours):
-        monkeypatch.setattr(module, "QUERY_TIMEOUT_SECONDS", 60)
-    monkeypatch.setattr(neighbours.Neighbours.query_all, "__defaults__", (60,))
     monkeypatch.setattr("novacron.orchestration.nodes.condition.FILLING_FRACTION", 0)
     monkeypatch.setattr("novacron.monitoring.Monitoring.firing_alerts", lambda self: [])
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -375,9 +376,10 @@ async def test_every_backup_operation_answers_as_declared(
     isolate_restic(tmp_path, monkeypatch)
     location = str(quick_repository(tmp_path / "vault"))
     on_web = {"vm": "web", "target": "vault"}
+    not_soon = time.strftime("%H:%M", time.localtime(time.time() + 12 * 3600))
     async with call.at(node):
         await call("backup.target.add", name="vault", location=location, password=PASSWORD)
-        await call("backup.schedule.set", name="nightly", target="vault", at="02:00", all=True)
+        await call("backup.schedule.set", name="nightly", target="vault", at=not_soon, all=True)
         await call.task("backup.create", **on_web)
         await lists(call, BACKUPS)
         [backup] = (await call("backup.list", target="vault"))["backups"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import trio
+from trio.testing import MockClock
 
 from novacron.api.operations.responses import EventList
 from novacron.orchestration.requests import CreateVm, DeleteVm, EditVm, StopVm
@@ -12,6 +13,7 @@ from tests.api.calling import Performed, calling, records
 from tests.api.nodes import Node
 from tests.api.routes import OPERATIONS
 from tests.api.vm_layer import SMALL_VM, Guest, HeldTask, Vm, done, parts
+from tests.clocks import resume, slowed
 
 TASK_ID = "c0ffee00-3c1d-4d5a-8a5e-6f2b7c8d9e0f"
 
@@ -164,13 +166,15 @@ async def test_a_change_is_on_record_before_and_after(node: Node, web: Vm, guest
 
 
 async def test_a_call_may_take_as_long_as_its_request_says(
-    node: Node, guest: Guest, web: Vm
+    node: Node, guest: Guest, web: Vm, steered_clock: MockClock
 ) -> None:
     guest.command_seconds = 0.3
+    guest.on_command = lambda: resume(steered_clock)
     async with calling(node, Role.OPERATOR, request_timeout=0.2) as client:
         for timeout, status in ((30, 200), (0.01, 503)):
             body = {"command": ["sleep", "1"], "timeout": timeout}
-            answer = await client.post("/api/v1/vms/web/exec", json=body)
+            with slowed(steered_clock):
+                answer = await client.post("/api/v1/vms/web/exec", json=body)
             assert answer.status_code == status, answer.text
 
 

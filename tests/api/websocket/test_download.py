@@ -32,7 +32,7 @@ async def test_any_node_sends_the_archive(pair: Pair) -> None:
                 node, await client.put(f"/vms/import?name=via-{node.name}", content=answer.content)
             )
         assert answer.headers["content-disposition"] == "attachment"
-    await until(pair.a, "vm.export", "started", "success")
+        await until(node, "vm.export", "started", "success")
     await until(pair.b, "vm.export", *("started", "success") * 2)
 
 

@@ -23,13 +23,15 @@ from trio_websocket import (
 
 from novacron.api.operations.operation import Services
 from novacron.api.websocket.streams import Streams
+from novacron.api.websocket.upload import HttpUpload
 from novacron.http import websocket
 from novacron.security import Role
 from novacron.security.access.policy import RULES
-from tests.api.calling import base_url, outcomes, serving, until
+from tests import waiting
+from tests.api.calling import Performed, base_url, outcomes, serving, until
 from tests.api.nodes import Node
 from tests.api.vm_layer import Guest, HeldTask, Vm, create_vm_with_data, ended, features
-from tests.clocks import slowed
+from tests.clocks import resume, slowed
 
 MIB = 2**20
 
@@ -183,7 +185,16 @@ async def test_a_file_can_be_sent_as_a_body_of_any_size(node: Node, path: str) -
         assert (await client.put("/vms/web/console")).status_code == 426
 
 
-async def test_an_upload_that_stalls_or_breaks_off_is_ended(node: Node) -> None:
+async def test_an_upload_that_stalls_or_breaks_off_is_ended(
+    node: Node, monkeypatch: pytest.MonkeyPatch, steered_clock: MockClock
+) -> None:
+    accept = HttpUpload.accept
+
+    async def accept_and_resume(upload: HttpUpload) -> None:
+        await accept(upload)
+        resume(steered_clock)
+
+    monkeypatch.setattr(HttpUpload, "accept", accept_and_resume)
     async with serving(node.api(request_timeout=0.2)):
         host, _, port = node.view.addresses["rest"].rpartition(":")
         secret = await node.token(Role.OPERATOR)
@@ -191,14 +202,14 @@ async def test_an_upload_that_stalls_or_breaks_off_is_ended(node: Node) -> None:
             f"PUT /api/v1/images/upload?name=a HTTP/1.1\r\nHost: node\r\nContent-Length: 9\r\n"
             f"Authorization: Bearer {secret}\r\n\r\nhalf"
         ).encode()
-        stalled = await trio.open_tcp_stream(host, int(port))
-        async with stalled:
-            await stalled.send_all(head)
-            assert (await stalled.receive_some()).startswith(b"HTTP/1.1 408 ")
-        broken = await trio.open_tcp_stream(host, int(port))
-        async with broken:
-            await broken.send_all(head)
-        await until(node, "image.import", *("started", "failure") * 2)
+        with slowed(steered_clock):
+            async with await trio.open_tcp_stream(host, int(port)) as stalled:
+                await stalled.send_all(head)
+                assert (await stalled.receive_some()).startswith(b"HTTP/1.1 408 ")
+        with slowed(steered_clock):
+            async with await trio.open_tcp_stream(host, int(port)) as broken:
+                await broken.send_all(head)
+            await until(node, "image.import", *("started", "failure") * 2)
 
 
 async def test_an_export_ends_with_its_hash(node: Node) -> None:
@@ -279,6 +290,7 @@ async def test_an_upload_that_breaks_off_is_a_failure_and_says_why(node: Node) -
             await stream.get_message()
     assert closed.value.reason.code == 1011
     assert "incomplete" in closed.value.reason.reason
+    await until(node, "image.import", "started", "failure")
     async with opened(node, "/images/upload?name=a") as stream:
         await stream.send_message(b"half")
     await until(node, "image.import", *("started", "failure") * 2)
@@ -306,7 +318,7 @@ async def test_a_stop_ends_streams_at_once_and_says_so(
 
 @pytest.mark.parametrize("path", ["/tasks/{id}?version={version}&wait=20", "/events?wait=20"])
 async def test_a_call_that_waits_is_answered_when_the_node_stops(
-    node: Node, path: str, steered_clock: MockClock
+    node: Node, path: str, steered_clock: MockClock, performed: list[Performed]
 ) -> None:
     held = await HeldTask.start(node)
     path = path.format(id=held.id, version=held.version)
@@ -321,8 +333,7 @@ async def test_a_call_that_waits_is_answered_when_the_node_stops(
 
     async with serving(api), trio.open_nursery() as nursery:
         nursery.start_soon(call)
-        while not api.statistics()["connections"]:
-            await trio.sleep(0.01)
+        await waiting.until(lambda: performed)
         await trio.sleep(0.2)
         began = trio.current_time()
         with slowed(steered_clock):
