@@ -234,6 +234,23 @@ groups:
           description: The VM boots as after a power cut. If it runs from a replica, writes since the last replication round are lost.
           runbook: docs/runbook/alerts.md#a-vm-failed-over
 
+      - alert: NovaCronVmExposed
+        expr: novacron_vm_exposed == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.vm }} on {{ $labels.instance }} has been without its fail-over for half an hour"
+          description: No other node would start the VM if this one were lost. `novacron vm show` shows why.
+          runbook: docs/runbook/alerts.md#a-vm-cannot-fail-over
+
+      - alert: NovaCronKvmLost
+        expr: novacron_kvm_lost == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has lost KVM"
+          description: Its VMs start emulated, and run many times slower. `novacron doctor` shows the cause.
+          runbook: docs/runbook/alerts.md#a-host-has-lost-kvm
+
       - alert: NovaCronPoolFilling
         expr: novacron_pool_free_bytes / novacron_pool_size_bytes < 0.1
         for: 5m

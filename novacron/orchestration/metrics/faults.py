@@ -31,6 +31,11 @@ _taken = Gauge(
     "When a VM last failed over from a lost node.",
     ("vm",),
 )
+_exposed = Gauge(
+    "novacron_vm_exposed",
+    "1 while a VM that should fail over to another node could not.",
+    ("vm",),
+)
 _copied = Gauge(
     "novacron_vm_replica_timestamp_seconds",
     "The point in time of a VM's replica; 0 until the first copy is complete.",
@@ -39,6 +44,7 @@ _copied = Gauge(
 _interval = Gauge(
     "novacron_vm_replica_interval_seconds", "Configured replication interval of a VM.", ("vm",)
 )
+_kvm_lost = Gauge("novacron_kvm_lost", "1 if this host has had KVM, but starts its VMs emulated.")
 _size = Gauge("novacron_pool_size_bytes", "Size of a pool's file system.", ("pool",))
 _free = Gauge("novacron_pool_free_bytes", "Free space in a pool.", ("pool",))
 
@@ -49,6 +55,8 @@ class FaultMetrics:
         self._inventory = host.inventory
         self._tasks = host.tasks
         self._power = host.power
+        self._hypervisor = host.hypervisor
+        self._releases = host.admission.releases
         self._fence = fence
         self._measured: dict[str, tuple[float, Space]] = {}
         self.controller = Controller(
@@ -75,9 +83,11 @@ class FaultMetrics:
 
     async def _update_vm_metrics(self, key: str) -> None:
         self._update_vm_gauges()
+        accelerator = self._hypervisor.accelerator
+        _kvm_lost.set(int(accelerator is not None and accelerator.lost))
 
     def _update_vm_gauges(self) -> None:
-        for gauge in (_down, _crashed, _taken, _copied, _interval):
+        for gauge in (_down, _crashed, _taken, _exposed, _copied, _interval):
             gauge.values.clear()
         busy = self._tasks.all_busy()
         for id, vm in self._inventory.vms.items():
@@ -90,6 +100,8 @@ class FaultMetrics:
                 _crashed.set(self._power.crashed_at[id], name)
             if taken := vm.last_takeover():
                 _taken.set(taken.at, name)
+            if self._fence.exposed(vm) or self._releases.why_exposed(vm):
+                _exposed.set(1, name)
             if replica := self._fence.replica(vm):
                 _copied.set(replica["copied_at"] or 0, name)
                 _interval.set(vm.replicate_seconds, name)

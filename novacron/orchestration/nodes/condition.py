@@ -26,7 +26,7 @@ _CHECKED_ALERTS: Final = frozenset(
     f"NovaCron{name}"
     for name in (
         *("NodeDegraded", "ComponentDown", "ComponentUnhealthy", "VoterDown"),
-        *("VmDown", "PoolFilling", "ReplicaBehind", "ReplicaMissing"),
+        *("VmDown", "PoolFilling", "ReplicaBehind", "ReplicaMissing", "VmExposed", "KvmLost"),
     )
 )
 """Alerts about what is checked here directly. They would repeat it, and outlast a repair."""
