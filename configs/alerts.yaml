@@ -319,6 +319,15 @@ groups:
           description: The target will fill up. `novacron task list --all` shows the cause.
           runbook: docs/runbook/alerts.md#a-backup-failed-or-is-overdue
 
+      - alert: NovaCronLiveRestoreWaiting
+        expr: novacron_backup_live_restore_waiting == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the live restore of {{ $labels.vm }} on {{ $labels.instance }} has copied nothing for five minutes"
+          description: Until the copy ends, the VM needs its backup, and gets no new one. `novacron vm show` shows the cause.
+          runbook: docs/runbook/alerts.md#a-live-restore-waits
+
   - name: novacron-cluster
     rules:
       - alert: NovaCronReleasesMixed

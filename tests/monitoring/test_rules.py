@@ -73,6 +73,7 @@ SERIES = {
     'novacron_backup_overdue_seconds{vm="web",schedule="nightly"}': gauge(60, 30000),
     'novacron_backup_verification_failed{vm="web",target="vault"}': gauge(0, 1),
     'novacron_backup_retention_failed{schedule="nightly"}': gauge(0, 1),
+    'novacron_backup_live_restore_waiting{vm="web"}': gauge(0, 1),
     "novacron_clock_step_seconds": gauge(0, -7200),
     "novacron_database_away": gauge(0, 1),
     'novacron_guest_network_gateway_missing{network="backend"}': gauge(0, 1),

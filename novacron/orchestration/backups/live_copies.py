@@ -14,6 +14,7 @@ from typing import Final
 import trio
 
 from novacron.errors import NovaCronError
+from novacron.observe import Gauge
 from novacron.orchestration.backups.catalog import BackupCatalog
 from novacron.orchestration.backups.sources import BackupSources
 from novacron.orchestration.controller import UNLIMITED, Controller
@@ -36,6 +37,12 @@ POLL_INTERVAL_SECONDS = 0.25
 FLUSH_INTERVAL_SECONDS: Final = 10.0
 """Of a stopped VM's disk. A kill loses what was copied since, and no guest flushes it."""
 RETRY: Final = RetryPolicy(delay=0.5, max_delay=10.0)
+
+_waiting = Gauge(
+    "novacron_backup_live_restore_waiting",
+    "1 while the copy of a live restore cannot go on, and the VM still depends on its backup.",
+    ("vm",),
+)
 
 
 class LiveCopies:
@@ -106,6 +113,17 @@ class LiveCopies:
         return await self._sources.serve(vm.id, vm.name, chains)
 
     async def _reconcile(self, id: str) -> float | None:
+        try:
+            return await self._advance(id)
+        finally:
+            self._update_gauge()
+
+    def _update_gauge(self) -> None:
+        _waiting.values.clear()
+        for id in filter(self._is_restoring, self._problems):
+            _waiting.set(1, self._inventory.vms[id].name)
+
+    async def _advance(self, id: str) -> float | None:
         async with self._sources.locked(id):
             if self._is_restoring(id):
                 try:

@@ -198,11 +198,13 @@ async def test_a_vanished_target_loses_no_write(a, copying, tmp_path):
     (tmp_path / "vault").rename(tmp_path / "away")
     copying.set()
     await waiting_for(a, "No such file")
+    await until(lambda: live_copies._waiting.values == {("db",): 1}, "the metric of the alert")
     await do(a, a.commands.stop, StopVm(vm="db", force=True))
 
     (tmp_path / "away").rename(tmp_path / "vault")
     await do(a, a.commands.start, OfVm(vm="db"))
     await copied(a)
+    assert not live_copies._waiting.values
     assert disks(a) == with_write(content, MIB)
 
 
