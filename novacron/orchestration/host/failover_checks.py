@@ -28,6 +28,16 @@ def failover_blocker(vm: Vm, images: Mapping[str, Image], pools: Iterable[Pool])
     return ""
 
 
+def notes_on_protection(vm: Vm, images: Mapping[str, Image], pools: Sequence[Pool]) -> list[str]:
+    """Name the protection that a restored *vm* asks for and lacks. That refuses no restore."""
+    try:
+        check_replicable(vm, pools)
+    except VmConflictError as exc:
+        return [f"{exc.what}, so it gets no replica"]
+    why = failover_blocker(vm, images, pools) if vm.on_node_loss == "restart" else ""
+    return [f"{vm.name} cannot fail over: {why}"] if why else []
+
+
 def fencing_gaps(hypervisor: str) -> list[str]:
     """List the cases in which fencing cannot stop a failed-over VM from running or writing here.
 

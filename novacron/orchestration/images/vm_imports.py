@@ -9,6 +9,7 @@ from functools import partial
 from novacron.cluster.state.errors import StateUnavailableError
 from novacron.component import JsonObject
 from novacron.orchestration.host import Host
+from novacron.orchestration.host.failover_checks import notes_on_protection
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.images.local import ImageNames
 from novacron.orchestration.vms.blueprint import new_mac
@@ -150,6 +151,8 @@ class VmImports:
                 )
         for duplicate in duplicates:
             await store.remove(self._pools.get(duplicate.pool), duplicate.id)
+        images = {**self._inventory.images, **{image.id: image for image in new_images}}
+        notes += notes_on_protection(vm, images, self._pools.all())
         async with self._admission.names.reserving(vm.name, vm.id), AsyncExitStack() as claims:
             named = [
                 await claims.enter_async_context(self._names.claimed(image, exact=False))

@@ -11,6 +11,7 @@ import trio
 
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
+from novacron.orchestration.host.failover_checks import notes_on_protection
 from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.host.record_size import check_room_for_snapshot
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_restore
@@ -155,6 +156,8 @@ class VmRestores:
             await self.clean_up_later(vm, [] if entry else _writable_volumes(vm), unused)
         trashed = [one for one in trash_entries_of_vm(restored) if one.id == undo.entry]
         remaining_ids = {disk.id for disk in hardware.disks}
+        notes = notes_on_restore(vm, target.hardware or vm, restored)
+        notes += notes_on_protection(restored, self._inventory.images, self._pools.all())
         result = {
             "id": vm.id,
             "name": vm.name,
@@ -163,7 +166,7 @@ class VmRestores:
                 one.name for one in writable_disks(vm) if one.id not in remaining_ids
             ],
             "trash": [one.summary() for one in trashed],
-        } | as_warning(notes_on_restore(vm, target.hardware or vm, restored))
+        } | as_warning(notes)
         await self._inventory.modify(
             vm.id,
             lambda now: without_snapshot(now, target.id) if target.displaced else now,

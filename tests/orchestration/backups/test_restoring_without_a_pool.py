@@ -5,15 +5,20 @@ import itertools
 import pytest
 
 from novacron.orchestration.backups.requests import RestoreBackup
-from novacron.orchestration.requests import DeleteVm
-from novacron.orchestration.storage.requests import AddDisk, GiveUpPool
+from novacron.orchestration.requests import DeleteVm, EditVm
+from novacron.orchestration.storage.requests import (
+    AddDisk,
+    GiveUpPool,
+    RestoreSnapshot,
+    TakeSnapshot,
+)
 from novacron.vm.devices.registry import cdrom_drives
 from novacron.vm.errors import VmConflictError
 from novacron.vm.storage.pools import PoolUnavailableError
 from tests.orchestration.backups.nodes import back_up, do
 from tests.orchestration.disk_contents import move
 from tests.orchestration.qemu_host import MIB, create, disk_path
-from tests.orchestration.vms.test_hardware import bring_isos
+from tests.orchestration.vms.test_hardware import bring_isos, change_iso
 
 pytestmark = pytest.mark.slow
 
@@ -57,10 +62,29 @@ async def test_a_vm_that_fails_over_moves_back_into_a_shared_pool_after_its_rest
     await back_up(a)
     await do(a, a.vms.delete, DeleteVm(vm="db"))
     request = RestoreBackup(target="vault", source="db", pool="local")
-    await do(a, a.backups.restores.restore, request)
+    assert "cannot fail over" in (await do(a, a.backups.restores.restore, request))["warning"]
     for disk in ("root", "data"):
         await move(a, "team", disk)
     vm = a.inventory.find_vm("db")
     assert {vm.pool, *(disk.pool for disk in vm.disks)} == {"team"}
     with pytest.raises(VmConflictError):
         await move(a, "local")
+    copy = RestoreBackup(target="vault", source="db", name="copy")
+    assert "warning" not in await do(a, a.backups.restores.restore, copy)
+
+
+async def test_a_replicated_vm_that_is_restored_into_a_shared_pool_is_said_to_get_no_replica(a):
+    await create(a, "db", replicate_seconds=3600, start=False)
+    await back_up(a)
+    request = RestoreBackup(target="vault", source="db", name="copy", pool="team")
+    assert "no replica" in (await do(a, a.backups.restores.restore, request))["warning"]
+
+
+async def test_a_snapshot_that_brings_back_a_local_iso_says_that_fail_over_ends(a, tmp_path):
+    await bring_isos(a, tmp_path, "a")
+    await create(a, "web", pool="team", iso="a", start=False)
+    await do(a, a.snapshots.create, TakeSnapshot(vm="web", name="setup"))
+    await change_iso(a, "cdrom", None)
+    await a.vms.edit(EditVm(vm="web", on_node_loss="restart"))
+    done = await do(a, a.snapshots.restore, RestoreSnapshot(vm="web", snapshot="setup"))
+    assert "cannot fail over" in done["warning"]
