@@ -126,14 +126,14 @@ def test_only_a_remedy_may_spend_the_rest_on_its_audit_record(
     data.secrets.mkdir()
     log, details = AuditLog(data), {"more than the last block takes": "x" * 5000}
     log.open_blocking()
-    for action in ("vm.delete", "trash.purge", "node.drain"):
+    for action in ("vm.delete", "trash.purge", "node.drain", "pool.check"):
         fill_disk(data.root)
         for refused, outcome in (("vm.edit", "started"), (action, "denied")):
             with pytest.raises(AuditUnavailableError):
                 log.append_blocking(refused, "test", outcome=outcome, details=details)
         log.append_blocking(action, "test", outcome="started", details=details)
     assert verified(log).ok
-    assert log.status()["last_seq"] == 3
+    assert log.status()["last_seq"] == 4
     log.close_blocking()
 
 

@@ -273,6 +273,8 @@ RULES: dict[str, Rule] = {
 FREES_SPACE = frozenset(
     {"vm.delete", "vm.snapshot.delete", "vm.disk.remove", "image.delete", "trash.purge"}
     | {"replica.delete", "replica.drop", "backup.delete", "backup.target.prune"}
+    # A repair moves orphaned files to the trash, from where they can be purged.
+    | {"pool.check"}
     | {"vm.stop", "vm.pause", "task.cancel", "transfer.cancel", "amst.drop"}
     | {"vm.migrate", "vm.disk.move", "vm.withdraw", "node.cordon", "node.drain"}
     | {"cluster.shutdown", "shutdown.guests", "shutdown.node", "shutdown.cancel"}
