@@ -129,8 +129,9 @@ def test_only_a_remedy_may_spend_the_rest_on_its_audit_record(
     for action in ("vm.delete", "trash.purge", "node.drain", "pool.check"):
         fill_disk(data.root)
         for refused, outcome in (("vm.edit", "started"), (action, "denied")):
-            with pytest.raises(AuditUnavailableError):
+            with pytest.raises(AuditUnavailableError) as raised:
                 log.append_blocking(refused, "test", outcome=outcome, details=details)
+            assert "runbook full-disk" in raised.value.remedy
         log.append_blocking(action, "test", outcome="started", details=details)
     assert verified(log).ok
     assert log.status()["last_seq"] == 4

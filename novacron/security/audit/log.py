@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Literal
 from novacron import documents
 from novacron.data_directory import DataDirectory
 from novacron.disk_full import has_been_ready, is_disk_full
-from novacron.disk_reserve import WRITE_RETRIES, make_room
+from novacron.disk_reserve import REMEDY, WRITE_RETRIES, make_room
 from novacron.durable import fsync_directory
 from novacron.observe import Counter
 from novacron.security.access.policy import FREES_SPACE
@@ -312,10 +312,13 @@ class AuditLog:
     def _raise_if_policy_is_stop(self, error: Exception) -> None:
         """Raise AuditUnavailableError for a failed write if ``audit_on_failure`` is ``stop``."""
         if self._on_failure == "stop":
+            remedy = f"free space on the disk of {self.directory} or repair it; until then changes are refused (audit_on_failure: continue allows them); see the runbook audit-broken"
+            if is_disk_full(error):
+                remedy = f"stop what fills the disk of {self.directory}, and free space: {REMEDY}"
             raise AuditUnavailableError(
                 "cannot write the audit log",
                 why=self.failure,
-                remedy=f"free space on the disk of {self.directory} or repair it; until then changes are refused (audit_on_failure: continue allows them); see the runbook audit-broken",
+                remedy=remedy,
                 key="security.audit_on_failure",
             ) from error
 
@@ -483,6 +486,8 @@ class AuditLog:
             if isinstance(exc, OSError)
             else StorageFailedError("cannot write the audit log", why=f"{exc.what}: {exc.why}")
         )
+        if failure is not exc:
+            failure.__cause__ = exc
         if not self.failure and self._on_failure == "continue":
             # With `stop`, callers report the error. Otherwise log it here, once per outage.
             _LOG.error(
