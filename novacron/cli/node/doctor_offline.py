@@ -225,7 +225,7 @@ def last_error(lines: list[str]) -> str:
 
 
 def _check_data_directory(root: Path, service_user: str | None) -> Finding | None:
-    """Check the data directory's ownership and free space; return None if it is missing."""
+    """Check the data directory's mount, ownership and free space; return None if it is missing."""
     path = shlex.quote(str(root))
     try:
         status = os.stat(root)
@@ -244,6 +244,14 @@ def _check_data_directory(root: Path, service_user: str | None) -> Finding | Non
             f"the service's user {service_user} does not exist",
             "create the user",
             f"useradd --system --home-dir {path} --shell /usr/sbin/nologin {service_user}",
+        )
+    # A boot cannot record this failure.
+    if space.f_flag & os.ST_RDONLY:
+        return failed(
+            "data.read_only",
+            f"the file system of {root} is mounted read-only, as after a disk error",
+            "look for disk errors, repair the file system, and mount it read-write",
+            f"dmesg --level err,crit; findmnt --target {path}",
         )
     if foreign is not None:
         owner = f"{service_user}:" if service_user else f"{uid}:{status.st_gid}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import subprocess
 
 import pytest
 
@@ -159,3 +160,9 @@ def test_files_that_root_left_in_the_data_directory(data_directory, doctor):
 def test_a_full_disk(tmp_path, doctor):
     with tmpfs(tmp_path / "data", "64k") as root:
         assert doctor(root)[1]["data"]["code"] == "data.full"
+
+
+def test_a_read_only_disk(tmp_path, doctor):
+    with tmpfs(tmp_path / "data", "32m") as root:
+        subprocess.run(["mount", "-o", "remount,ro", root], check=True)
+        assert doctor(root)[1]["data"]["code"] == "data.read_only"
