@@ -30,7 +30,7 @@ from novacron.orchestration.nodes.condition import (
 )
 from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.vms.component import Vms
-from novacron.vm.storage.pool import LOCAL
+from novacron.vm.storage.pool import LOCAL, read_pool_write_fault
 
 if TYPE_CHECKING:
     from novacron.api.operations.operation import Services
@@ -139,6 +139,9 @@ async def _measure_storage(services: Services, orchestration: Orchestration | No
             record(index, *recent)
         try:
             record(index, *await orchestration.host.pools.space(pool))
+            if pool.server is None:
+                fault = await orchestration.host.pools.in_thread(pool, read_pool_write_fault)
+                stores[index] = stores[index]._replace(fault=fault)
         except NovaCronError:
             stores[index] = Store(pool.name, "pool", pool.shared)
 

@@ -169,6 +169,15 @@ def ensure_writable_pool_directories(pool: Pool) -> None:
             raise OSError(number, "not writable", str(place))
 
 
+def read_pool_write_fault(pool: Pool) -> str:
+    """Return why a directory pool can take no file although it has space, if so. Blocks."""
+    found = os.statvfs(pool.path)
+    if found.f_flag & os.ST_RDONLY:
+        return "is read-only"
+    # Btrfs has no fixed number of inodes, and reports none.
+    return "has no free inodes" if found.f_files and not found.f_favail else ""
+
+
 def read_pool_disk_space(pool: Pool) -> Space:
     found = os.statvfs(pool.path)
     return Space(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize)

@@ -25,6 +25,7 @@ from tests.api.grpc.client import connected, failure
 from tests.api.nodes import Node, Pair, running
 from tests.api.vm_layer import create_vm, features, parts
 from tests.integration.commands import Done, run_here
+from tests.prerequisites import tmpfs
 
 
 @pytest.fixture(autouse=True)
@@ -97,6 +98,15 @@ async def test_an_unmounted_pool_a_full_disk_and_a_lost_quorum_are_critical(
         monkeypatch.setattr(type(service), "health_problem", "cannot reach a quorum")
         found = await node.get("/condition")
         assert (found["state"], codes(found)) == ("critical", ["cluster.state"])
+
+
+async def test_a_pool_that_has_become_read_only_is_critical(tmp_path: Path) -> None:
+    with tmpfs(tmp_path / "fast", "4g") as fast:
+        async with running(tmp_path / "node", {"vm.pools": {"fast": str(fast)}}) as node:
+            assert codes(await node.get("/condition")) == []
+            await trio.run_process(["mount", "-o", "remount,ro", fast])
+            found = await node.get("/condition")
+            assert (found["state"], codes(found)) == ("critical", ["pool.unwritable"])
 
 
 async def test_emulation_counts_only_on_a_host_that_had_kvm(node: Node) -> None:
