@@ -176,6 +176,8 @@ class Hypervisor:
           VmUnresponsiveError: the launch timed out.
           VmCapacityError: other VMs have the PCI devices.
         """
+        if not incoming:
+            vm = vm.model_copy(update={"portable_nics": True})
         async with self.pci.allocating(vm) as devices:
             guest = await self._start(
                 vm,

@@ -143,6 +143,9 @@ class Hardware(Stored, HardwareSettings):
     initrd: str | None = None
     disks: tuple[Disk, ...] = ()
     nics: tuple[Nic, ...] = ()
+    portable_nics: Annotated[bool, Since(FIRST_SPEC_VERSION)] = False
+    """Whether the NICs offer no feature that depends on the host, as in every guest that this
+    release boots. A guest that an earlier one booted may use some, and resumes only with them."""
 
     def published_ports(self) -> list[Publish]:
         """Return the ports that QEMU forwards from this host, which are those of user NICs."""

@@ -19,9 +19,12 @@ MTUS = range(576, 65536)
 _HOST_DEPENDENT_FEATURES = {
     (7, 2): ("queue_reset",),
     (8, 2): ("host_uso", "guest_uso4", "guest_uso6"),
+    (10, 2): ("host_tunnel", "host_tunnel_csum", "guest_tunnel", "guest_tunnel_csum"),
 }
 """By the QEMU that introduced them. It offers them only if the host's vhost-net or tap has them,
 and a guest that has accepted one cannot migrate to a host without it."""
+_KNOWN_TO_EARLIER_RELEASES = (8, 2)
+"""They turned off the features up to this QEMU, and only in guest networks."""
 
 
 class NicDevice(Device):
@@ -65,8 +68,13 @@ class NicDevice(Device):
         """Return the arguments of ``netdev_add``, given QEMU's names for the descriptors."""
         return {"id": self.netdev_id} | self.driver.netdev_arguments(taps, vhosts)
 
-    def qemu_device_arguments(self, qemu_version: tuple[int, int]) -> dict[str, Any]:
-        """Return the arguments of ``device_add``, which do not depend on vhost-net."""
+    def qemu_device_arguments(
+        self, qemu_version: tuple[int, int], *, portable: bool = True
+    ) -> dict[str, Any]:
+        """Return the arguments of ``device_add``, which do not depend on vhost-net.
+
+        For *portable*, see ``Hardware.portable_nics``.
+        """
         nic = self.nic
         return {
             "driver": self.frontend,
@@ -82,7 +90,8 @@ class NicDevice(Device):
     ) -> Sequence[Option]:
         taps = [str(next(descriptors)) for _ in range(self.tap_count)]
         vhosts = [str(next(descriptors)) for _ in taps if self.nic.slot in context.vhost_slots]
-        device = self.qemu_device_arguments(context.qemu_version) | boot_arguments(vm, self.nic)
+        device = self.qemu_device_arguments(context.qemu_version, portable=vm.portable_nics)
+        device |= boot_arguments(vm, self.nic)
         return [
             ("netdev", _encode_option(self.qemu_netdev_arguments(taps, vhosts), "type")),
             ("device", _encode_option(device, "driver")),
@@ -93,17 +102,20 @@ class VirtioNic(NicDevice):
     frontend = "virtio-net-pci"
     multiqueue = True
 
-    def qemu_device_arguments(self, qemu_version: tuple[int, int]) -> dict[str, Any]:
+    def qemu_device_arguments(
+        self, qemu_version: tuple[int, int], *, portable: bool = True
+    ) -> dict[str, Any]:
         nic, arguments = self.nic, super().qemu_device_arguments(qemu_version)
         if nic.mtu is not None:
             arguments["host_mtu"] = nic.mtu
         if nic.queues > 1:
             # An interrupt for each direction of each queue, for the control queue and for changes.
             arguments |= {"mq": True, "vectors": 2 * nic.queues + 2}
-        if self.driver.managed:
-            for since, features in _HOST_DEPENDENT_FEATURES.items():
-                if qemu_version >= since:
-                    arguments |= dict.fromkeys(features, False)
+        # The user network has neither a tap nor vhost-net.
+        for since, features in _HOST_DEPENDENT_FEATURES.items() if self.tap_count else ():
+            always_off = self.driver.managed and since <= _KNOWN_TO_EARLIER_RELEASES
+            if qemu_version >= since and (portable or always_off):
+                arguments |= dict.fromkeys(features, False)
         return arguments
 
 

@@ -1,5 +1,8 @@
 """The contract of every network driver, and what distinguishes the drivers."""
 
+import re
+import subprocess
+
 import pytest
 
 from bench.lab.netns import Lab
@@ -11,6 +14,7 @@ from novacron.vm.live import hot_plug, nic_hot_plug
 from novacron.vm.networks.description import MAX_QUEUES
 from novacron.vm.networks.driver import TapSources
 from novacron.vm.networks.drivers import DRIVERS, driver_of
+from novacron.vm.qemu.installation import PROGRAM
 from novacron.vm.spec import Nic, Publish, Vm
 from tests.lab.privilege import needs_lab
 from tests.orchestration.qemu_host import MIB, Host
@@ -44,6 +48,54 @@ def test_neither_other_nics_nor_vhost_net_change_the_device(nic):
     assert alone[1] == with_vhost[1]
     assert ",id=net2" in alone[0]
     assert ",id=net2" in with_vhost[0]
+
+
+TUNNELS = {"host_tunnel", "host_tunnel_csum", "guest_tunnel", "guest_tunnel_csum"}
+USO = {"host_uso", "guest_uso4", "guest_uso6"}
+
+
+def turned_off(nic, version, portable):
+    vm = vm_with(nic).model_copy(update={"portable_nics": portable})
+    found = device_options(vm, LaunchContext(version, "tcg", None, {})).options
+    [device] = [value for _, value in found if "virtio-net" in (value or "")]
+    return {one.removesuffix("=off") for one in device.split(",") if one.endswith("=off")}
+
+
+@pytest.mark.parametrize("kind", ["bridge", "lan", "private"])
+def test_a_nic_with_a_tap_offers_no_feature_that_depends_on_the_hosts_kernel(kind):
+    versions = (6, 2), (7, 2), (8, 2), (10, 1), (10, 2)
+    older = {"queue_reset", *USO}
+    expected = [set(), {"queue_reset"}, older, older, older | TUNNELS]
+    assert [turned_off(NICS[kind], version, True) for version in versions] == expected
+
+
+def test_a_guest_that_an_earlier_release_booted_resumes_with_the_features_it_had():
+    assert turned_off(NICS["bridge"], (10, 2), False) == set()
+    assert turned_off(NICS["lan"], (10, 2), False) == {"queue_reset", *USO}
+
+
+SAME_ON_EVERY_HOST = """
+    any_layout ctrl_guest_offloads ctrl_mac_addr ctrl_rx ctrl_rx_extra ctrl_vlan ctrl_vq csum event_idx
+    gso guest_announce guest_csum guest_ecn guest_tso4 guest_tso6 guest_ufo host_ecn host_tso4 host_tso6
+    host_ufo indirect_desc mrg_rxbuf notify_on_empty status use-disabled-flag use-started
+"""
+"""QEMU provides these itself, or every kernel since 4.15 does."""
+
+
+def test_every_nic_feature_of_the_installed_qemu_is_known_to_be_portable_or_is_turned_off():
+    def ask(*arguments):
+        return subprocess.run(
+            [PROGRAM, *arguments], capture_output=True, text=True, check=True
+        ).stdout
+
+    version = tuple(map(int, re.search(r"version (\d+)\.(\d+)", ask("-version")).groups()))
+    properties = ask("-device", "virtio-net-device,help")
+    known = set(re.findall(r"^ +([\w-]+)=<bool>", properties, re.M))
+    on = set(re.findall(r"^ +(?!x-)([\w-]+)=<bool>.*\(default: (?:true|on)\)", properties, re.M))
+    off = turned_off(NICS["lan"], version, True)
+    assert "csum" in on
+    assert off <= known
+    assert on - off <= set(SAME_ON_EVERY_HOST.split())
 
 
 def test_descriptors_are_numbered_in_the_order_in_which_they_are_opened():
