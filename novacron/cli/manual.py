@@ -32,7 +32,7 @@ COMMAND_GROUPS = {
     "novacron vm": {
         "Lifecycle": (
             "list show create start stop restart edit delete",
-            "pause resume clone rename",
+            "pause resume clone rename firmware",
         ),
         "Guest access and networking": ("console ssh exec", "screen port nic firewall"),
         "Snapshots and disks": ("snapshot restore disk", "snapshots cdrom export import"),

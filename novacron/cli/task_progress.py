@@ -162,13 +162,20 @@ def with_notes(line: str, task: Task) -> str:
         lines.append(f"detached disks: {cell(', '.join(removed))}")
     lines += [
         f"in the trash until {format_time(entry['expires_at'])}: "
-        f"{cell(', '.join(entry['disks']) or 'UEFI variables or TPM state')} from before the {entry['reason']}; "
+        f"{_describe_trashed(entry)}; "
         f"undo with `novacron trash restore {entry['id'][:SHORT_ID_LENGTH]}`"
         for entry in result.get("trash", ())
     ]
     if warning := result.get("warning"):
         lines.append(cell(warning))
     return "\n".join(lines)
+
+
+def _describe_trashed(entry: Mapping[str, Any]) -> str:
+    if entry.get("kind") == "firmware":
+        return "the earlier firmware"
+    content = cell(", ".join(entry["disks"]) or "UEFI variables or TPM state")
+    return f"{content} from before the {entry['reason']}"
 
 
 def start_hint(name: str, task: Task) -> str:

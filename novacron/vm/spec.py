@@ -160,7 +160,7 @@ class Displaced(Stored):
 
     reason: DisplacedBy
     scope: Literal["state", "disk"] = "state"
-    """state: all disks of the VM. disk: one removed disk."""
+    """state: all disks of the VM. disk: one removed disk; or see ``holds_only_firmware``."""
     expires_at: float
     """Seconds since the epoch, by the clock of the node that displaced it."""
 
@@ -189,6 +189,14 @@ class Snapshot(Stored):
     """Whether it exists only during an export or a backup. Overlays are not merged meanwhile."""
     displaced: Annotated[Displaced | None, Since(FIRST_SPEC_VERSION)] = None
     """An older node keeps an entry of the trash as an ordinary snapshot."""
+
+    def holds_only_firmware(self) -> bool:
+        """Return whether this is the trash entry of a change of firmware.
+
+        No field says so, because older nodes must keep it as it is and never restore it as a state.
+        """
+        marker = self.displaced
+        return marker is not None and (marker.reason, marker.scope) == ("restore", "disk")
 
     def saved_files(self) -> list[str]:
         """Return the snapshot's memory and state files, in the VM's pool."""

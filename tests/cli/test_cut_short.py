@@ -57,6 +57,7 @@ CHANGES = {
     "vm disk move": "web root --pool fast",
     "vm cdrom insert": "web tools",
     "vm cdrom eject": "web",
+    "vm firmware": "web --uefi",
     "vm disk limit": "web root --iops 5",
     "vm disk resize": "web root 30G",
     "vm disk remove": "web data",

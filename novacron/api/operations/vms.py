@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from novacron.orchestration.scheduler import requests as import_requests
     from novacron.orchestration.storage.requests import (
         AddDisk,
+        ChangeFirmware,
         CloneVm,
         DeleteSnapshot,
         LimitDisk,
@@ -202,6 +203,14 @@ class VmOperations(Group):
         """Insert or eject an ISO, also while the VM runs. A stopped VM gets a drive that it lacks."""
         return self._task_response(
             await (await self._use(VmImages)).cdroms.change(request, str(caller))
+        )
+
+    @operation("vm.firmware.change", "POST /vms/{vm}/firmware")
+    async def change_firmware(self, caller: Caller, request: ChangeFirmware) -> JsonObject:
+        """Change the firmware or Secure Boot of a stopped VM, or renew its keys. The earlier firmware
+        and UEFI variables go to the trash; see the result's `trash`."""
+        return self._task_response(
+            await (await self._use(Storage)).firmware.change(request, str(caller))
         )
 
     @operation("vm.exec", "POST /vms/{vm}/exec", answer="Executed", lasts="timeout")

@@ -123,6 +123,8 @@ def restore_trash_entry(args: argparse.Namespace) -> int:
         vm = cell(result["name"])
         if "disk" in result:
             return f"reattached disk {cell(result['disk'])} to {vm}"
+        if "firmware" in result:
+            return with_notes(f"restored the earlier firmware of {vm}", task)
         if "removed_disks" in result:
             return with_notes(f"restored the earlier disks of {vm}", task)
         line = f"restored as the new VM {vm}; start it with `novacron vm start {vm}`"

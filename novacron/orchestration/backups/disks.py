@@ -225,16 +225,19 @@ class BackupDisks:
 def _check_replaceable(vm: Vm, saved: Vm) -> None:
     action = f"replace the disks of {vm.name}"
     check_unprotected(vm, action)
+    remedy = "restore the backup as a new VM with --name"
+    if vm.tpm == saved.tpm:
+        remedy += f", or give the VM the backup's firmware with `novacron vm firmware {vm.name}`"
     if (vm.tpm, vm.secure_boot) != (saved.tpm, saved.secure_boot):
         feature = "a TPM" if vm.tpm != saved.tpm else "Secure Boot"
         raise VmConflictError(
             f"cannot {action}",
             why=f"only one of the VM and the backup has {feature}",
-            remedy="restore the backup as a new VM with --name",
+            remedy=remedy,
         )
     if vm.firmware != saved.firmware:
         raise VmConflictError(
             f"cannot {action}",
             why=f"the VM has the firmware {vm.firmware}, and the backup {saved.firmware}",
-            remedy="restore the backup as a new VM with --name",
+            remedy=remedy,
         )

@@ -14,6 +14,7 @@ from novacron.orchestration.doctor.disk import check_disk
 from novacron.orchestration.doctor.networks import GuestNetworkChecks
 from novacron.orchestration.doctor.pools import check_lost_pool
 from novacron.orchestration.doctor.runner import Check
+from novacron.orchestration.doctor.secure_boot import check_secure_boot
 from novacron.orchestration.doctor.service import Doctor
 from novacron.orchestration.feature import FeatureServices
 from novacron.orchestration.host import Host
@@ -51,7 +52,9 @@ class DoctorServices(FeatureServices):
 
     def _more_checks(self) -> Mapping[str, Check]:
         disk = partial(check_disk, self._reserve)
-        return {"disk": disk, **self._lost_pool_checks(), **self._network_checks()}
+        secure_boot = partial(check_secure_boot, self._host.inventory, self._host.pools)
+        own: dict[str, Check] = {"disk": disk, "secure-boot": secure_boot}
+        return {**own, **self._lost_pool_checks(), **self._network_checks()}
 
     def _lost_pool_checks(self) -> Mapping[str, Check]:
         pools, inventory = self._host.pools, self._host.inventory

@@ -14,6 +14,7 @@ from novacron.orchestration.images.local import ImageNames
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.cpu_model import checked_cpu_model
 from novacron.orchestration.vms.nic_warnings import as_warning, notes_on_import
+from novacron.orchestration.vms.secure_boot import notes_on_secure_boot
 from novacron.orchestration.vms.views import summary
 from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext
@@ -137,6 +138,7 @@ class VmImports:
         # Unpacking is slow: the name may have been taken meanwhile.
         await self._admission.admit_stopped(vm)
         notes += pool.notes if isinstance(pool, PoolChoice) else ()
+        notes += await notes_on_secure_boot(self._pools, vm)
         result = result | {"before_start": await self._before_start(vm)}
         new_images: list[Image] = []
         duplicates = {}

@@ -32,6 +32,7 @@ from novacron.orchestration.replication.messages import (
 )
 from novacron.orchestration.vms.provisioner import VmProvisioner
 from novacron.orchestration.vms.replica_index import KIND, Replica, ReplicaIndex, Round
+from novacron.vm.devices.firmware import firmware_of, with_firmware
 from novacron.vm.devices.registry import state_files
 from novacron.vm.devices.state_files import write as write_state_file
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
@@ -310,7 +311,8 @@ class ReplicaStore:
                 file = volumes.new_name(vm.id, disk.name, f"{round.moment} {round.at}")
                 here = {"file": file, "image": None}
             disks.append(disk.model_copy(update=here))
-        return vm.model_copy(
+        # The firmware may have changed since, but the round has the variables of the earlier one.
+        return with_firmware(vm, **firmware_of(then)).model_copy(
             update={
                 "pool": then.pool,
                 "disks": tuple(disks),

@@ -1,6 +1,6 @@
 """Request models for disks, snapshots, clones, the trash and pools."""
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 from pydantic import Field
 
@@ -27,6 +27,21 @@ class CloneVm(OfVm):
     name: Name = Field(description="The clone's name.")
     snapshot: Reference | None = Field(None, description="Snapshot to clone. Null: current disks.")
     start: bool = Field(False, description="Start the clone.")
+
+
+class ChangeFirmware(OfVm):
+    firmware: Literal["bios", "uefi"] | None = Field(
+        None, description="Boot firmware. Null: unchanged, or uefi if secure_boot is true."
+    )
+    secure_boot: bool | None = Field(
+        None, description="Whether UEFI boots only signed code. Null: unchanged, or off with bios."
+    )
+    chipset: Literal["i440fx", "q35"] | None = Field(
+        None, description="Emulated chipset; Secure Boot requires q35. Null: unchanged."
+    )
+    renew_keys: bool = Field(
+        False, description="Add the Secure Boot certificates of the host's firmware package."
+    )
 
 
 class OfTrashEntry(Request):

@@ -28,6 +28,7 @@ from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.rollback import Trashed
 from novacron.vm.devices import registry, state_files
+from novacron.vm.devices.firmware import firmware_of, variables_file
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmNotFoundError
 from novacron.vm.live import saved_memory
@@ -94,14 +95,7 @@ class VmRestores:
             remedy = "; ".join(filter(None, (exc.remedy, f"or copy the snapshot's disks: {clone}")))
             raise type(exc)(exc.what, why=exc.why, remedy=remedy, key=exc.key) from exc
         if target.displaced is None:
-            check_room_for_snapshot(f"cannot restore {vm.name}", vm)
-        if target.displaced is None and len(trash_entries_of_vm(vm)) >= MAX_TRASH_ENTRIES_PER_VM:
-            raise VmCapacityError(
-                f"cannot restore {vm.name}",
-                why=f"the trash has reached its limit of {MAX_TRASH_ENTRIES_PER_VM} earlier states of this VM",
-                remedy=f"purge them: novacron trash purge --vm {vm.name}; or shorten the retention period",
-                key="orchestration.trash_retention",
-            )
+            check_room_in_trash(f"cannot restore {vm.name}", vm)
         home = driver_for(self._pools, vm.pool)
         for file in target.saved_files():
             if not await home.exists(file):
@@ -146,9 +140,11 @@ class VmRestores:
             ),
         )
         await state_files.restore(self._pools, restored, target.state_files)
+        await state_files.fit_variables(self._pools, vm, restored, target.state_files)
         await self._start_restored_vm(context, restored, target)
 
         unused = [] if entry else list(copies.values())
+        unused += state_files.left_by_firmware(vm, restored)
         if target.displaced is not None:
             unused += target.saved_files()
         if unused or not entry or target.displaced is not None:
@@ -204,6 +200,10 @@ class VmRestores:
                 return True
             if overlay.backing_overlay != trash.base_name(base.disks[disk.id]):
                 return True
+        if any(
+            firmware_of(one.hardware or vm) != firmware_of(vm) for one in (target, base or target)
+        ):
+            return True
         if not target.state_files:
             return False
         if base is None or not base.state_files:
@@ -234,7 +234,9 @@ class VmRestores:
         if vm.id not in self._power.guests and undo.entry:
             copies = state_files.snapshot_copies(vm, undo.entry)
             await state_files.restore_by_rename(self._pools, vm, copies)
-        await self.clean_up_later(vm, undo.made)
+        # The snapshot may have brought UEFI variables to a VM with a BIOS.
+        stray = [variables_file(vm).file] if vm.firmware == "bios" else []
+        await self.clean_up_later(vm, undo.made, stray)
         if vm.wanted == "running" and vm.id not in self._power.guests:
             await self._tasks.enqueue(StartTask(id=vm.id), vm.name, holds=[vm.id], resumes=True)
         return [entry.summary() for entry in trash_entries_of_vm(vm) if entry.id not in known]
@@ -290,9 +292,22 @@ class VmRestores:
         if vm is not None and self._tasks.pending_rollback(vm.id) is None:
             await self._trash.require_pools([vm.pool])
             needed = {file for snapshot in vm.snapshots for file in snapshot.saved_files()}
+            needed |= {file.file for file in registry.state_files(vm)}
             for file in set(arguments.files) - needed:
                 await driver_for(self._pools, vm.pool).delete(file)
             await self._overlays.consolidate(vm.id, arguments.gone, context)
+
+
+def check_room_in_trash(what: str, vm: Vm) -> None:
+    """Raise VmCapacityError (*what*) if the record of *vm* can take no further trash entry."""
+    check_room_for_snapshot(what, vm)
+    if len(trash_entries_of_vm(vm)) >= MAX_TRASH_ENTRIES_PER_VM:
+        raise VmCapacityError(
+            what,
+            why=f"the trash has reached its limit of {MAX_TRASH_ENTRIES_PER_VM} earlier states of this VM",
+            remedy=f"purge them: novacron trash purge --vm {vm.name}; or shorten the retention period",
+            key="orchestration.trash_retention",
+        )
 
 
 def vm_at_snapshot(vm: Vm, snapshot: Snapshot) -> Vm:

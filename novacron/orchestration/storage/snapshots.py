@@ -239,7 +239,7 @@ class Snapshots:
             await self._pools.check(self._pools.get(name))
         result: JsonObject = {"id": vm.id, "name": vm.name}
         files = [_saved_memory_path(vm, snapshot_id)]
-        files += state_files.snapshot_copies(vm, snapshot_id).values()
+        files += state_files.possible_copies(vm, snapshot_id)
         # A merge may have renamed its volumes since the task was submitted.
         current = [_volumes_of(vm, one) for one in vm.snapshots if one.id == snapshot_id]
         discarded = list(current[0] if current else discarded)

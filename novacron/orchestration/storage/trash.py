@@ -15,6 +15,7 @@ from novacron.orchestration.containment import contained
 from novacron.orchestration.controller import Controller
 from novacron.orchestration.host import Host
 from novacron.orchestration.storage.disks import Disks
+from novacron.orchestration.storage.firmware_changes import FirmwareChanges
 from novacron.orchestration.storage.pools import PoolService
 from novacron.orchestration.storage.requests import OfTrashEntry, RestoreTrashEntry
 from novacron.orchestration.storage.snapshots import Snapshots
@@ -76,6 +77,7 @@ class Trash:
         self._snapshots = snapshots
         self._restores = revival.restores
         self._disks = disks
+        self.firmware = FirmwareChanges(host, revival.restores, revival.store)
         self._revival = revival
         self._node_name = node_name
         self._may_be_shared = pools.may_be_shared
@@ -109,6 +111,10 @@ class Trash:
             for name, directory in folder.directories.items():
                 used += await trash_of(self._pools.get(name)).used_bytes(directory)
             return used
+        if entry.vm is not None and entry.snapshot is not None and entry.kind == "firmware":
+            return await driver_for(self._pools, entry.vm.pool).used_bytes(
+                entry.snapshot.saved_files()
+            )
         for disk in entry.disks:
             file = disk.file
             if folder is not None:
@@ -134,6 +140,8 @@ class Trash:
                 why="this entry is restored in place; only a removed disk or a deleted VM takes a name",
                 remedy="omit the name",
             )
+        elif entry.kind == "firmware":
+            await self.firmware.check_restore(entry)
         elif entry.vm is not None and entry.snapshot is not None:
             await self._restores.check(entry.vm, entry.snapshot)
         return await self._tasks.enqueue(
@@ -146,6 +154,8 @@ class Trash:
             await self._revival.restore_as_vm(context, entry, arguments.new_id, arguments.name)
         elif entry.kind == "disk":
             await self._disks.reattach(context, entry, arguments.name)
+        elif entry.kind == "firmware":
+            await self.firmware.restore(context, entry)
         elif entry.folder is not None:
             await self._revival.restore_files(context, entry.folder)
         else:

@@ -18,6 +18,7 @@ from novacron.orchestration.vms.trash.store import FOLDER_RECORD, TrashStore
 from novacron.tasks.queue import TaskContext
 from novacron.tasks.record import UndoStep
 from novacron.vm.devices import registry, state_files
+from novacron.vm.devices.firmware import firmware_of, with_firmware
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Hardware, Snapshot, Vm
 from novacron.vm.storage import trash, volumes
@@ -62,6 +63,7 @@ class FolderRecovery:
         """Restore a folder as a new VM, with its snapshots and other entries; commit the task."""
         folder = entry.folder
         assert folder is not None
+        assert entry.vm is not None
         assert entry.snapshot is not None
         pools = await self.store.require_pools(folder.directories)
         unreserved = await self.check(entry, vm_id, name)
@@ -80,10 +82,13 @@ class FolderRecovery:
                 )
             await trash_of(pool).relink(home)
         own = _snapshot_for_new_vm(entry.snapshot, vm.id, {})
-        if own.state_files:
-            vm = await self._save_last_state_files(vm)
+        last = with_firmware(vm, **firmware_of(entry.vm))
+        if own.state_files or last != vm:
+            vm = await self._save_last_state_files(vm, last)
             await state_files.restore(self._pools, vm, own.state_files)
-        await self.restores.clean_up_later(vm, files=own.saved_files())
+            await state_files.fit_variables(self._pools, last, vm, own.state_files)
+        unused = own.saved_files() + state_files.left_by_firmware(last, vm)
+        await self.restores.clean_up_later(vm, files=unused)
         async with self._admission.names.reserving(vm.name, vm.id):
             with trio.CancelScope(shield=True):
                 await context.commit(
@@ -96,15 +101,17 @@ class FolderRecovery:
                 for pool in pools:
                     await trash_of(pool).remove(folder.directories[pool.name])
 
-    async def _save_last_state_files(self, vm: Vm) -> Vm:
-        """Copy the state files for the entry of the VM's last state, which has no copies."""
+    async def _save_last_state_files(self, vm: Vm, last: Vm) -> Vm:
+        """Copy the state files for the entry of the VM's *last* state, which has no copies."""
         snapshots = []
         for snapshot in vm.snapshots:
-            if snapshot.displaced is not None and not snapshot.state_files:
-                copies = state_files.snapshot_copies(vm, snapshot.id)
+            fits = firmware_of(snapshot.hardware or last) == firmware_of(last)
+            has_disks = snapshot.displaced is not None and not snapshot.holds_only_firmware()
+            if fits and has_disks and not snapshot.state_files:
+                copies = state_files.snapshot_copies(last, snapshot.id)
                 home = self._pools.get(vm.pool)
                 if not all([await trash_of(home).exists_in_pool(file) for file in copies.values()]):
-                    await state_files.save(self._pools, vm, copies)
+                    await state_files.save(self._pools, last, copies)
                 snapshot = snapshot.model_copy(update={"state_files": copies})
             snapshots.append(snapshot)
         return vm.model_copy(update={"snapshots": tuple(snapshots)})

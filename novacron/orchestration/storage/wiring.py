@@ -48,6 +48,7 @@ class StorageServices(FeatureServices):
         self.exports = VmExports(host, self.temporary_snapshots)
         revival = FolderRecovery(host, self.restores, store, reservations)
         self.trash = Trash(host, self.snapshots, self.disks, revival, self.pools, context.own.name)
+        self.firmware = self.trash.firmware
 
     async def open(self) -> None:
         await load_given_up_pools(self._host)

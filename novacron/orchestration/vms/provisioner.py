@@ -15,6 +15,7 @@ from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.vms.lifetimes import lifetime_record
 from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.orchestration.vms.protection import check_unprotected
+from novacron.orchestration.vms.secure_boot import notes_on_secure_boot
 from novacron.orchestration.vms.trash.entries import trash_entries_of_vm
 from novacron.orchestration.vms.trash.store import TrashStore, pools_of_vm
 from novacron.orchestration.vms.views import summary
@@ -95,10 +96,11 @@ class VmProvisioner:
         wanted = {"wanted": "running"} if arguments.start else {}
         vm = self._inventory.find_vm(vm.id).model_copy(update=wanted)
         shown = summary(vm, self._power, "", self._hypervisor.accelerator_name)
+        notes = [*notes_on_user_data(vm), *await notes_on_secure_boot(self._pools, vm)]
         await self._inventory.modify(
             vm.id,
             lambda now: now.model_copy(update=wanted),
-            partial(context.commit, result={"vm": shown} | as_warning(notes_on_user_data(vm))),
+            partial(context.commit, result={"vm": shown} | as_warning(notes)),
         )
 
     async def _undo_create(self, undo: UndoCreate) -> Trashed:
@@ -154,7 +156,8 @@ class VmProvisioner:
         await self._power.stop(vm, force=True, timeout_seconds=0)
         # Too late to cancel: the VM would stay on record without its disks.
         with trio.CancelScope(shield=True):
-            trashed = await self._trash.add_entries_of(vm) if trash_entries_of_vm(vm) else []
+            has_disks = any(entry.kind != "firmware" for entry in trash_entries_of_vm(vm))
+            trashed = await self._trash.add_entries_of(vm) if has_disks else []
             await self.remove_files(vm)
             await self._inventory.drop(vm.id)
             await self._reservations.release_deleted(vm)

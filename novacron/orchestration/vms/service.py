@@ -25,6 +25,7 @@ from novacron.orchestration.vms.device_models import (
 from novacron.orchestration.vms.power_commands import VmPowerCommands
 from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.provisioner import VmProvisioner
+from novacron.orchestration.vms.secure_boot import secure_boot_view
 from novacron.orchestration.vms.views import details, live_restore_view, summary
 from novacron.tasks.queue import Task
 from novacron.tasks.rollback import describe_pending
@@ -122,6 +123,7 @@ class VmService:
             ),
             **details(vm, guest, used, str(self._hypervisor.directory(vm.id))),
             **self._node_and_failover_fields(vm, self._tasks.busy(vm.id)),
+            **await secure_boot_view(self._pools, vm),
             "live_restore": live_restore_view(vm, self._live_restores.loaded),
             "possible_loss_seconds": copied_at and max(0.0, time.time() - copied_at),
         }

@@ -93,6 +93,7 @@ RULES: dict[str, Rule] = {
             "disk.move",
             "disk.limit",
             "cdrom.change",
+            "firmware.change",
             "nic.add",
             "nic.edit",
             "nic.remove",

@@ -16,7 +16,8 @@ from novacron.vm.devices.device import (
 )
 from novacron.vm.qemu.command_line import Option, encode_compact_json
 from novacron.vm.qemu.installation import find_secure_boot_files, find_uefi_files
-from novacron.vm.spec import Vm
+from novacron.vm.qemu.machine_types import for_chipset
+from novacron.vm.spec import Hardware, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
@@ -50,7 +51,7 @@ class Uefi(Device):
     ) -> Sequence[Option]:
         host_file = {"driver": "file", "filename": self._host_files()[0]}
         code = _firmware_flash_blockdev(CODE_NODE, host_file, read_only=True)
-        file = state_file_protocol(context.pools, _uefi_variables_file(vm))
+        file = state_file_protocol(context.pools, variables_file(vm))
         variables = with_failover_options(
             vm, _firmware_flash_blockdev(VARIABLES_NODE, file, read_only=False)
         )
@@ -62,16 +63,41 @@ class Uefi(Device):
 
     def state_files(self, vm: Vm) -> Sequence[StateFile]:
         """Return the file that holds the VM's UEFI variables."""
-        return [_uefi_variables_file(vm)]
+        return [variables_file(vm)]
 
     async def create_files(self, vm: Vm, pools: Pools, skip_pools: Collection[str]) -> None:
         """Create the VM's UEFI variables file from the host's template."""
         if vm.pool not in skip_pools:
-            template = await trio.Path(self._host_files()[1]).read_bytes()
-            await driver_for(pools, vm.pool).write_file(_uefi_variables_file(vm).file, template)
+            content, _ = await new_variables(vm, None)
+            await driver_for(pools, vm.pool).write_file(variables_file(vm).file, content)
 
 
-def _uefi_variables_file(vm: Vm) -> StateFile:
+async def new_variables(vm: Vm, old: bytes | None, *, renew: bool = False) -> tuple[bytes, bool]:
+    """Return variables for the firmware of *vm*, and whether they carry the *old* ones over."""
+
+    def build() -> tuple[bytes, bool]:
+        from novacron.vm.uefi import templates  # Here, to keep boot fast.
+
+        secure = vm.secure_boot
+        if old and (kept := templates.converted(old, secure_boot=secure, renew=renew and secure)):
+            return kept, True
+        return templates.find_template(secure_boot=secure).content, False
+
+    return await trio.to_thread.run_sync(build)
+
+
+def firmware_of(hardware: Hardware) -> dict[str, Any]:
+    """Return the settings that belong to a VM's UEFI variables, and so change only with them."""
+    return {name: getattr(hardware, name) for name in ("firmware", "secure_boot", "chipset")}
+
+
+def with_firmware(vm: Vm, **settings: Any) -> Vm:
+    """Return *vm* with the *settings* of :func:`firmware_of`. Pure."""
+    machine_type = for_chipset(vm.machine_type, settings["chipset"])
+    return vm.model_copy(update={**settings, "machine_type": machine_type})
+
+
+def variables_file(vm: Vm) -> StateFile:
     file = f"{volumes.directory_of(vm.id)}/{VARIABLES_NAME}"
     return StateFile(VARIABLES_NAME, VARIABLES_NODE, vm.pool, file)
 

@@ -6,10 +6,11 @@ from collections.abc import Mapping
 from contextlib import nullcontext
 
 from novacron.vm.devices.device import StateFile
+from novacron.vm.devices.firmware import VARIABLES_NAME, new_variables, variables_file
 from novacron.vm.devices.registry import state_files
 from novacron.vm.devices.tpm import tpm_state_file
 from novacron.vm.errors import VmError
-from novacron.vm.spec import Vm
+from novacron.vm.spec import Hardware, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
@@ -21,6 +22,12 @@ def snapshot_copies(vm: Vm, snapshot_id: str) -> dict[str, str]:
     """Return the paths of a snapshot's copies of the VM's state files. Pure."""
     directory = volumes.directory_of(vm.id)
     return {file.name: f"{directory}/{snapshot_id}.{file.name}" for file in state_files(vm)}
+
+
+def possible_copies(vm: Vm, snapshot_id: str) -> list[str]:
+    """Return the paths of all copies that a snapshot may have, under whichever firmware. Pure."""
+    with_uefi = vm.model_copy(update={"firmware": "uefi"})
+    return [*snapshot_copies(with_uefi, snapshot_id).values()]
 
 
 def as_saved(vm: Vm, copies: Mapping[str, str]) -> list[StateFile]:
@@ -45,6 +52,19 @@ async def restore(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> None:
             if current.working_copy:
                 await pools.tpm_copies.discard(vm.id)
             await write(pools, current, await read(pools, copy))
+
+
+async def fit_variables(pools: Pools, before: Vm, vm: Vm, copies: Mapping[str, str]) -> None:
+    """Give a *vm* that was restored across a change of firmware variables, if *copies* has none."""
+    is_same = (before.firmware, before.secure_boot) == (vm.firmware, vm.secure_boot)
+    if vm.firmware == "uefi" and not is_same and VARIABLES_NAME not in copies:
+        old = await read(pools, variables_file(vm)) if before.firmware == "uefi" else None
+        await write(pools, variables_file(vm), (await new_variables(vm, old))[0])
+
+
+def left_by_firmware(before: Hardware, vm: Vm) -> list[str]:
+    """Return the state files that *vm* no longer needs, since it had the firmware of *before*."""
+    return [variables_file(vm).file] if (before.firmware, vm.firmware) == ("uefi", "bios") else []
 
 
 async def restore_by_rename(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> None:

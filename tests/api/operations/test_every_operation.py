@@ -267,6 +267,9 @@ async def disks_and_trash(call: Rest) -> None:
     await call.task("trash.restore", entry=last["id"])
     await call("cluster.trash.list")
     await call.task("trash.purge", entry=first["id"])
+    await call.task("vm.firmware.change", vm="web", firmware="uefi")
+    [earlier] = (await call("trash.list"))["entries"]
+    await call.task("trash.purge", entry=earlier["id"])
 
 
 async def networks(call: Rest) -> None:

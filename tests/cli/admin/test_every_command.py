@@ -67,6 +67,7 @@ LINES = {
     "vm disk move": ["nothing data --pool local"],
     "vm cdrom insert": ["nothing tools"],
     "vm cdrom eject": ["nothing"],
+    "vm firmware": ["nothing --uefi"],
     "vm disk limit": ["nothing data --iops 5"],
     "pool add": ["fast --rbd vms --ceph-config ./key.pub --keyring ./admin.token"],
     "vm disk resize": ["nothing data 2M"],

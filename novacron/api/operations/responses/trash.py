@@ -12,13 +12,13 @@ class TrashEntry(Response):
     """Replaced or removed data that can be restored until it expires."""
 
     id: str = Field(description="The trash entry's permanent id.")
-    kind: Literal["state", "disk", "vm", "files"] = Field(
-        description="state: all disks of a VM. disk: one disk. vm: disks of a VM that is no longer on "
-        "this node. files: orphaned files."
+    kind: Literal["state", "disk", "firmware", "vm", "files"] = Field(
+        description="state: all disks of a VM. disk: one disk. firmware: a VM's firmware settings and "
+        "UEFI variables. vm: disks of a VM that is no longer on this node. files: orphaned files."
     )
-    reason: Literal["restore", "rollback", "disk-remove", "fail-over", "orphan"] = Field(
-        description="The operation that moved the data to the trash."
-    )
+    reason: Literal[
+        "restore", "rollback", "disk-remove", "fail-over", "orphan", "firmware-change"
+    ] = Field(description="The operation that moved the data to the trash.")
     vm: str | None = Field(description="Name of the entry's VM; null for orphaned files.")
     vm_id: str | None = Field(description="Id of the entry's VM; null for orphaned files.")
     node: str = Field(description="Name of the node that holds the trash entry.")

@@ -205,6 +205,12 @@ class Vm(VmSummary, _OtherSettings):
         "",
         description="QEMU's machine type. Changes only when the VM boots on a QEMU that lacks it.",
     )
+    secure_boot_certificates: list[str] = Field(
+        [], description="With Secure Boot, the names of the certificates in the VM's own db."
+    )
+    secure_boot_warning: str = Field(
+        "", description="What the VM's Secure Boot keys lack, and what to do; or empty."
+    )
     kernel: str | None = Field(description="Id of the kernel image for direct boot.")
     initrd: str | None = Field(description="Id of the initrd image.")
     possible_loss_seconds: float | None = Field(

@@ -12,10 +12,11 @@ from typing import Literal
 from novacron.component import JsonObject
 from novacron.record import Record
 from novacron.stored import Stored
+from novacron.vm.devices.firmware import firmware_of
 from novacron.vm.devices.registry import writable_disks
-from novacron.vm.spec import Disk, Displaced, Snapshot, Vm
+from novacron.vm.spec import Disk, Displaced, Hardware, Snapshot, Vm
 
-Kind = Literal["state", "disk", "vm", "files"]
+Kind = Literal["state", "disk", "firmware", "vm", "files"]
 
 
 class Folder(Stored):
@@ -43,10 +44,16 @@ class TrashEntry(Record):
 
     @property
     def kind(self) -> Kind:
-        """What the entry holds: an earlier VM state, a disk, a deleted VM or orphaned files."""
+        """What the entry holds: an earlier VM state, disk or firmware, a deleted VM or files."""
         if self.vm is None:
             return "files"
+        if self.snapshot is not None and self.snapshot.holds_only_firmware():
+            return "firmware"
         return "vm" if self.folder is not None else self.displaced.scope
+
+    @property
+    def reason(self) -> str:
+        return "firmware-change" if self.kind == "firmware" else self.displaced.reason
 
     @property
     def disks(self) -> list[Disk]:
@@ -64,7 +71,7 @@ class TrashEntry(Record):
         return {
             "id": self.id,
             "kind": self.kind,
-            "reason": self.displaced.reason,
+            "reason": self.reason,
             "vm": self.vm.name if self.vm else None,
             "vm_id": self.vm.id if self.vm else None,
             "disks": [disk.name for disk in self.disks],
@@ -78,12 +85,14 @@ class TrashEntry(Record):
         if self.vm is None:
             assert self.folder is not None
             content = ", ".join(self.folder.files)
+        elif self.kind == "firmware":
+            content = f"firmware of {self.vm.name}"
         else:
             content = (
                 f"disks of {self.vm.name}: {', '.join(one.name for one in self.disks) or 'none'}"
             )
         until = time.strftime("%Y-%m-%d %H:%M", time.localtime(self.displaced.expires_at))
-        return f"trash entry {self.id[:8]} ({self.displaced.reason}; {content}; kept until {until})"
+        return f"trash entry {self.id[:8]} ({self.reason}; {content}; kept until {until})"
 
 
 def trash_entries_of_vm(vm: Vm, folder: Folder | None = None) -> list[TrashEntry]:
@@ -96,7 +105,8 @@ def trash_entries_of_vm(vm: Vm, folder: Folder | None = None) -> list[TrashEntry
 
 def trash_entries_of_folder(folder: Folder) -> list[TrashEntry]:
     if folder.vm is not None:
-        return trash_entries_of_vm(folder.vm, folder)
+        # An earlier firmware is of no use by itself. It returns or expires with the VM's disks.
+        return [one for one in trash_entries_of_vm(folder.vm, folder) if one.kind != "firmware"]
     assert folder.displaced is not None
     return [TrashEntry(folder.id, folder.created_at, folder.displaced, None, None, folder)]
 
@@ -128,6 +138,14 @@ def displaced_disk(vm: Vm, disk: Disk, entry_id: str, displaced: Displaced) -> S
     """Build the trash entry that preserves one disk of *vm*."""
     alone = vm.model_copy(update={"disks": (disk,), "current": None})
     return displaced_state(alone, entry_id, displaced.model_copy(update={"scope": "disk"}))
+
+
+def displaced_firmware(vm: Vm, entry_id: str, displaced: Displaced) -> Snapshot:
+    """Build the trash entry that preserves the firmware settings of *vm*, and nothing else."""
+    hardware = Hardware(memory_bytes=vm.memory_bytes, **firmware_of(vm))
+    alone = vm.with_hardware(hardware).model_copy(update={"current": None})
+    marker = displaced.model_copy(update={"reason": "restore", "scope": "disk"})
+    return displaced_state(alone, entry_id, marker)
 
 
 def with_snapshot_added(vm: Vm, snapshot: Snapshot | None) -> Vm:

@@ -334,6 +334,8 @@ def pools_of_vm(vm: Vm) -> set[str]:
 
 def pools_of_entry(entry: TrashEntry) -> set[str]:
     """Return the names of the storage pools that hold a trash entry's files."""
+    if entry.vm is not None and entry.kind == "firmware":
+        return {entry.vm.pool}
     return set(entry.folder.directories) if entry.folder else {disk.pool for disk in entry.disks}
 
 

@@ -3,12 +3,14 @@
 import { call, get, path, post } from "./api.js";
 import { h } from "./dom.js";
 import { parseList } from "./format.js";
-import { field, openForm, pair, select } from "./forms.js";
+import { checkbox, field, openForm, pair, select } from "./forms.js";
 
 export const BUSES = [["virtio", "virtio"], ["sata", "SATA"], ["scsi", "SCSI"]];
 export const MODELS = [["virtio", "virtio"], ["e1000e", "e1000e"]];
 const SWITCH = [["on", "On"], ["off", "Off"]];
 const CLOCKS = [["utc", "UTC"], ["local", "The host's local time"]];
+const CHIPSETS = [["i440fx", "i440fx"], ["q35", "q35"]];
+const FIRMWARES = [["bios", "BIOS"], ["uefi", "UEFI"]];
 const DRIVES = ["cdrom", "cdrom2", "cdrom3", "cdrom4"];
 
 /** Render a choice that is left to the node unless one is made. */
@@ -32,7 +34,7 @@ function suggestSizes({ target }) {
 export const osField = () => select("Guest OS", "os", [["", "Linux or other"], ["windows", "Windows"]], "", { onchange: suggestSizes });
 
 export const newHardwareFields = () => [
-  pair(automatic("Chipset", "chipset", [["i440fx", "i440fx"], ["q35", "q35"]]), automatic("Firmware", "firmware", [["bios", "BIOS"], ["uefi", "UEFI"]])),
+  pair(automatic("Chipset", "chipset", CHIPSETS), automatic("Firmware", "firmware", FIRMWARES)),
   pair(toggle("Secure Boot", "secure_boot"), toggle("TPM", "tpm")),
   pair(automatic("Disk bus", "disk_bus", BUSES), automatic("NIC model", "nic_model", MODELS)),
   pair(automatic("Hyper-V features", "hyperv", SWITCH), automatic("Clock", "clock", CLOCKS)),
@@ -43,6 +45,7 @@ export const hardwareFacts = (vm) => ({
   "Guest OS": vm.os === "windows" && "Windows",
   Chipset: vm.chipset,
   Firmware: `${vm.firmware.toUpperCase()}${vm.secure_boot ? " with Secure Boot" : ""}`,
+  "Trusted certificates": vm.secure_boot_certificates?.join(", "),
   TPM: vm.tpm && "2.0",
   "Boot order": vm.boot_order?.join(", "),
   "PCI devices": vm.pci_devices?.join(", "),
@@ -69,6 +72,21 @@ export function editHardware(vm) {
       request[name] = device ? { ...request[name], [device]: value } : value;
     }
     return call("PATCH", path`/vms/${vm.id}`, request);
+  });
+}
+
+export function changeFirmware(vm) {
+  const choices = [...FIRMWARES, ["secure", "UEFI with Secure Boot"]];
+  const fields = [
+    h("p", {}, "The VM must be stopped. Its earlier firmware and UEFI variables go to the trash."),
+    vm.tpm && h("p", {}, "Suspend BitLocker first, or have its recovery key at hand."),
+    select("Firmware", "firmware", choices, vm.secure_boot ? "secure" : vm.firmware),
+    select("Chipset", "chipset", CHIPSETS, vm.chipset, { hint: "Secure Boot requires q35" }),
+    vm.secure_boot && checkbox("Renew the Secure Boot keys", "renew_keys"),
+  ];
+  openForm(`Firmware of ${vm.name}`, "Save", fields, ({ firmware, ...request }) => {
+    const secure = firmware === "secure";
+    return post(path`/vms/${vm.id}/firmware`, { ...request, firmware: secure ? "uefi" : firmware, secure_boot: secure });
   });
 }
 

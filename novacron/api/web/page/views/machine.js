@@ -10,7 +10,7 @@ import { editFailover, failoverFacts, recoverButton } from "../parts/failover.js
 import { bytes, dateTime, duration, exactSize } from "../parts/format.js";
 import { checkbox, confirm, nameField, openForm, openOnce, sizeField } from "../parts/forms.js";
 import { loadUsage, usageGraphs } from "../parts/graph.js";
-import { changeIso, editHardware, freeDrive, hardwareFacts, insertIso } from "../parts/hardware-forms.js";
+import { changeFirmware, changeIso, editHardware, freeDrive, hardwareFacts, insertIso } from "../parts/hardware-forms.js";
 import { runRequest } from "../parts/notices.js";
 import { editVm, formatPorts, migrateVm, powerButton, vmPath } from "../parts/vm-forms.js";
 import { hasFirewall, networkTab, nicNetwork } from "../parts/vm-network.js";
@@ -37,6 +37,7 @@ function vmActions(vm) {
     actionButton("Migrate", () => openOnce(() => migrateVm(vm))),
     actionButton("Edit", () => editVm(vm)),
     actionButton("Devices", () => editHardware(vm)),
+    !runs && actionButton("Firmware", () => changeFirmware(vm)),
     actionButton("Fail-over", () => editFailover(vm)),
     actionButton("Clone", clone),
     actionButton("Export", () => exportVm(vm)),
@@ -176,6 +177,7 @@ export default (id, requestedTab) => {
         vm.why,
         vm.exposed && !vm.stranded && `The VM cannot fail over now: ${vm.exposed}`,
         vm.pending_rollback,
+        vm.secure_boot_warning,
         vm.live_restore && `A live restore is copying the disks. ${vm.live_restore.problem}`,
         vm.restart_needed && "Some changes take effect at the next start.",
       ].map(

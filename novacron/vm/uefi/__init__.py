@@ -1,0 +1,1 @@
+"""A VM's UEFI variables: their file, and the Secure Boot keys in it."""
