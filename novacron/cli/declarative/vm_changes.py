@@ -10,6 +10,7 @@ from novacron.cli.declarative import keys
 from novacron.cli.declarative.changes import Call, Change, Comparison, inline
 from novacron.cli.declarative.cluster import Cluster, View
 from novacron.cli.declarative.values import write_rule
+from novacron.cli.declarative.vm_firmware import take_firmware
 from novacron.cli.declarative.vm_state import ROOT_DISK, read_state
 from novacron.orchestration.networks.requests import EditNic
 from novacron.orchestration.requests import EditVm
@@ -75,7 +76,15 @@ class _VmComparison:
         if "firewall" in self._wanted:
             self._compare_firewall(self._wanted["firewall"], self._current["firewall"])
         edit = settings.take(*EditVm.model_fields)
+        firmware = take_firmware(
+            self._change.name, settings, self._wanted, self._current, runs=self._keeps_running
+        )
+        # UEFI cannot boot from every bus: it goes before such a disk comes, and comes after it went.
+        if firmware.get("firmware") == "bios":
+            self._call("POST", "/firmware", firmware)
         self._patch("", edit | self._edit)
+        if firmware.get("firmware") == "uefi":
+            self._call("POST", "/firmware", firmware)
         if self._keeps_running and (
             waiting := [
                 keys.VM[name].name
