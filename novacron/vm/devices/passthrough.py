@@ -5,12 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from novacron.config.pci_addresses import NAME_PATTERN
+from novacron.units import MIB
 from novacron.vm.devices import pci
 from novacron.vm.devices.device import Device, LaunchContext, Sandbox, check_pattern
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.qemu.command_line import Option
 from novacron.vm.settings import MAX_PCI_DEVICES
 from novacron.vm.spec import Vm
+
+_NARROW_ADDRESS_BITS = (39, 40)
+"""OVMF gives BARs an eighth of the address space, which is too little with these. It gets a quarter."""
 
 
 class PciPassthrough(Device):
@@ -48,7 +52,7 @@ class PciPassthrough(Device):
                 f"vfio-pci,host={function},{place}.{function[-1] if number else 0}{multifunction}"
                 for number, function in enumerate(device.functions)
             ]
-        return [("device", one) for one in devices]
+        return [*_address_space_options(vm, context), *(("device", one) for one in devices)]
 
     def sandbox_directories(self, vm: Vm, context: LaunchContext) -> Sandbox:
         files = (file for device in context.pci_devices for file in device.device_files())
@@ -57,3 +61,28 @@ class PciPassthrough(Device):
     def why_state_cannot_be_saved(self) -> str:
         names = ", ".join(dict.fromkeys(self._names))
         return f"QEMU cannot save the state of a passed-through PCI device ({names})"
+
+
+def _address_space_options(vm: Vm, context: LaunchContext) -> list[Option]:
+    """Return the options that make room for large BARs, such as a GPU's whole memory.
+
+    With QEMU's default CPU, OVMF has 32 GiB for all BARs, and boots nothing if one does not fit. The
+    options depend on the host, which is safe: such a VM never resumes from saved or migrated memory.
+    """
+    if not context.pci_devices:
+        return []
+    # Some builds of OVMF map all addresses in 2 MiB pages, and hang if the tables do not fit into
+    # the RAM: 256 MiB for 46 bits. This leaves them a sixteenth.
+    affordable_bits = max(41, vm.memory_bytes.bit_length() + 13)
+    bits = min(affordable_bits, *(device.address_bits for device in context.pci_devices))
+    # Without 1 GiB pages OVMF uses at most 40 bits. The flags of a CPU model override all these.
+    properties = ["pdpe1gb=on"]
+    if context.accelerator == "kvm":
+        properties += ["host-phys-bits=on", f"host-phys-bits-limit={bits}"]
+    else:
+        properties += [f"phys-bits={bits}"]
+    options: list[Option] = [("global", f"x86_64-cpu.{one}") for one in properties]
+    if vm.firmware == "uefi" and bits in _NARROW_ADDRESS_BITS:
+        window_mib = 2**bits // 4 // MIB
+        options.append(("fw_cfg", f"name=opt/ovmf/X-PciMmio64Mb,string={window_mib}"))
+    return options

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+import re
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -10,7 +12,10 @@ from novacron.record import Record
 
 DEVICES = Path("/sys/bus/pci/devices")
 VFIO = Path("/dev/vfio")
+CPU_INFO = Path("/proc/cpuinfo")
 DRIVER = "vfio-pci"
+MAX_ADDRESS_BITS = 46
+"""OVMF uses no more without five-level paging, and older guest kernels fail with more."""
 _DRIVERS_WITHOUT_DMA = ("", "pci-stub", "pcieport")
 """Those that the kernel tolerates in an IOMMU group that VFIO opens."""
 
@@ -30,6 +35,8 @@ class HostDevice(Record):
     functions: tuple[str, ...] = ()  # their full addresses
     groups: tuple[str, ...] = ()  # their IOMMU groups
     obstacle: Obstacle | None = None
+    address_bits: int = MAX_ADDRESS_BITS
+    """The width of the guest addresses that the host's CPU and the device's IOMMU can map."""
 
     def device_files(self) -> tuple[Path, ...]:
         """Return the files that QEMU opens for the device."""
@@ -41,8 +48,22 @@ def inspect(address: str, configured: Sequence[str]) -> HostDevice:
     candidates = [address] if "." in address else [f"{address}.{number}" for number in range(8)]
     functions = tuple(one for one in candidates if (DEVICES / one).exists())
     groups = tuple(sorted({_link_name(one, "iommu_group") for one in functions}))
-    device = HostDevice(address, functions, groups)
+    device = HostDevice(address, functions, groups, address_bits=_address_bits(functions))
     return device._replace(obstacle=_find_obstacle(device, configured))
+
+
+def _address_bits(functions: Sequence[str]) -> int:
+    widths = [MAX_ADDRESS_BITS]
+    with contextlib.suppress(OSError), CPU_INFO.open() as info:
+        found = (re.search(r"(\d+) bits physical", line) for line in info)
+        if first := next(filter(None, found), None):
+            widths.append(int(first[1]))
+    for function in functions:
+        # Intel's desktop IOMMUs map 39 bits, even where the CPU has 46. AMD's map more than any CPU.
+        with contextlib.suppress(OSError, ValueError):
+            capabilities = int((DEVICES / function / "iommu/intel-iommu/cap").read_text(), 16)
+            widths.append((capabilities >> 16 & 0x3F) + 1)
+    return min(widths)
 
 
 def _find_obstacle(device: HostDevice, configured: Sequence[str]) -> Obstacle | None:

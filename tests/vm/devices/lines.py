@@ -27,11 +27,29 @@ BOOT_IMAGES = {
 }
 
 
-def line(vm, pool="/pool", *, program="qemu", version=(7, 2), accelerator="tcg", io=None, **mode):
+def line(
+    vm,
+    pool="/pool",
+    *,
+    program="qemu",
+    version=(7, 2),
+    accelerator="tcg",
+    io=None,
+    pci_devices=(),
+    **mode,
+):
     pools = Pools(VmSettings(pools={"test": str(pool)}), DataDirectory(Path("/nonexistent")))
     disks = tuple(disk.model_copy(update={"pool": "test"}) for disk in vm.disks)
     vm = vm.model_copy(update={"pool": "test", "disks": disks})
     devices = device_options(
-        vm, LaunchContext(version, accelerator, pools, BOOT_IMAGES, disk_io=io or DiskIo())
+        vm,
+        LaunchContext(
+            version,
+            accelerator,
+            pools,
+            BOOT_IMAGES,
+            disk_io=io or DiskIo(),
+            pci_devices=pci_devices,
+        ),
     )
     return command_line(vm, Invocation(program, version, accelerator, **mode), devices)
