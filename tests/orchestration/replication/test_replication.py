@@ -274,9 +274,7 @@ async def test_a_replica_moves_to_a_node_that_has_a_newly_attached_network(
         assert (await next_round(a))["node"] == "c", "a restarted node reports no network at first"
 
 
-async def test_a_replica_has_all_that_its_machine_starts_from(hosts, tmp_path, monkeypatch):
-    # Nothing is started: any file will do for the firmware.
-    monkeypatch.setattr("novacron.vm.devices.firmware.find_uefi_files", lambda: (__file__,) * 2)
+async def test_a_replica_has_all_that_its_machine_starts_from(hosts, tmp_path):
     async with hosts[0].running() as a, hosts[1].running() as b:
         for name, kind in (("base", "disk"), ("kernel", "boot")):
             (tmp_path / name).write_bytes((name.encode().ljust(510, b"\0") + b"\x55\xaa") * 2048)
