@@ -15,6 +15,8 @@ from novacron.vm.spec import Vm
 
 _NARROW_ADDRESS_BITS = (39, 40)
 """OVMF gives BARs an eighth of the address space, which is too little with these. It gets a quarter."""
+_MAX_EMULATED_ADDRESS_BITS = 42
+"""Each further bit doubles the seconds in which an emulated OVMF fills its page tables."""
 
 
 class PciPassthrough(Device):
@@ -80,7 +82,7 @@ def _address_space_options(vm: Vm, context: LaunchContext) -> list[Option]:
     if context.accelerator == "kvm":
         properties += ["host-phys-bits=on", f"host-phys-bits-limit={bits}"]
     else:
-        properties += [f"phys-bits={bits}"]
+        properties += [f"phys-bits={min(bits, _MAX_EMULATED_ADDRESS_BITS)}"]
     options: list[Option] = [("global", f"x86_64-cpu.{one}") for one in properties]
     if vm.firmware == "uefi" and bits in _NARROW_ADDRESS_BITS:
         window_mib = 2**bits // 4 // MIB

@@ -33,7 +33,9 @@ def test_only_a_vm_with_a_host_device_gets_the_hosts_address_width():
     found = line(gpu_vm(memory_bytes=4 * GIB), accelerator="kvm", pci_devices=devices)
     properties = {"pdpe1gb=on", "host-phys-bits=on", "host-phys-bits-limit=43"}
     assert {f"x86_64-cpu.{one}" for one in properties} <= set(found)
-    assert "x86_64-cpu.phys-bits=42" in line(gpu_vm(), pci_devices=[GPU])
+    assert "x86_64-cpu.phys-bits=42" in line(gpu_vm(memory_bytes=4 * GIB), pci_devices=[GPU])
+    small = line(gpu_vm(), accelerator="kvm", pci_devices=[GPU])
+    assert "x86_64-cpu.host-phys-bits-limit=42" in small
 
 
 @pytest.mark.parametrize(
