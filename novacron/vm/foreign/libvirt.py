@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from xml.etree.ElementTree import Element
 
 from novacron.vm.foreign.model import (
+    DISK_FORMATS,
     ForeignDisk,
     ForeignNic,
     ForeignVm,
@@ -106,7 +107,9 @@ def _read_disks(domain: Element) -> Iterator[ForeignDisk]:
             model = scsi_models.get(attribute(disk, "address", "controller") or "0") or "lsilogic"
             bus = "virtio-scsi" if model.startswith("virtio") else model
         sources = (attribute(disk, "source", key) for key in ("file", "dev", "volume", "name"))
-        yield ForeignDisk(label, (file_name_of(next(filter(None, sources), label)),), bus)
+        name = file_name_of(next(filter(None, sources), label))
+        declared = attribute(disk, "driver", "type").lower()
+        yield ForeignDisk(label, (name,), bus, format=declared if declared in DISK_FORMATS else "")
 
 
 def _omissions(domain: Element) -> Iterator[str]:

@@ -9,14 +9,20 @@ from novacron.record import Record
 from novacron.vm.errors import VmInvalidError
 
 Bus = Literal["virtio", "sata"]
+DISK_FORMATS = ("raw", "qcow2", "vmdk", "vdi", "vhdx", "vpc")
 
 
 class ForeignDisk(Record):
     label: str  # in the descriptor, such as vda or scsi0
-    files: tuple[str, ...]  # several: chunks to concatenate; none: a blank disk
+    files: tuple[str, ...]
+    """Names without folders. Several: chunks to concatenate; none: a blank disk. The file of an
+    OVF may still have the %XX escapes that are decoded here."""
     controller: str
     size_bytes: int = 0  # 0 if unknown
     gzip: bool = False
+    format: str = ""
+    """As declared, in qemu-img's names, or "". It describes the original: a copy that has gained a
+    suffix, such as .qcow2 for an LVM volume, may have been converted."""
 
     def bus(self, *, windows: bool) -> Bus:
         """SATA replaces the controllers that NovaCron lacks, since nearly every guest drives it."""

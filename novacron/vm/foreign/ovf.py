@@ -16,6 +16,8 @@ CONTROLLERS = {"5": "ide", "6": "scsi", "20": "sata"}
 DISPLAY = "24"
 TPM_SUBTYPE = "vmware.vtpm"
 MAX_ITEMS = 256
+FORMATS = {"vmdk": "vmdk", "cow": "qcow2", "vhdx": "vhdx", "vhd": "vpc", "vdi": "vdi", "raw": "raw"}
+"""By a word in the URL of the format's specification."""
 
 
 def read_ovf(envelope: Element) -> ForeignVm:
@@ -145,8 +147,14 @@ def _read_disks(
         controller = _controller_name(parents.get(item.findtext("Parent")))
         names = () if file is None else _file_names(file)
         gzip = file is not None and file.get("compression") == "gzip"
-        disks.append(ForeignDisk(id, names, controller, size_bytes, gzip))
+        disks.append(ForeignDisk(id, names, controller, size_bytes, gzip, _format(disk)))
     return tuple(disks)
+
+
+def _format(disk: Element) -> str:
+    # oVirt names VMDK's specification for its raw disks, so its own attribute comes first.
+    declared = (disk.get("volume-format") or disk.get("format", "")).lower()
+    return next((name for word, name in FORMATS.items() if word in declared), "")
 
 
 def _controller_name(item: Element | None) -> str:
@@ -156,12 +164,16 @@ def _controller_name(item: Element | None) -> str:
 
 
 def _file_names(file: Element) -> tuple[str, ...]:
-    name = unquote(file.get("href", "")).removeprefix("./")
-    if re.search(r"[/\\:]", name):
+    href = file.get("href", "")
+    *folders, name = re.split(r"[/\\]", href)
+    if ":" in href or ".." in folders or folders[:1] == [""]:
         raise import_error(
-            f"the OVF refers to {name[:200]!r}, which is outside the import",
+            f"the OVF refers to {href[:200]!r}, which is outside the import",
             "put the file beside the OVF, and refer to it by its name alone",
         )
+    # An href is a URL, but vCenter writes a file's name into it as it is.
+    if not re.search(r"[/\\\x00-\x1f\ufffd]", unquote(name)):
+        name = unquote(name)
     if not (chunk_bytes := parse_count(file.get("chunkSize", "0"), "chunkSize")):
         return (name,)
     count = -(-parse_count(file.get("size"), f"the size of {name[:200]}") // chunk_bytes)

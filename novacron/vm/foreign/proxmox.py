@@ -7,6 +7,7 @@ import re
 from novacron.text import parse_size
 from novacron.units import MIB
 from novacron.vm.foreign.model import (
+    DISK_FORMATS,
     ForeignDisk,
     ForeignNic,
     ForeignVm,
@@ -63,7 +64,8 @@ def read_configuration(text: str) -> ForeignVm:
             else:
                 size_bytes = parse_size(options.get("size", "")[:30]) or 0
                 files = (file_name_of(volume),)
-                disks.append(ForeignDisk(key, files, _controller_name(key, config), size_bytes))
+                disk = ForeignDisk(key, files, _controller_name(key, config), size_bytes)
+                disks.append(disk._replace(format=_format(volume, options)))
         elif re.fullmatch(r"net\d+", key):
             nics.append(_read_nic(_parse_options(config[key], "model")))
         else:
@@ -120,6 +122,13 @@ def _read_current_section(text: str, omitted: list[str]) -> dict[str, str]:
 def _parse_options(value: str, default_key: str) -> dict[str, str]:
     pairs = (part.rpartition("=") for part in value.split(",") if part.strip())
     return {key.strip().lower() or default_key: one.strip() for key, _, one in pairs}
+
+
+def _format(volume: str, options: dict[str, str]) -> str:
+    """Volumes on LVM, ZFS and Ceph, and host devices, have no suffix and are raw."""
+    suffix = file_name_of(volume).partition(".")[2].rpartition(".")[2]
+    declared = (options.get("format") or suffix or "raw").lower()
+    return declared if declared in DISK_FORMATS else "raw" if declared == "iso" else ""
 
 
 def _controller_name(key: str, config: dict[str, str]) -> str:

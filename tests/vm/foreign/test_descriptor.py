@@ -93,7 +93,7 @@ def test_volumes_with_one_name_need_two_files():
     [
         *(
             (OVF.replace("shop-disk1", to), "outside")
-            for to in ("../a", "/a", "..%2fa", "https://example.invalid/a")
+            for to in ("../a", "/a", "a/../../b", "https://example.invalid/a")
         ),
         ('<!DOCTYPE a [<!ENTITY b "c">]>' + DOMAIN, "DOCTYPE"),
         ("<a>" * 100, "nested"),
