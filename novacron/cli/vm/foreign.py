@@ -138,11 +138,15 @@ def format_plan(plan: Plan) -> str:
         "memory": format_size(plan["memory_bytes"]),
         "hardware": ", ".join([plan["os"], plan["chipset"], plan["firmware"], *extras]),
     }
+    if "clock" in plan:  # An older node reports neither.
+        facts |= {"clock": plan["clock"], "boot order": ", ".join(plan["boot_order"])}
     for disk in plan["disks"]:
         content = ", ".join(disk["files"]) or "blank"
-        facts[disk["name"]] = f"{disk['bus']}, from {disk['source']} ({content})"
+        size = f"{format_size(disk['size_bytes'])}, " if disk.get("size_bytes") else ""
+        facts[disk["name"]] = f"{disk['bus']}, {size}from {disk['source']} ({content})"
     for number, nic in enumerate(plan["nics"]):
-        facts[f"net{number}"] = f"{nic['model']}, {nic['mac']}, in network {nic['network']}"
+        origin = f", from {nic['source']}" if nic.get("source") else ""
+        facts[f"net{number}"] = f"{nic['model']}, {nic['mac']}, in network {nic['network']}{origin}"
     return f"would import {cell(plan['name'])}\n{pairs(facts, 2)}{format_omissions(plan)}"
 
 

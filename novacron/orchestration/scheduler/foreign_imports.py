@@ -22,12 +22,13 @@ from novacron.tasks.record import TaskArguments
 from novacron.text import format_size
 from novacron.units import MIB
 from novacron.vm.archive import UnpackedVm
+from novacron.vm.devices.boot_order import boot_name
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.foreign import staging
 from novacron.vm.foreign.descriptor import read_descriptor
 from novacron.vm.foreign.disks import create_volumes, verify_files
-from novacron.vm.foreign.model import ForeignNic, ForeignVm, import_error
+from novacron.vm.foreign.model import BootDevice, ForeignNic, ForeignVm, import_error
 from novacron.vm.foreign.package import find_descriptor
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.qemu.machine_types import for_chipset
@@ -69,14 +70,20 @@ class ForeignImports:
         source = await trio.to_thread.run_sync(read_descriptor, request.descriptor)
         vm, omitted = await self._build_admitted_vm(source, request)
         shown = {"name", "cpus", "memory_bytes", "firmware", "chipset", "os", "secure_boot", "tpm"}
+        is_local = vm.clock == "local" or (vm.clock == "auto" and source.windows)
+        origins = [_describe_nic(one) for one in source.nics] + [""] * len(vm.nics)
         return vm.model_dump(include=shown) | {
+            "clock": "local" if is_local else "utc",
+            "boot_order": [*vm.boot_order] or [vm.disks[0].name],
             "disks": [
                 {"name": disk.name, "bus": disk.bus, "source": one.label, "files": [*one.files]}
+                | {"size_bytes": one.size_bytes, "format": one.format}
                 for disk, one in zip(vm.disks, source.disks, strict=True)
             ],
             "nics": [
                 {"network": nic.network or nic.kind, "model": nic.model, "mac": nic.mac}
-                for nic in vm.nics
+                | {"source": origin}
+                for nic, origin in zip(vm.nics, origins, strict=False)
             ],
             "not_carried_over": [*omitted],
         }
@@ -133,6 +140,7 @@ class ForeignImports:
             if disk.bus != one.controller
         ]
         vm = await self._with_nics(vm, source.nics, options, omitted)
+        vm = _with_boot_order(vm, source, omitted)
         await self._admission.admit(vm, Purpose.IMPORT)
         omitted = [*dict.fromkeys(one[:MAX_NOTE_CHARACTERS] for one in (*omitted, *source.omitted))]
         if len(omitted) > MAX_NOTES:
@@ -146,20 +154,18 @@ class ForeignImports:
         default = request.nics[0].network if request.nics else USER_NETWORK
         networks = options.networks.split(",") if options.networks else [default][: len(sources)]
         omitted += [
-            f"NIC {number} ({one.network or one.adapter}): no network was given for it"
-            for number, one in enumerate(sources, 1)
-            if number > len(networks)
+            f"{_describe_nic(one)}: no network was given for it" for one in sources[len(networks) :]
         ]
-        sources = (*sources, *[ForeignNic("e1000e", "", "")] * len(networks))[: len(networks)]
+        sources = (*sources, *[ForeignNic("", "e1000e", "", "")] * len(networks))[: len(networks)]
         wanted = []
-        for number, (network, source) in enumerate(zip(networks, sources, strict=True), 1):
+        for network, source in zip(networks, sources, strict=True):
             mac = None
             with contextlib.suppress(VmInvalidError):
                 mac = parse_mac(source.mac, "")
             if source.mac and mac is None:
                 omitted.append(f"MAC address {source.mac}, which is invalid or reserved")
             if not source.adapter.startswith(source.model):
-                omitted.append(f"the {source.adapter} model of NIC {number}: it is an e1000e")
+                omitted.append(f"the {source.adapter} model of {source.label}: it is an e1000e")
             wanted.append(NewNic(network=network, mac=mac, model=source.model))
         return await self._reservations.plan(vm, CreateVm(name=vm.name, nics=tuple(wanted)))
 
@@ -167,6 +173,23 @@ class ForeignImports:
 async def _read_source(staged: staging.StagedFiles) -> ForeignVm:
     text = await staged.read_text(find_descriptor(staged.names))
     return await trio.to_thread.run_sync(read_descriptor, text)
+
+
+def _describe_nic(nic: ForeignNic) -> str:
+    return f"{nic.label} ({(nic.network or nic.adapter)[:80]})"
+
+
+def _with_boot_order(vm: Vm, source: ForeignVm, omitted: list[str]) -> Vm:
+    names: dict[BootDevice, str] = dict(zip(source.disks, map(boot_name, vm.disks), strict=True))
+    names.update(zip(source.nics, map(boot_name, vm.nics), strict=False))
+    order = tuple(names[one] for one in source.boot_order if one in names)
+    omitted += [
+        f"the network boot from {one.label}"
+        for one in source.boot_order
+        if isinstance(one, ForeignNic) and one not in names
+    ]
+    # A VM boots from its root disk without an order, which older nodes do not know.
+    return vm.model_copy(update={"boot_order": order if len(order) > 1 else ()})
 
 
 def _build_vm(source: ForeignVm, options: ImportOptions, cpu_model: str, machine_type: str) -> Vm:

@@ -36,7 +36,8 @@ class PlanImport(ImportOptions):
     """A VM of another hypervisor."""
 
     descriptor: str = Field(
-        max_length=MIB, description="An OVF, a libvirt domain's XML or a Proxmox VM configuration."
+        max_length=MIB,
+        description="An OVF, a .vmx file, a libvirt domain's XML or a Proxmox VM configuration.",
     )
 
 

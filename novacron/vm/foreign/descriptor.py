@@ -7,41 +7,74 @@ import unicodedata
 from collections.abc import Iterator
 
 from novacron.vm.devices.pci import DISK_SLOTS
+from novacron.vm.foreign.elements import Element
 from novacron.vm.foreign.libvirt import read_domain
-from novacron.vm.foreign.model import ForeignDisk, ForeignVm, import_error
+from novacron.vm.foreign.model import BootDevice, ForeignDisk, ForeignVm, import_error
 from novacron.vm.foreign.ovf import read_ovf
-from novacron.vm.foreign.proxmox import read_configuration
+from novacron.vm.foreign.proxmox import parse_configuration, read_configuration
+from novacron.vm.foreign.vmx import is_vmx, parse_vmx, read_vmx
 from novacron.vm.foreign.xml_tree import parse_xml
 from novacron.vm.storage.images.formats import MAX_DISK_BYTES
 
+READERS = {
+    "Envelope": read_ovf,
+    "domain": read_domain,
+    "proxmox": read_configuration,
+    "vmx": read_vmx,
+}
+"""By the name of the root element."""
+
 
 def read_descriptor(text: str) -> ForeignVm:
-    """Read an OVF, a libvirt domain or a Proxmox configuration. Raises VmInvalidError."""
-    vm = _read_dialect(text.lstrip("\ufeff"))
+    """Read an OVF, a .vmx file, a libvirt domain or a Proxmox configuration. Raises VmInvalidError."""
+    return read_elements(parse_descriptor(text))
+
+
+def parse_descriptor(text: str) -> Element:
+    text = text.lstrip("\ufeff")
+    if not text.lstrip().startswith("<"):
+        return parse_vmx(text) if is_vmx(text) else parse_configuration(text)
+    root = parse_xml(text.lstrip())
+    if root.name not in ("Envelope", "domain"):
+        raise import_error(
+            f"the XML starts with <{root.name[:40]}>, not <Envelope> or <domain>",
+            "give an OVF, or the output of `virsh dumpxml`",
+        )
+    return root
+
+
+def read_elements(root: Element) -> ForeignVm:
+    vm = READERS[root.name](root)
     if not 0 < len(vm.disks) <= len(DISK_SLOTS):
         raise import_error(
             f"the descriptor lists {len(vm.disks)} disks",
             f"import a VM with 1 to {len(DISK_SLOTS)} disks",
         )
+    checked = dict(zip(vm.disks, _checked_disks(vm.disks), strict=True))
+    order = [checked[one] if isinstance(one, ForeignDisk) else one for one in _boot_devices(vm)]
+    first = next(one for one in order if isinstance(one, ForeignDisk))
     unaccented = re.sub("[\u0300-\u036f]", "", unicodedata.normalize("NFKD", vm.name[:255]))
     return vm._replace(
         name=re.sub(r"[^A-Za-z0-9.]+", "-", unaccented)[:63].strip("-."),
         secure_boot=vm.secure_boot and vm.uefi,
-        disks=tuple(_checked_disks(vm.disks)),
-        omitted=(*_lost_state(vm), *vm.omitted),
+        disks=tuple(sorted(checked.values(), key=lambda disk: disk != first)),
+        boot_order=tuple(order),
+        clock="auto" if vm.clock == "utc" and not vm.windows else vm.clock,
+        omitted=(*_lost_state(vm), *_lost_disk_order(vm, first), *root.losses()),
     )
 
 
-def _read_dialect(text: str) -> ForeignVm:
-    if not text.lstrip().startswith("<"):
-        return read_configuration(text)
-    root = parse_xml(text.lstrip())
-    if root.tag not in ("Envelope", "domain"):
-        raise import_error(
-            f"the XML starts with <{root.tag[:40]}>, not <Envelope> or <domain>",
-            "give an OVF, or the output of `virsh dumpxml`",
-        )
-    return read_ovf(root) if root.tag == "Envelope" else read_domain(root)
+def _boot_devices(vm: ForeignVm) -> list[BootDevice]:
+    """Return the boot order as devices, among which is at least one disk."""
+    filled = [disk for disk in vm.disks if disk.files] or vm.disks[:1]
+    # A BIOS tries one disk. UEFI found the loader on any, through variables that are lost.
+    kinds = {"disk": filled if vm.uefi else filled[:1], "network": vm.nics[:1]}
+    order: list[BootDevice] = []
+    for entry in vm.boot_order:
+        order += kinds[entry] if isinstance(entry, str) else [entry]
+    if not any(isinstance(one, ForeignDisk) for one in order):
+        order += kinds["disk"]
+    return [*dict.fromkeys(order)]
 
 
 def _checked_disks(disks: tuple[ForeignDisk, ...]) -> Iterator[ForeignDisk]:
@@ -65,3 +98,10 @@ def _lost_state(vm: ForeignVm) -> Iterator[str]:
         yield "UEFI variables: a Linux guest needs the fallback loader EFI/BOOT/BOOTX64.EFI"
     if vm.tpm:
         yield "the TPM's content: have the guest's recovery keys ready"
+
+
+def _lost_disk_order(vm: ForeignVm, boot: ForeignDisk) -> Iterator[str]:
+    bus = boot.bus(windows=vm.windows)
+    first = next(disk for disk in vm.disks if disk.bus(windows=vm.windows) == bus)
+    if first.label != boot.label:
+        yield f"the order of the disks: {boot.label} boots, so it now comes before {first.label}"

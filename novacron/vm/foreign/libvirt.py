@@ -4,118 +4,194 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from xml.etree.ElementTree import Element
 
+from novacron.vm.foreign import meaningless
+from novacron.vm.foreign.elements import Element
 from novacron.vm.foreign.model import (
     DISK_FORMATS,
+    LOST_UUID,
+    BootDevice,
+    Clock,
     ForeignDisk,
     ForeignNic,
     ForeignVm,
+    address_order,
     file_name_of,
     import_error,
-    parse_count,
+    lost_cpu_model,
+    lost_time_zone,
 )
-from novacron.vm.foreign.xml_tree import attribute
 
-UNREPORTED = {
-    *("name", "metadata", "memory", "currentMemory", "vcpu", "os", "features", "clock", "pm"),
-    *("devices", "resource", "seclabel", "on_poweroff", "on_reboot", "on_crash"),
-    *("disk", "interface", "tpm", "emulator", "controller", "serial", "console", "input"),
-    *("graphics", "video", "memballoon", "rng", "audio"),
-}
-"""Elements that are carried over, or for which every VM has an equivalent."""
-REPORTED_DETAILS = (
-    *("os/kernel", "devices/disk/iotune", "devices/disk/serial"),
-    *("devices/disk/shareable", "devices/disk[@device='disk']/readonly"),
-    *(f"devices/interface/{one}" for one in ("vlan", "bandwidth", "filterref", "link", "mtu")),
-)
+BUSES = ("virtio", "ide", "sata", "scsi")
+"""Virtio disks come first, so that they keep their names in the guest."""
+ADDRESS_PARTS = ("domain", "controller", "bus", "slot", "function", "target", "unit")
+CLOCKS: dict[str, Clock] = {"utc": "utc", "localtime": "local"}
 
 
 def read_domain(domain: Element) -> ForeignVm:
-    architecture = attribute(domain, "os/type", "arch") or "x86_64"
-    kind = domain.findtext("os/type", "hvm")
+    domain.known_as(meaningless.LIBVIRT)
+    architecture = domain.text("os/type/@arch").lower() or "x86_64"
+    kind = domain.text("os/type").lower() or "hvm"
     if architecture not in ("x86_64", "i686") or kind != "hvm":
         raise import_error(
             f"the domain is of type {kind[:20]} on {architecture[:20]}",
             "import a fully virtualised (hvm) x86 VM",
         )
-    cpus = attribute(domain, "vcpu", "current") or domain.findtext("vcpu", "1")
-    # A secure loader enforces nothing without enrolled keys.
-    keys = attribute(domain, "os/firmware/feature[@name='enrolled-keys']", "enabled")
-    template = attribute(domain, "os/nvram", "template") or domain.findtext("os/loader", "")
-    windows = "microsoft.com/win" in attribute(domain, "metadata/libosinfo/os", "id")
-    windows |= domain.find("features/hyperv") is not None
+    domain.one("uuid").lose(LOST_UUID)
+    if model := domain.peek("cpu/model") or domain.peek("cpu/@mode"):
+        for part in ("@mode", "@match", "@check", "@migratable", "model", "vendor", "feature"):
+            for one in domain.all(f"cpu/{part}"):
+                one.lose(lost_cpu_model(model))
+    windows = "microsoft.com/win" in domain.peek("metadata/libosinfo/os/@id")
+    disks, nics = _read_disks(domain), _read_nics(domain)
+    uefi = _is_uefi(domain.one("os"))
     return ForeignVm(
-        name=domain.findtext("name", ""),
-        cpus=parse_count(cpus, "<vcpu>"),
-        memory_bytes=parse_count(domain.findtext("memory"), "<memory>")
-        * _unit_bytes(attribute(domain, "memory", "unit") or "KiB"),
-        q35="q35" in attribute(domain, "os/type", "machine"),
-        uefi=attribute(domain, "os", "firmware") == "efi"
-        or attribute(domain, "os/loader", "type") == "pflash"
-        or "ovmf" in domain.findtext("os/loader", "").lower(),
-        secure_boot=keys == "yes"
-        if keys
-        else bool(re.search(r"\.ms\.|VARS\w{0,9}\.secboot", template)),
-        tpm=domain.find("devices/tpm") is not None,
-        windows=windows,
-        disks=tuple(_read_disks(domain)),
-        nics=tuple(
-            ForeignNic(
-                attribute(one, "model", "type").lower() or "rtl8139",
-                attribute(one, "mac", "address"),
-                attribute(one, "source", "network") or attribute(one, "source", "bridge"),
-            )
-            for one in domain.iterfind("devices/interface")
+        name=domain.text("name"),
+        cpus=domain.count(
+            "vcpu/@current" if domain.look("vcpu/@current") else "vcpu", "<vcpu>", "1"
         ),
-        omitted=tuple(_omissions(domain)),
-        clock="local"
-        if attribute(domain, "clock", "offset") == "localtime"
-        else "utc"
-        if windows
-        else "auto",
+        memory_bytes=domain.count("memory", "<memory>") * _unit_bytes(domain.text("memory/@unit")),
+        q35=_is_q35(domain.one("os/type/@machine")),
+        uefi=uefi,
+        secure_boot=uefi and _has_secure_boot(domain.one("os")),
+        tpm=bool(domain.one("devices/tpm")),
+        windows=windows or bool(domain.look("features/hyperv")),
+        disks=tuple(disks.values()),
+        nics=tuple(nics.values()),
+        boot_order=tuple(_read_boot_order(domain, disks, nics, uefi=uefi)),
+        clock=_read_clock(domain.one("clock")),
     )
 
 
 def _unit_bytes(unit: str) -> int:
-    found = re.fullmatch(r"b|bytes?|([kmgt])(ib|b)?", unit.lower())
+    found = re.fullmatch(r"b|bytes?|([kmgt])(ib|b)?", unit.lower() or "kib")
     if found is None:
         raise import_error(f"unknown memory unit {unit[:40]!r}", "use KiB, MiB or GiB")
     return int((1000 if found[2] == "b" else 1024) ** " kmgt".index(found[1] or " "))
 
 
-def _is_hard_disk(disk: Element) -> bool:
-    return disk.get("device", "disk") in ("disk", "lun")
+def _is_q35(machine: Element) -> bool:
+    name = machine.text().lower()
+    if not re.fullmatch(r"(pc|q35|pc-[0-9.]+|pc-(i440fx|q35)-.*|rhel[0-9.]+)?", name):
+        machine.reject()
+    return "q35" in name
 
 
-def _read_disks(domain: Element) -> Iterator[ForeignDisk]:
-    scsi_models = {
-        one.get("index", "0"): one.get("model", "")
-        for one in domain.iterfind("devices/controller[@type='scsi']")
+def _is_uefi(os: Element) -> bool:
+    chosen = os.choice("@firmware", {"bios": False, "efi": True}, False)
+    in_flash = os.choice("loader/@type", {"rom": False, "pflash": True}, False)
+    by_name = bool(re.search("ovmf|edk2", os.peek("loader")))
+    if os.peek("loader") and not (chosen or in_flash or by_name):
+        os.note(f"the firmware {file_name_of(os.peek('loader'))[:60]}: the VM has a BIOS")
+    return chosen or in_flash or by_name
+
+
+def _has_secure_boot(os: Element) -> bool:
+    features = {
+        one.text("@name").lower(): one.flag("@enabled")
+        for one in os.look("firmware/feature")
+        if one.peek("@name") in ("enrolled-keys", "secure-boot")
     }
-    disks = [*filter(_is_hard_disk, domain.iterfind("devices/disk"))]
-    disks.sort(key=lambda one: parse_count(attribute(one, "boot", "order") or "9999", "<boot>"))
-    for disk in disks:
-        label = attribute(disk, "target", "dev")
-        if disk.find(".//encryption") is not None:
+    is_capable = os.flag("loader/@secure")
+    if features:
+        return all(features.values())
+    # A secure loader enforces nothing without enrolled keys, which libvirt's default template has.
+    if template := os.peek("nvram/@template"):
+        return bool(re.search(r"[.-]ms[.-]|secboot", file_name_of(template)))
+    return is_capable or bool(re.search(r"[.-]ms[.-]", file_name_of(os.peek("loader"))))
+
+
+def _read_clock(clock: Element) -> Clock:
+    if clock.peek("@offset") == "timezone":
+        zone = clock.text("@offset") and clock.text("@timezone")
+        if zone.lower().removeprefix("etc/") in ("utc", "gmt"):
+            return "utc"
+        clock.note(lost_time_zone(zone))
+        return "local"
+    if clock.peek("@offset") == "variable":
+        clock.text("@offset")
+        return clock.choice("@basis", CLOCKS, "utc")
+    return clock.choice("@offset", CLOCKS, "utc")
+
+
+def _address(device: Element) -> tuple[object, ...]:
+    return address_order(device.peek(f"address/@{part}") for part in ADDRESS_PARTS)
+
+
+def _bus(disk: Element) -> str:
+    by_name = {"v": "virtio", "s": "scsi"}.get(disk.peek("target/@dev")[:1], "ide")
+    return disk.text("target/@bus").lower() or by_name
+
+
+def _read_disks(domain: Element) -> dict[Element, ForeignDisk]:
+    def position(disk: Element) -> tuple[object, ...]:
+        bus = _bus(disk)
+        return (*BUSES, bus).index(bus), _address(disk), address_order([disk.peek("target/@dev")])
+
+    scsi_models = {
+        one.peek("@index") or "0": one.peek("@model")
+        for one in domain.look("devices/controller")
+        if one.peek("@type") == "scsi"
+    }
+    disks = {}
+    for disk in sorted(domain.all("devices/disk"), key=position):
+        label, bus = disk.text("target/@dev"), _bus(disk)
+        disk.known_as(meaningless.LIBVIRT_DISK, f"disk {label}")
+        if (kind := disk.text("@device").lower()) not in ("", "disk", "lun"):
+            disk.lose(f"{'CD-ROM' if kind == 'cdrom' else kind[:20]} drive {label[:40]}")
+            continue
+        if disk.look("encryption") or disk.look("source/encryption"):
             raise import_error(
                 f"disk {label[:40]} is encrypted",
                 "decrypt it with `qemu-img convert`, and remove <encryption>",
             )
-        bus = attribute(disk, "target", "bus") or {"v": "virtio", "s": "scsi"}.get(label[:1], "ide")
+        if kind == "lun":
+            disk.note(f"the passthrough of SCSI commands to disk {label[:40]}")
         if bus == "scsi":
-            model = scsi_models.get(attribute(disk, "address", "controller") or "0") or "lsilogic"
+            model = scsi_models.get(disk.peek("address/@controller") or "0") or "lsilogic"
             bus = "virtio-scsi" if model.startswith("virtio") else model
-        sources = (attribute(disk, "source", key) for key in ("file", "dev", "volume", "name"))
+        sources = (disk.text(f"source/@{key}") for key in ("file", "dev", "volume", "name"))
         name = file_name_of(next(filter(None, sources), label))
-        declared = attribute(disk, "driver", "type").lower()
-        yield ForeignDisk(label, (name,), bus, format=declared if declared in DISK_FORMATS else "")
+        declared = disk.choice("driver/@type", DISK_FORMATS, "")
+        disks[disk] = ForeignDisk(label, (name,), bus, format=declared)
+    return disks
 
 
-def _omissions(domain: Element) -> Iterator[str]:
-    for one in (*domain, *domain.iterfind("devices/*")):
-        if one.tag == "disk" and not _is_hard_disk(one):
-            yield f"{one.get('device')} drive {attribute(one, 'target', 'dev')}"
-        elif one.tag not in UNREPORTED and "guest_agent" not in attribute(one, "target", "name"):
-            yield f"<{one.tag}>"
-    yield from (path for path in REPORTED_DETAILS if domain.find(path) is not None)
+def _read_nics(domain: Element) -> dict[Element, ForeignNic]:
+    nics = {}
+    for number, nic in enumerate(sorted(domain.all("devices/interface"), key=_address), 1):
+        nic.known_as(meaningless.LIBVIRT_NIC, label := f"NIC {number}")
+        sources = (nic.text(f"source/@{key}") for key in ("network", "bridge", "dev"))
+        adapter = nic.text("model/@type").lower() or "rtl8139"
+        nics[nic] = ForeignNic(
+            label, adapter, nic.text("mac/@address"), next(filter(None, sources), "")
+        )
+    return nics
+
+
+def _read_boot_order(
+    domain: Element,
+    disks: dict[Element, ForeignDisk],
+    nics: dict[Element, ForeignNic],
+    *,
+    uefi: bool,
+) -> Iterator[BootDevice]:
+    devices: dict[Element, BootDevice] = {**disks, **nics}
+    ranked = [one for one in devices if one.look("boot")]
+    ranked.sort(key=lambda one: one.count("boot/@order", "the order of <boot>"))
+    yield from (devices[one] for one in ranked)
+    # To libvirt, hd is the disk with the lowest name on the bus that the XML mentions first.
+    listed = [one for one in domain.look("devices/disk") if one in disks]
+    bus = _bus(listed[0]) if listed else ""
+    on_bus = sorted(
+        (disks[one] for one in listed if _bus(one) == bus),
+        key=lambda one: address_order([one.label]),
+    )
+    kinds: dict[str, list[BootDevice]] = {"hd": [*on_bus[:1]], "network": ["network"]}
+    if uefi:
+        kinds["hd"].append("disk")
+    for boot in domain.look("os/boot"):
+        if not boot.is_meaningless():
+            yield from boot.choice("@dev", kinds, [])
+    if not any(one in disks for one in ranked):
+        yield from kinds["hd"]

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Literal
 
 from novacron.record import Record
 from novacron.vm.errors import VmInvalidError
 
 Bus = Literal["virtio", "sata"]
-DISK_FORMATS = ("raw", "qcow2", "vmdk", "vdi", "vhdx", "vpc")
+Clock = Literal["auto", "utc", "local"]
+DISK_FORMATS = {name: name for name in ("raw", "qcow2", "vmdk", "vdi", "vhdx", "vpc")}
+LOST_UUID = "the UUID that the guest sees, to which licences may be tied"
 
 
 class ForeignDisk(Record):
@@ -32,6 +35,7 @@ class ForeignDisk(Record):
 
 
 class ForeignNic(Record):
+    label: str  # in the descriptor, such as net0 or NIC 1
     adapter: str
     mac: str
     network: str
@@ -41,7 +45,14 @@ class ForeignNic(Record):
         return "virtio" if self.adapter.startswith("virtio") else "e1000e"
 
 
+BootDevice = ForeignDisk | ForeignNic | Literal["disk", "network"]
+"""A device, or a kind of device from which the firmware chooses."""
+
+
 class ForeignVm(Record):
+    """A reader gives devices in the order of their addresses. ``read_descriptor`` then moves the
+    boot disk to the front, and leaves only devices in the boot order."""
+
     name: str
     cpus: int
     memory_bytes: int
@@ -50,10 +61,11 @@ class ForeignVm(Record):
     secure_boot: bool
     tpm: bool
     windows: bool
-    disks: tuple[ForeignDisk, ...]  # the boot disk first
+    disks: tuple[ForeignDisk, ...]
     nics: tuple[ForeignNic, ...]
-    omitted: tuple[str, ...]  # what is not carried over
-    clock: Literal["auto", "utc", "local"] = "auto"
+    boot_order: tuple[BootDevice, ...]
+    clock: Clock
+    omitted: tuple[str, ...] = ()  # what is not carried over
 
 
 def import_error(why: str, remedy: str = "export the VM again") -> VmInvalidError:
@@ -66,6 +78,20 @@ def parse_count(text: str | None, subject: str) -> int:
     if not re.fullmatch(r"[0-9]{1,19}", text.strip()):
         raise import_error(f"{subject} is {text[:40]!r}, not a whole number", "correct the value")
     return int(text)
+
+
+def address_order(parts: Iterable[str]) -> tuple[tuple[bool, int, str], ...]:
+    """Return a key that sorts addresses by their numbers, in any base, and missing ones last."""
+    numbers = (part.lower().removeprefix("0x") for part in parts)
+    return tuple((not one, len(one.lstrip("0")), one.lstrip("0")) for one in numbers)
+
+
+def lost_time_zone(zone: str) -> str:
+    return f"the clock's time zone {zone[:60]}: the clock has that of the host"
+
+
+def lost_cpu_model(model: str) -> str:
+    return f"the CPU model {model[:60]}: the VM gets the best that all nodes have"
 
 
 def file_name_of(path: str) -> str:

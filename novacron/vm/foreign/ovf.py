@@ -1,198 +1,195 @@
-"""Reads OVF 1 and 2 descriptors, with the extensions of VMware and VirtualBox."""
+"""Reads OVF 1 and 2 descriptors, with the extensions of VMware, VirtualBox and oVirt."""
 
 from __future__ import annotations
 
-import re
-from urllib.parse import unquote
-from xml.etree.ElementTree import Element
+from collections.abc import Iterator, Mapping, Sequence
 
-from novacron.vm.foreign.model import ForeignDisk, ForeignNic, ForeignVm, import_error, parse_count
-from novacron.vm.foreign.package import MAX_FILES
-from novacron.vm.foreign.xml_tree import attribute
+from novacron.vm.foreign import meaningless, ovirt, virtualbox, vmx
+from novacron.vm.foreign.elements import Element
+from novacron.vm.foreign.model import BootDevice, ForeignNic, ForeignVm, address_order, import_error
+from novacron.vm.foreign.ovf_disks import read_drives, title_of, unit_bytes
 
 # CIM resource types.
-CPU, MEMORY, NIC, DISKS = "3", "4", "10", ("17", "31")
-CONTROLLERS = {"5": "ide", "6": "scsi", "20": "sata"}
-DISPLAY = "24"
-TPM_SUBTYPE = "vmware.vtpm"
+CPU, MEMORY, NIC = "3", "4", "10"
+ITEMS = ("Item", "StorageItem", "EthernetPortItem")
 MAX_ITEMS = 256
-FORMATS = {"vmdk": "vmdk", "cow": "qcow2", "vhdx": "vhdx", "vhd": "vpc", "vdi": "vdi", "raw": "raw"}
-"""By a word in the URL of the format's specification."""
+MAX_NAMED_PROPERTIES = 6
 
 
 def read_ovf(envelope: Element) -> ForeignVm:
-    systems = envelope.findall(".//VirtualSystem")
+    system = _only_system(envelope.known_as(meaningless.OVF_ENVELOPE))
+    hardware, machine = system.one("VirtualHardwareSection"), system.one("Machine")
+    if not hardware:
+        raise import_error("the OVF has no VirtualHardwareSection")
+    option = _default_option(envelope)
+    items = _items_of_option(hardware, option)
+    properties = _read_texts(system, option)
+    cpu, memory = (_size_item(items, kind) for kind in (CPU, MEMORY))
+    if not memory:
+        raise import_error("the OVF states no memory size")
+    drives = read_drives(envelope, items, properties)
+    nics = _read_nics(system, [one for one in items if one.peek("ResourceType") == NIC])
+    tpms = [one for one in items if one.peek("ResourceSubType") == "vmware.vtpm"]
+    tpms += [one for one in items if one.peek("Type") == "tpm"]
+    for tpm in tpms:
+        tpm.known_as(meaningless.OVF_TPM, "the TPM")
+    devices: dict[Element, BootDevice] = {**{one.item: one.disk for one in drives}, **nics}
+    for item in items:
+        if not item.is_known() and not item.is_meaningless():
+            item.lose(f"device {title_of(item)}")
+    settings = hardware.one("Config").known_as(meaningless.OVF_SETTINGS)
+    by_settings = vmx.read_boot_order(
+        settings,
+        {one.address: one.disk for one in drives},
+        {f"ethernet{number}": nic for number, nic in enumerate(nics.values())},
+    )
+    vm = ForeignVm(
+        name=system.text("Name") or system.text("@id"),
+        cpus=cpu.count("VirtualQuantity", "the number of vCPUs", "" if cpu else "1"),
+        memory_bytes=memory.count("VirtualQuantity", "the memory size")
+        * unit_bytes(memory.text("AllocationUnits") or "MB"),
+        q35=True,
+        uefi=vmx.is_uefi(settings),
+        secure_boot=vmx.has_secure_boot(settings),
+        tpm=bool(tpms),
+        windows=vmx.is_windows(
+            system.peek("OperatingSystemSection/@osType")
+            or machine.peek("@OSType")
+            or system.peek("OperatingSystemSection/Description")
+        ),
+        disks=tuple(one.disk for one in drives),
+        nics=tuple(nics.values()),
+        boot_order=(*_read_boot_order(system, devices), *by_settings),
+        clock=vmx.read_clock(settings),
+    )
+    vm = ovirt.with_settings(vm, system, [one.disk for one in drives if one.is_bootable])
+    return virtualbox.with_machine(vm, machine) if machine else vm
+
+
+def _only_system(envelope: Element) -> Element:
+    systems, containers = [], [envelope]
+    for container in containers:
+        systems += container.look("VirtualSystem")
+        containers += container.look("VirtualSystemCollection")
+        container.known_as(meaningless.OVF_ENVELOPE)
+    if not systems and (envelope.look("Content") or envelope.peek("@version").startswith("0.")):
+        raise import_error(
+            "the file has the layout of OVF 0.9, and only OVF 1 and 2 can be read",
+            "convert it with VMware's ovftool; in oVirt, use Export as OVA",
+        )
     if len(systems) != 1:
         raise import_error(f"the OVF describes {len(systems)} VMs", "export one VM at a time")
-    [system] = systems
-    hardware = system.find("VirtualHardwareSection")
-    if hardware is None:
-        raise import_error("the OVF has no VirtualHardwareSection")
-    omitted: list[str] = []
-    items = _default_items(envelope, hardware, omitted)
-
-    def of_type(*types: str) -> list[Element]:
-        return [item for item in items if item.findtext("ResourceType") in types]
-
-    if not (memory := of_type(MEMORY)):
-        raise import_error("the OVF states no memory size")
-    tpms = [item for item in items if _subtype(item) == TPM_SUBTYPE]
-    carried = [*tpms, *of_type(CPU, MEMORY, NIC, DISPLAY, *DISKS, *CONTROLLERS)]
-    omitted += [f"device {_title(item)}" for item in items if item not in carried]
-    if keys := [one.get("key", "") for one in system.iterfind("ProductSection/Property")]:
-        omitted.append(f"OVF properties, which the guest will not receive: {', '.join(keys)}")
-    if envelope.find(".//EulaSection") is not None:
-        omitted.append("the licence agreement; read it in the OVF")
-    if system.findtext("AnnotationSection/Annotation"):
-        omitted.append("the annotation, which may name the initial login; read it in the OVF")
-    config = {
-        one.get("key", "").lower(): one.get("value", "").lower()
-        for one in hardware
-        if one.tag in ("Config", "ExtraConfig")
-    }
-    firmware = config.get("firmware") or attribute(system, "Machine//Firmware", "type").lower()
-    guest = (
-        attribute(system, "OperatingSystemSection", "osType")
-        or attribute(system, "Machine", "OSType")
-        or system.findtext("OperatingSystemSection/Description", "")
-    )
-    if re.search(r"(?i)^arm|_arm", guest):
-        raise import_error("the guest is for ARM, not x86", "use an x86-64 build of the VM")
-    cpus = next((one.findtext("VirtualQuantity") for one in of_type(CPU)), "1")
-    secure_boot_keys = ("bootoptions.efisecurebootenabled", "uefi.secureboot.enabled")
-    return ForeignVm(
-        name=system.findtext("Name", "") or system.get("id", ""),
-        cpus=parse_count(cpus, "the number of vCPUs"),
-        memory_bytes=parse_count(memory[0].findtext("VirtualQuantity"), "the memory size")
-        * _unit_bytes(memory[0].findtext("AllocationUnits") or "MB"),
-        q35=True,
-        uefi=firmware.startswith("efi"),
-        secure_boot="true" in map(config.get, secure_boot_keys),
-        tpm=bool(tpms) or attribute(system, "Machine//TrustedPlatformModule", "type")[:1] == "v",
-        windows=bool(re.search(r"(?i)\bwin", guest)),
-        disks=_read_disks(envelope, of_type(*DISKS), of_type(*CONTROLLERS)),
-        nics=_read_nics(system, of_type(NIC)),
-        omitted=tuple(omitted),
-    )
+    return systems[0].known_as(meaningless.OVF_SYSTEM)
 
 
-def _default_items(envelope: Element, hardware: Element, omitted: list[str]) -> list[Element]:
-    """Return the devices of the default deployment option, such as "small"."""
-    options = envelope.findall("DeploymentOptionSection/Configuration")
-    options.sort(key=lambda one: one.get("default") not in ("true", "1"))
-    chosen = options[0].get("id", "") if options else ""
+def _default_option(envelope: Element) -> str:
+    """Return the default deployment option, such as "small"."""
+    options = envelope.look("DeploymentOptionSection/Configuration")
+    options.sort(key=lambda one: one.peek("@default") not in ("true", "1"))
+    chosen = options[0].peek("@id") if options else ""
     if len(options) > 1:
-        omitted.append(f"deployment options other than {chosen}")
+        envelope.note(_other_options(chosen))
+    return chosen
+
+
+def _other_options(chosen: str) -> str:
+    return f"deployment options other than {chosen[:80] or 'the default'}"
+
+
+def _applies(element: Element, option: str) -> bool:
+    return option in (element.peek("@configuration").split() or [option])
+
+
+def _items_of_option(hardware: Element, option: str) -> list[Element]:
     items: dict[object, Element] = {}
-    for item in hardware:
-        applies = chosen in (item.get("configuration", "").split() or [chosen])
-        if item.tag.endswith("Item") and applies and item.get("bound", "normal") == "normal":
-            id = item.findtext("InstanceID")
-            if item.get("configuration") and id and id in items:
-                items[id][:0] = list(item)  # Overrides the values that all options share.
-            else:
-                items[item if id in items else id] = item
+    listed = [item for name in ITEMS for item in hardware.look(name)]
+    # An item for some options overrides the values that all options share.
+    for item in sorted(listed, key=lambda one: bool(one.look("@configuration"))):
+        id = item.peek("InstanceID")
+        if not _applies(item, option):
+            item.lose(_other_options(option))
+        elif item.peek("@bound") in ("min", "max"):
+            continue
+        elif item.look("@configuration") and id and id in items:
+            items[id].override_with(item)
+        else:
+            items[item if id in items else id] = item
     if len(items) > MAX_ITEMS:
         raise import_error(f"the OVF lists more than {MAX_ITEMS} devices")
     return [*items.values()]
 
 
-def _subtype(item: Element) -> str:
-    return item.findtext("ResourceSubType", "").lower()
+def _size_item(items: Sequence[Element], kind: str) -> Element:
+    item = next((one for one in items if one.peek("ResourceType") == kind), Element(""))
+    item.known_as(meaningless.OVF_SIZE, "the vCPUs" if kind == CPU else "the memory")
+    item.text("ResourceType")
+    return item
 
 
-def _title(item: Element) -> str:
-    names = map(item.findtext, ("ElementName", "Caption", "Description", "ResourceType"))
-    return next(filter(None, names), "without a name")
+def _read_texts(system: Element, option: str) -> dict[str, str]:
+    """List the texts and properties around the VM, and return the properties' default values."""
+    properties: dict[Element, str] = {}
+    owner: Element | None = system
+    while owner is not None:
+        for licence in owner.look("EulaSection"):
+            licence.lose("the licence agreement; read it in the OVF")
+        if owner.peek("AnnotationSection/Annotation"):
+            note = "the annotation, which may name the initial login; read it in the OVF"
+            owner.one("AnnotationSection").lose(note)
+        for product in owner.look("ProductSection"):
+            prefix, suffix = product.text("@class"), product.text("@instance")
+            for one in product.look("Property"):
+                properties[one] = ".".join(filter(None, (prefix, one.text("@key"), suffix)))[:200]
+        owner = owner.parent
+    names = [*properties.values()]
+    if len(names) > MAX_NAMED_PROPERTIES:
+        names[MAX_NAMED_PROPERTIES:] = [f"and {len(names) - MAX_NAMED_PROPERTIES} more"]
+    defaults = {}
+    for one, key in reversed(properties.items()):
+        one.lose(f"OVF properties, which the guest will not receive: {', '.join(names)}")
+        values = [value for value in one.look("Value") if _applies(value, option)]
+        defaults[key] = defaults[one.text("@key")] = (values or [one])[0].peek("@value")
+    return defaults
 
 
-def _unit_bytes(unit: str) -> int:
-    text = "".join(unit.lower().split())
-    if found := re.fullmatch(r"bytes?(?:\*(2|10)\^([0-9]{1,2}))?", text):
-        return int(int(found[1] or 1) ** int(found[2] or 1))
-    if re.fullmatch(r"[kmgt]i?b|(kilo|mega|giga|tera)bytes?", text):
-        return 1024 << 10 * "kmgt".index(text[0])
-    raise import_error(f"unknown unit {unit[:40]!r}", "write it as in `byte * 2^20`")
+def _read_nics(system: Element, items: list[Element]) -> dict[Element, ForeignNic]:
+    def position(item: Element) -> tuple[object, ...]:
+        parts = [item.peek("AddressOnParent"), *ovirt.address_parts(item), item.peek("Name")]
+        return address_order(parts)
 
-
-def _read_disks(
-    envelope: Element, items: list[Element], controllers: list[Element]
-) -> tuple[ForeignDisk, ...]:
-    files = {one.get("id"): one for one in envelope.iterfind("References/File")}
-    declared = {one.get("diskId"): one for one in envelope.iterfind("DiskSection/Disk")}
-    parents = {one.findtext("InstanceID"): one for one in controllers}
-    boot = attribute(envelope, ".//BootOrderSection[@type='disk']", "instanceId")
-    used_parents = [item.findtext("Parent") for item in items]
-
-    def position(item: Element) -> tuple[bool, int, str]:
-        return (
-            item.findtext("InstanceID") != boot,
-            used_parents.index(item.findtext("Parent")),
-            item.findtext("AddressOnParent", "").zfill(4),
+    adapters = iter(virtualbox.enabled_adapters(system.one("Machine")))
+    connections = {
+        one.peek("NetworkConnectionIndex"): one
+        for one in system.look("NetworkConnectionSection/NetworkConnection")
+    }
+    nics = {}
+    for number, item in enumerate(sorted(items, key=position), 1):
+        item.known_as(meaningless.OVF_NIC, label := f"NIC {number}").text("ResourceType")
+        subtype = item.text("ResourceSubType").lower()
+        # oVirt has the NIC's PCI address in Address, and vCloud Director repeats the MAC.
+        address = "" if item.peek("Address").startswith("{") else item.text("Address")
+        repeated = connections.get(item.peek("AddressOnParent"), Element("")).text("MACAddress")
+        mac = item.text("MACAddress") or address or repeated
+        nic = ForeignNic(
+            label, ovirt.ADAPTERS.get(subtype, subtype) or "e1000e", mac, item.text("Connection")
         )
-
-    disks = []
-    for item in sorted(items, key=position):
-        kind, _, id = item.findtext("HostResource", "").rpartition("/")
-        disk = Element("Disk", fileRef=id) if kind.endswith("file") else declared.get(id)
-        if disk is None or (disk.get("fileRef") and disk.get("fileRef") not in files):
-            raise import_error(f"{_title(item)[:80]} refers to a disk that the OVF does not list")
-        if disk.get("parentRef"):
-            raise import_error(f"disk {id[:80]} holds only the changes to another disk")
-        file = files[disk.get("fileRef")] if disk.get("fileRef") else None
-        capacity, size_bytes = disk.get("capacity", ""), 0
-        if file is None or capacity.isdigit():
-            unit_bytes = _unit_bytes(disk.get("capacityAllocationUnits") or "byte")
-            size_bytes = parse_count(capacity, f"the capacity of disk {id[:80]}") * unit_bytes
-        controller = _controller_name(parents.get(item.findtext("Parent")))
-        names = () if file is None else _file_names(file)
-        gzip = file is not None and file.get("compression") == "gzip"
-        disks.append(ForeignDisk(id, names, controller, size_bytes, gzip, _format(disk)))
-    return tuple(disks)
+        nics[item] = virtualbox.with_adapter(nic, next(adapters, Element("")))
+    return nics
 
 
-def _format(disk: Element) -> str:
-    # oVirt names VMDK's specification for its raw disks, so its own attribute comes first.
-    declared = (disk.get("volume-format") or disk.get("format", "")).lower()
-    return next((name for word, name in FORMATS.items() if word in declared), "")
-
-
-def _controller_name(item: Element | None) -> str:
-    if item is None or "ahci" in _subtype(item):
-        return "sata"
-    return _subtype(item) or CONTROLLERS[item.findtext("ResourceType", "")]
-
-
-def _file_names(file: Element) -> tuple[str, ...]:
-    href = file.get("href", "")
-    *folders, name = re.split(r"[/\\]", href)
-    if ":" in href or ".." in folders or folders[:1] == [""]:
-        raise import_error(
-            f"the OVF refers to {href[:200]!r}, which is outside the import",
-            "put the file beside the OVF, and refer to it by its name alone",
-        )
-    # An href is a URL, but vCenter writes a file's name into it as it is.
-    if not re.search(r"[/\\\x00-\x1f\ufffd]", unquote(name)):
-        name = unquote(name)
-    if not (chunk_bytes := parse_count(file.get("chunkSize", "0"), "chunkSize")):
-        return (name,)
-    count = -(-parse_count(file.get("size"), f"the size of {name[:200]}") // chunk_bytes)
-    if not 0 < count <= MAX_FILES:
-        raise import_error(f"{name[:200]} has {count} chunks; the limit is {MAX_FILES}")
-    return tuple(f"{name[:256]}.{number:09}" for number in range(count))
-
-
-def _read_nics(system: Element, items: list[Element]) -> tuple[ForeignNic, ...]:
-    # VirtualBox states MACs, and that a NIC is virtio, only in its own section.
-    adapters = system.iterfind("Machine/Hardware/Network/Adapter[@enabled='true']")
-    nics = []
-    for item in items:
-        adapter = next(adapters, Element("Adapter"))
-        nics.append(
-            ForeignNic(
-                "virtio" if adapter.get("type") == "virtio" else _subtype(item) or "e1000e",
-                item.findtext("Address", "") or adapter.get("MACAddress", ""),
-                item.findtext("Connection", ""),
-            )
-        )
-    return tuple(nics)
+def _read_boot_order(
+    system: Element, devices: Mapping[Element, BootDevice]
+) -> Iterator[BootDevice]:
+    by_id = {item.peek("InstanceID"): device for item, device in devices.items()}
+    kinds: dict[str, BootDevice | None] = {"disk": "disk", "net": "network", "ethernet": "network"}
+    for section in system.look("BootOrderSection"):
+        if not section.is_meaningless():
+            kind, id = section.choice("@type", kinds, None), section.text("@instanceId").lower()
+            if id and id not in by_id:
+                section.one("@instanceId").reject()
+            if device := (id and by_id.get(id)) or kind:
+                yield device
+    # oVirt numbers the devices, and writes 0 for those that do not boot.
+    ranked = [item for item in devices if item.peek("BootOrder") not in ("", "0")]
+    ranked.sort(key=lambda item: item.count("BootOrder", "BootOrder"))
+    yield from (devices[item] for item in ranked)

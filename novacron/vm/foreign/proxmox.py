@@ -3,144 +3,178 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator, Sequence
 
 from novacron.text import parse_size
 from novacron.units import MIB
+from novacron.vm.foreign import meaningless
+from novacron.vm.foreign.elements import BOOLEANS, Element
 from novacron.vm.foreign.model import (
     DISK_FORMATS,
+    LOST_UUID,
+    BootDevice,
+    Clock,
     ForeignDisk,
     ForeignNic,
     ForeignVm,
+    address_order,
     file_name_of,
     import_error,
-    parse_count,
+    lost_cpu_model,
 )
 
-UNREPORTED = {
-    *("name", "memory", "cores", "sockets", "vcpus", "bios", "machine", "ostype", "scsihw"),
-    *(
-        "localtime",
-        "boot",
-        "bootdisk",
-        "efidisk0",
-        "tpmstate0",
-        "agent",
-        "meta",
-        "digest",
-        "parent",
-        "serial0",
+BUSES = ("virtio", "ide", "sata", "scsi")
+"""Virtio disks come first, so that they keep their names in the guest."""
+DEFAULT_BOOT_BUSES = ("ide", "scsi", "virtio", "sata")
+WITH_OPTIONS = r"(ide|sata|scsi|virtio|net|efidisk|tpmstate)\d+|boot|memory|machine|cpu"
+ADAPTERS = ("virtio", "e1000", "rtl8139", "vmxnet3", "ne2k", "pcnet", "i825")
+SCSI_CONTROLLERS = {
+    **{name: name for name in ("lsi", "lsi53c810", "megasas", "pvscsi")},
+    **dict.fromkeys(("virtio-scsi-pci", "virtio-scsi-single"), "virtio-scsi"),
+}
+IS_WINDOWS = {
+    **dict.fromkeys(("l24", "l26", "solaris", "other"), False),
+    **dict.fromkeys(
+        ("wxp", "w2k", "w2k3", "w2k8", "wvista", "win7", "win8", "win10", "win11"), True
     ),
 }
-"""Keys that are carried over, or for which every VM has an equivalent."""
-REPORTED_OPTIONS = (
-    "tag",
-    "trunks",
-    "rate",
-    "firewall",
-    "link_down",
-    "mtu",
-    "mbps",
-    "iops",
-    "ro",
-    "serial",
-)
-ADAPTERS = ("virtio", "e1000", "rtl8139", "vmxnet3", "ne2k", "pcnet", "i825")
+CLOCKS: dict[str, Clock] = {word: "local" if on else "utc" for word, on in BOOLEANS.items()}
 
 
-def read_configuration(text: str) -> ForeignVm:
-    omitted: list[str] = []
-    config = _read_current_section(text, omitted)
-    if "rootfs" in config or config.get("arch", "x86_64") != "x86_64":
-        raise import_error("the configuration is a container's, or not for x86", "import an x86 VM")
-    disks, nics = [], []
-    for key in sorted(config, key=lambda key: (key.rstrip("0123456789"), len(key), key)):
-        options = _parse_options(config[key], "file")
-        if re.fullmatch(r"(ide|sata|scsi|virtio)\d+", key):
-            volume = options.get("file") or options.get("volume", "")
-            if re.search(r"-cloudinit(\.\w+)?$", volume):
-                omitted.append(f"cloud-init drive {key}")
-            elif options.get("media", "").lower() == "cdrom":
-                omitted.append(f"CD-ROM drive {key}")
-            else:
-                size_bytes = parse_size(options.get("size", "")[:30]) or 0
-                files = (file_name_of(volume),)
-                disk = ForeignDisk(key, files, _controller_name(key, config), size_bytes)
-                disks.append(disk._replace(format=_format(volume, options)))
-        elif re.fullmatch(r"net\d+", key):
-            nics.append(_read_nic(_parse_options(config[key], "model")))
-        else:
-            # Without the value, which may be a password.
-            omitted += [] if key in UNREPORTED or config[key] == "0" else [f"setting {key}"]
-            continue
-        omitted += [
-            f"{one}={options[one]} of {key}" for one in options if one.startswith(REPORTED_OPTIONS)
-        ]
-    order = _parse_options(config.get("boot", ""), "legacy").get("order") or config.get(
-        "bootdisk", ""
-    )
-    ranks = {label.strip(): rank for rank, label in enumerate(order.split(";"))}
-    disks.sort(key=lambda disk: ranks.get(disk.label, len(order)))
-    cores, sockets = (parse_count(config.get(key, "1"), key) for key in ("cores", "sockets"))
-    memory = config.get("memory", "512").removeprefix("current=")
-    efi_disk = _parse_options(config.get("efidisk0", ""), "file")
-    return ForeignVm(
-        name=config.get("name", ""),
-        cpus=parse_count(config.get("vcpus", "0"), "vcpus") or cores * sockets,
-        memory_bytes=parse_count(memory, "memory (in MiB)") * MIB,
-        q35="q35" in config.get("machine", "").lower(),
-        uefi=config.get("bios", "").lower() == "ovmf",
-        secure_boot=efi_disk.get("pre-enrolled-keys") == "1",
-        tpm="tpmstate0" in config,
-        windows=config.get("ostype", "").lower().startswith("w"),
-        disks=tuple(disks),
-        nics=tuple(nics),
-        omitted=tuple(omitted),
-        clock="local"
-        if config.get("localtime") == "1"
-        else "utc"
-        if "localtime" in config
-        else "auto",
-    )
-
-
-def _read_current_section(text: str, omitted: list[str]) -> dict[str, str]:
-    config = {}
+def parse_configuration(text: str) -> Element:
+    settings: list[tuple[str, str]] = []
+    config = Element("proxmox")
     for number, line in enumerate(map(str.strip, text.splitlines()), 1):
         if line.startswith("["):
-            omitted.append("snapshots and pending changes")
+            config.add("[]")
             break
         if found := re.fullmatch(r"([\w-]{1,64})\s*:(.*)", line):
-            config[found[1].lower()] = found[2].strip()
-        elif line and not line.startswith("#"):
+            settings.append((found[1].lower(), found[2].strip()))
+        elif line.startswith("#"):  # Proxmox keeps the VM's notes as comments.
+            config.put("#", "notes")
+        elif line:
             raise import_error(
                 f"line {number} is neither XML nor a Proxmox `key: value` setting",
-                "give an OVA, an OVF, or the output of `virsh dumpxml` or `qm config`",
+                "give an OVA, an OVF, a .vmx file, or the output of `virsh dumpxml` or `qm config`",
             )
+    # Of a repeated key the last counts, and is found first.
+    for key, value in dict.fromkeys(reversed(settings)):
+        setting = config.add(key, value)
+        if re.fullmatch(WITH_OPTIONS, key):
+            _split_options(setting)
+    config.children = dict(sorted(config.children.items()))
     return config
 
 
-def _parse_options(value: str, default_key: str) -> dict[str, str]:
-    pairs = (part.rpartition("=") for part in value.split(",") if part.strip())
-    return {key.strip().lower() or default_key: one.strip() for key, _, one in pairs}
+def _split_options(setting: Element) -> None:
+    parts, setting.value = setting.value.split(","), ""
+    for name, has_value, value in (part.partition("=") for part in parts if part.strip()):
+        if has_value or setting.value:
+            setting.put(name.strip(), value.strip())
+        else:
+            setting.value = name.strip()
 
 
-def _format(volume: str, options: dict[str, str]) -> str:
-    """Volumes on LVM, ZFS and Ceph, and host devices, have no suffix and are raw."""
-    suffix = file_name_of(volume).partition(".")[2].rpartition(".")[2]
-    declared = (options.get("format") or suffix or "raw").lower()
-    return declared if declared in DISK_FORMATS else "raw" if declared == "iso" else ""
-
-
-def _controller_name(key: str, config: dict[str, str]) -> str:
-    if not key.startswith("scsi"):
-        return key.rstrip("0123456789")
-    model = config.get("scsihw", "lsi").lower()
-    return "virtio-scsi" if model.startswith("virtio") else model
-
-
-def _read_nic(options: dict[str, str]) -> ForeignNic:
-    adapter = next(
-        (key for key in options if key.startswith(ADAPTERS)), options.get("model", "e1000")
+def read_configuration(config: Element) -> ForeignVm:
+    config.known_as(meaningless.PROXMOX)
+    if config.look("rootfs") or (config.text("arch") or "x86_64").lower() != "x86_64":
+        raise import_error("the configuration is a container's, or not for x86", "import an x86 VM")
+    config.one("[]").lose("snapshots and pending changes")
+    for key in ("#", "description"):
+        config.one(key).lose("the notes")
+    if re.fullmatch(r"uuid=[^,]*", config.peek("smbios1")):
+        config.one("smbios1").lose(LOST_UUID)
+    if model := config.text("cpu") or config.text("cpu/cputype"):
+        config.note(lost_cpu_model(model))
+    disks = tuple(_read_disks(config))
+    nics = tuple(map(_read_nic, _numbered(config, "net")))
+    cpus = config.count("cores", "cores", "1") * config.count("sockets", "sockets", "1")
+    memory = "memory" if config.peek("memory") else "memory/current"
+    return ForeignVm(
+        name=config.text("name"),
+        cpus=config.count("vcpus", "vcpus", "0") or cpus,
+        memory_bytes=config.count(memory, "memory (in MiB)", "512") * MIB,
+        q35=_is_q35(config.one("machine/type") or config.one("machine")),
+        uefi=config.choice("bios", {"seabios": False, "ovmf": True}, False),
+        secure_boot=config.flag("efidisk0/pre-enrolled-keys"),
+        tpm=bool(config.one("tpmstate0")),
+        windows=config.choice("ostype", IS_WINDOWS, config.peek("ostype").startswith("w")),
+        disks=disks,
+        nics=nics,
+        boot_order=tuple(_read_boot_order(config, disks, nics)),
+        clock=config.choice("localtime", CLOCKS, "auto"),
     )
-    mac = options.get(adapter) or options.get("macaddr", "")
-    return ForeignNic(adapter.lower(), mac, options.get("bridge", ""))
+
+
+def _is_q35(machine: Element) -> bool:
+    name = machine.text().lower()
+    if not re.fullmatch(r"(pc|q35|pc(-i440fx|-q35)?-[0-9.]+(\+pve[0-9]+)?(\.pxe)?)?", name):
+        machine.reject()
+    return "q35" in name
+
+
+def _numbered(config: Element, kind: str) -> list[Element]:
+    keys = [key for key in config.children if re.fullmatch(rf"{kind}[0-9]+", key)]
+    keys.sort(key=lambda key: address_order([key.removeprefix(kind)]))
+    return [config.one(key).known_as(title=key) for key in keys]
+
+
+def _read_disks(config: Element) -> Iterator[ForeignDisk]:
+    for bus in BUSES:
+        for drive in _numbered(config, bus):
+            volume = drive.text() or drive.text("file") or drive.text("volume")
+            if re.search(r"[-:]cloudinit(\.\w+)?$", volume):
+                drive.lose(f"cloud-init drive {drive.name}")
+            elif drive.choice("media", {"disk": False, "cdrom": True}, False):
+                drive.lose(f"CD-ROM drive {drive.name}")
+            else:
+                kind = config.choice("scsihw", SCSI_CONTROLLERS, "lsi") if bus == "scsi" else bus
+                yield _read_disk(drive, file_name_of(volume), kind)
+
+
+def _read_disk(drive: Element, file: str, controller: str) -> ForeignDisk:
+    size = drive.text("size")[:30]
+    size_bytes = parse_size(size) or parse_size(f"{size}b") or 0
+    if size and not size_bytes:
+        drive.one("size").reject()
+    # Volumes on LVM, ZFS and Ceph, and host devices, have no suffix and are raw.
+    suffix = file.rpartition(".")[2].lower() if "." in file else "raw"
+    implied = DISK_FORMATS.get(suffix, "raw" if suffix == "iso" else "")
+    declared = drive.choice("format", DISK_FORMATS, implied)
+    return ForeignDisk(drive.name, (file,), controller, size_bytes, format=declared)
+
+
+def _read_nic(nic: Element) -> ForeignNic:
+    # Usually virtio=MAC, but also model=virtio,macaddr=MAC.
+    named = next((name for name in nic.children if name.startswith(ADAPTERS)), "")
+    adapter = named or nic.text() or nic.text("model") or "e1000"
+    mac = (named and nic.text(named)) or nic.text("macaddr")
+    return ForeignNic(nic.name, adapter.lower(), mac, nic.text("bridge"))
+
+
+def _read_boot_order(
+    config: Element, disks: Sequence[ForeignDisk], nics: Sequence[ForeignNic]
+) -> Iterator[BootDevice]:
+    devices: dict[str, BootDevice] = {disk.label: disk for disk in disks}
+    devices |= {nic.label: nic for nic in nics}
+
+    def named(path: str) -> Iterator[BootDevice]:
+        for name in config.words(path):
+            if name in devices:
+                yield devices[name]
+            elif not any(one.is_lost for one in config.look(name)):
+                config.one(path).reject(name)
+
+    if config.look("boot/order"):
+        yield from named("boot/order")
+        return
+    # Before Proxmox VE 6.3: c is the boot disk, n the network, and a and d are removable drives.
+    letters = (config.text("boot") or config.text("boot/legacy") or "c").lower()
+    if not re.fullmatch("[acdn]{1,4}", letters):
+        (config.one("boot/legacy") or config.one("boot")).reject()
+        letters = "c"
+    by_default = sorted(
+        disks, key=lambda one: DEFAULT_BOOT_BUSES.index(one.label.rstrip("0123456789"))
+    )
+    for letter in letters:
+        yield from {"c": [*named("bootdisk")] or by_default[:1], "n": nics}.get(letter, ())

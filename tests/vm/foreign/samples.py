@@ -101,3 +101,8 @@ def pack(files: list[Path]) -> Path:
         for file in files:
             archive.add(file, file.name)
     return ova
+
+
+def descriptor(name: str) -> str:
+    """Return one of the descriptors that are modelled on each tool's whole output."""
+    return (Path(__file__).with_name("descriptors") / name).read_text()

@@ -7,9 +7,15 @@ from hypothesis import strategies as st
 
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.foreign.descriptor import read_descriptor
-from tests.vm.foreign.samples import DOMAIN, MAC, OVF, PROXMOX, item
+from tests.vm.foreign.samples import DOMAIN, MAC, OVF, PROXMOX, descriptor, item
 
 END = "</VirtualHardwareSection>"
+VMX, LIBVIRT, OVIRT = map(descriptor, ("workstation.vmx", "libvirt.xml", "ovirt.ovf"))
+UEFI_AND_TPM = ["UEFI variables", "the TPM's content"]
+
+
+def labels(devices):
+    return ", ".join(one.label for one in devices)
 
 
 @pytest.mark.parametrize(
@@ -21,7 +27,7 @@ END = "</VirtualHardwareSection>"
             (2, 256),
             "vda:virtio sda:virtio",
             ("virtio", "52:54:00:aa:bb:02"),
-            ["cdrom drive hdc", "<hostdev>"],
+            ["CD-ROM drive hdc", "setting devices/hostdev"],
         ),
         (
             PROXMOX,
@@ -30,8 +36,9 @@ END = "</VirtualHardwareSection>"
             ("e1000e", "BC:24:11:AA:BB:03"),
             [
                 "snapshots and pending changes",
-                "setting cipassword",
+                "the notes",
                 "CD-ROM drive ide2",
+                "setting cipassword",
                 "tag=40 of net0",
             ],
         ),
@@ -102,7 +109,13 @@ def test_volumes_with_one_name_need_two_files():
         (DOMAIN.replace("x86_64", "aarch64"), "aarch64"),
         (PROXMOX.replace("256", "2G"), "in MiB"),
         ("rootfs: local:subvol", "container"),
-        ('memsize = "512"', "line 1"),
+        ("memory 512", "line 1"),
+        ('memsize = "512"\nfirmware = "efi', "line 2"),
+        ('encryption.data = "AAAA"', "encrypted"),
+        (VMX.replace("windows11-64", "arm-debian12-64"), "ARM"),
+        ('<ovf:Envelope ovf:version="0.9"><Content/></ovf:Envelope>', "OVF 0.9"),
+        (OVF.replace("disk/scratch", "disk/system"), "attached twice"),
+        (OVF.replace('"16"', '"${size}"'), "property size"),
     ],
     ids=lambda value: value[:12],
 )
@@ -113,7 +126,11 @@ def test_refusals_name_the_cause(text, cause):
 
 
 @pytest.mark.slow
-@given(st.sampled_from([OVF, DOMAIN, PROXMOX]), st.integers(0), st.text(max_size=8))
+@given(
+    st.sampled_from([OVF, DOMAIN, PROXMOX, VMX, LIBVIRT, OVIRT]),
+    st.integers(0),
+    st.text(max_size=8),
+)
 def test_any_edit_is_read_or_refused(text, place, replacement):
     words = re.split(r"\b", text)
     words[place % len(words)] = replacement
@@ -126,3 +143,159 @@ def test_any_edit_is_read_or_refused(text, place, replacement):
 def test_windows_may_lack_the_virtio_block_driver_beside_that_of_virtio_scsi():
     vm = read_descriptor("ostype: win11\nscsihw: virtio-scsi-pci\nscsi0: fast:vm-1-disk-0")
     assert vm.disks[0].bus(windows=vm.windows) == "sata"
+
+
+@pytest.mark.parametrize(
+    ("name", "traits", "disks", "boot_order", "lost"),
+    [
+        (
+            "vsphere.ovf",
+            "uefi secure_boot tpm windows utc",
+            "system, blank, blank-2, rescue",
+            "system, NIC 2, rescue",
+            [*UEFI_AND_TPM, "archive_size", "CD/DVD", "Allocation=false of NIC 2", "nestedHV"],
+        ),
+        (
+            "vcloud.ovf",
+            "auto",
+            "disk-a",
+            "NIC 3, disk-a",
+            ["192.0.2.7 of NIC 3", "GuestCustomizationSection"],
+        ),
+        (
+            "virtualbox.ovf",
+            "uefi tpm auto",
+            "vmdisk1, vmdisk2",
+            "NIC 1, vmdisk1, vmdisk2",
+            [*UEFI_AND_TPM, "sound", "Secure Boot", "cable", "Forwarding", "SharedFolder"],
+        ),
+        (
+            "ovirt.ovf",
+            "uefi secure_boot tpm local",
+            "disk-system, disk-logs, disk-data",
+            "disk-system, NIC 1, NIC 2",
+            [*UEFI_AND_TPM, "order of the disks", "CDROM", "Europe/Warsaw", "AutoStartup"],
+        ),
+        (
+            "libvirt.xml",
+            "uefi secure_boot tpm windows local",
+            "vda, vdc, vdb",
+            "vda, NIC 2, vdc",
+            [*UEFI_AND_TPM, "UUID", "CPU model", "CD-ROM", "Asia/Tokyo", "iotune", "vlan", "sound"],
+        ),
+        (
+            "proxmox.conf",
+            "uefi secure_boot tpm windows utc",
+            "virtio0, scsi2, scsi10",
+            "virtio0, net1, scsi10",
+            [*UEFI_AND_TPM, *"snapshots notes UUID CPU CD-ROM tag=40 onboot backup=0".split()],
+        ),
+        (
+            "workstation.vmx",
+            "uefi secure_boot tpm windows utc",
+            "scsi0:0, scsi0:10, scsi1:0",
+            "ethernet1, scsi0:0, scsi1:0",
+            [*UEFI_AND_TPM, "annotation", "UUID", "CD-ROM", "sound", "vhv.enable", "independent"],
+        ),
+    ],
+    ids=lambda value: value if "." in value else "",
+)
+def test_a_whole_export_keeps_its_hardware_and_lists_the_rest(
+    name, traits, disks, boot_order, lost
+):
+    vm = read_descriptor(descriptor(name))
+    has = [one for one in ("uefi", "secure_boot", "tpm", "windows") if getattr(vm, one)]
+    assert (vm.cpus, vm.memory_bytes, [*has, vm.clock]) == (4, 4 << 30, traits.split())
+    assert (labels(vm.disks), labels(vm.boot_order)) == (disks, boot_order)
+    assert [nic.mac[-2:] for nic in vm.nics] == ["01", "02", "03"][: max(2, len(vm.nics))]
+    assert len(vm.omitted) == len(lost), vm.omitted
+    assert all(word in note for word, note in zip(lost, vm.omitted, strict=True)), vm.omitted
+    assert "secret" not in str(vm.omitted)
+
+
+@pytest.mark.parametrize(
+    ("text", "boot_order"),
+    [
+        (PROXMOX.replace("order=ide2;scsi0;net0", "ndc\nbootdisk: sata0"), "net0, sata0"),
+        (PROXMOX.replace("order=ide2;scsi0;net0", "order=net0"), "net0, sata0"),
+        (PROXMOX.replace("boot: order=ide2;scsi0;net0", ""), "scsi0"),
+        (
+            DOMAIN.replace("<boot order='1'/>", "").replace(
+                "</os>", "<boot dev='network'/><boot dev='cdrom'/><boot dev='hd'/></os>"
+            ),
+            "NIC 1, sda",
+        ),
+        (re.sub("bios.*Order.*", "", VMX), "scsi0:0, scsi0:10, scsi1:0"),
+        (re.sub("bios.*Order.*|firmware.*", "", VMX), "scsi0:0"),
+        (OVIRT.replace("<BootOrder>0", "<BootOrder>1", 1), "disk-data, disk-system, NIC 1, NIC 2"),
+    ],
+    ids=["letters", "no disk", "none", "kinds", "uefi", "bios", "numbers"],
+)
+def test_other_ways_to_state_a_boot_order(text, boot_order):
+    assert labels(read_descriptor(text).boot_order) == boot_order
+
+
+@pytest.mark.parametrize("value", ["ovmf.", "\uff4f\uff56\uff4d\uff46"])
+def test_an_unknown_firmware_is_listed(value):
+    vm = read_descriptor(f"bios: {value}\n{PROXMOX}")
+    assert not vm.uefi
+    assert f"the unknown value {value!r} in bios" in vm.omitted
+
+
+def test_the_loser_of_a_repeated_key_is_listed():
+    for text in (f"bios: seabios\nbios: ovmf\n{PROXMOX}", f'firmware = "bios"\n{VMX}'):
+        vm = read_descriptor(text)
+        assert vm.uefi
+        assert re.search(r"settings? [^']*(bios|firmware)", str(vm.omitted))
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "secure_boot"),
+    [
+        ("<nvram>", "<nvram template='/a/OVMF_VARS_4M.ms.fd'>", True),
+        ("<nvram>", "<nvram template='/a/OVMF_VARS.secboot.fd'>", True),
+        ("<nvram>", "<nvram template='/a/OVMF_VARS_4M.fd'>", False),
+        ("<os>", "<os><firmware><feature enabled='no' name='enrolled-keys'/></firmware>", False),
+        ("secure='yes'", "secure='no'", False),
+    ],
+)
+def test_a_secure_loader_enforces_only_enrolled_keys(old, new, secure_boot):
+    assert read_descriptor(LIBVIRT.replace(old, new)).secure_boot == secure_boot
+
+
+def test_a_clock_of_virtualbox_is_local_unless_it_says_otherwise():
+    text = descriptor("virtualbox.ovf").replace('<RTC localOrUTC="UTC"/>', "")
+    assert read_descriptor(text).clock == "local"
+
+
+def test_disks_have_the_files_sizes_and_formats_that_are_declared():
+    def declared(text):
+        return [
+            (*one.files, one.size_bytes >> 30, one.format) for one in read_descriptor(text).disks
+        ]
+
+    assert declared(descriptor("vsphere.ovf")) == [
+        ("invoices-1.vmdk", 64, "vmdk"),
+        (2, ""),
+        (2, ""),
+        ("rescue disk.vmdk", 1, "vmdk"),
+    ]
+    assert declared(OVF.replace("shop-disk1", "a%2fb"))[0] == ("a%2fb.vmdk", 0, "")
+    assert declared(OVIRT.replace('"COW"', '"RAW"'))[0] == ("volume-system", 10, "raw")
+    assert [one[-1] for one in declared(PROXMOX)] == ["raw", "qcow2"]
+    assert [one[-1] for one in declared(LIBVIRT)] == ["qcow2", "qcow2", "raw"]
+    assert [one[0] for one in declared(VMX)] == ["invoices.vmdk", "archive #1.vmdk", "rescue.vmdk"]
+
+
+def test_a_vmx_file_is_read_in_any_letter_case():
+    def hardware(text):
+        vm = read_descriptor(text)
+        return vm.cpus, vm.secure_boot, vm.windows, labels(vm.disks), labels(vm.boot_order)
+
+    assert hardware(VMX.upper()) == hardware(VMX.lower().replace("\n", "\r\n")) == hardware(VMX)
+
+
+@pytest.mark.parametrize(("encoding", "escapes"), [("UTF-8", "|C3|BC"), ("windows-1252", "|FC")])
+def test_the_escapes_of_a_vmx_file_are_bytes_in_its_encoding(encoding, escapes):
+    text = VMX.replace("UTF-8", encoding).replace("invoices.vmdk", f"b{escapes}ro.vmdk")
+    assert read_descriptor(text).disks[0].files == ("büro.vmdk",)

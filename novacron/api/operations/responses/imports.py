@@ -12,6 +12,8 @@ class ImportedDisk(Response):
     bus: str
     source: str = Field(description="The disk's name in the descriptor.")
     files: list[str] = Field(description="The files to upload for it; none for a blank disk.")
+    size_bytes: int = Field(0, description="As the descriptor declares it; 0 if it does not.")
+    format: str = Field("", description="As the descriptor declares it; empty if it does not.")
 
 
 class ImportedNic(Response):
@@ -20,6 +22,7 @@ class ImportedNic(Response):
     network: str
     model: str
     mac: str = Field(description="The import replaces an address that is in use.")
+    source: str = Field("", description="The NIC and its network in the descriptor; empty if new.")
 
 
 class ImportPlan(Response):
@@ -33,6 +36,10 @@ class ImportPlan(Response):
     os: str
     secure_boot: bool
     tpm: bool
+    clock: str = Field(
+        "", description="The hardware clock: utc, or local for the host's time zone."
+    )
+    boot_order: list[str] = Field([], description="The disks and NICs (net0) to boot from.")
     disks: list[ImportedDisk]
     nics: list[ImportedNic]
     not_carried_over: list[str] = Field(description="What the import omits or replaces.")

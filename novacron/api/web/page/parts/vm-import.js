@@ -42,8 +42,10 @@ const describe = (plan) => [
     vCPUs: plan.cpus,
     Memory: bytes(plan.memory_bytes),
     Hardware: [plan.os, plan.chipset, plan.firmware, plan.secure_boot && "Secure Boot", plan.tpm && "TPM"].filter(Boolean).join(", "),
+    Clock: plan.clock,
+    "Boot order": plan.boot_order.join(", "),
     ...Object.fromEntries(plan.disks.map((disk) => [disk.name, `${disk.bus}, ${disk.files.join(", ") || "blank"}`])),
-    ...Object.fromEntries(plan.nics.map((nic, n) => [`net${n}`, `${nic.model}, ${nic.mac}, in network ${nic.network}`])),
+    ...Object.fromEntries(plan.nics.map((nic, n) => [`net${n}`, `${nic.model}, ${nic.mac}, in network ${nic.network}${nic.source && `, from ${nic.source}`}`])),
   }),
   omissions(plan),
 ];
