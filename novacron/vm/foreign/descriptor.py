@@ -32,6 +32,8 @@ def read_descriptor(text: str) -> ForeignVm:
 
 def parse_descriptor(text: str) -> Element:
     text = text.lstrip("\ufeff")
+    if not text.strip():
+        raise import_error("the descriptor is empty")
     if not text.lstrip().startswith("<"):
         return parse_vmx(text) if is_vmx(text) else parse_configuration(text)
     root = parse_xml(text.lstrip())

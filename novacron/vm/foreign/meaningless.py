@@ -244,7 +244,7 @@ OVF_SIZE = Meaningless(
     """
     # Only the number of vCPUs is kept, and shares of the former host mean nothing here.
     corespersocket num_of_sockets cpu_per_socket threads_per_cpu max_num_of_vcpus
-    allocationunits=hertz* weight reservation=0 limit=-1
+    instructionset instructionsetextensionname allocationunits=hertz* weight reservation=0 limit=-1
     """,
 )
 OVF_DRIVE = Meaningless(
@@ -279,7 +279,7 @@ VIRTUALBOX = Meaningless(
     # The items of the OVF say the same.
     storagecontrollers hardware/{storagecontrollers,memory,audioadapter}
     # Every VM has an equivalent.
-    hardware/{cpu,chipset,paravirt,hid,display,usb,io,hpet,guest}
+    hardware/{cpu,chipset,paravirt,hid,display,usb,usbcontroller,io,hpet,guest}
     hardware/{bios,firmware}/{acpi,ioapic,apic,logo,bootmenu,smbiosuuidlittleendian,autoserialnumgen}
     hardware/{bios,firmware}/timeoffset/@value=0
     platform/{cpu,chipset,x86} hardware/platform/{cpu,chipset,x86} **/platform/@architecture=x86
@@ -291,6 +291,8 @@ VIRTUALBOX = Meaningless(
     hardware/network/adapter?@enabled={false,} hardware/{uart,lpt}/port?@enabled={false,}
     hardware/{remotedisplay,videocapture,recording}?@enabled={false,}
     hardware/{clipboard,draganddrop}?@mode={disabled,} hardware/sharedfolders=
+    hardware/bios/pxedebug/@enabled=false hardware/emulatedusb/*/@enabled=false
+    hardware/hostpci/devices=
     """,
 )
 VIRTUALBOX_NIC = Meaningless("""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Iterable
 from typing import Literal
@@ -92,6 +93,16 @@ def lost_time_zone(zone: str) -> str:
 
 def lost_cpu_model(model: str) -> str:
     return f"the CPU model {model[:60]}: the VM gets the best that all nodes have"
+
+
+def decode_as(data: bytes, encoding: str) -> str:
+    """Decode text in the encoding that a descriptor declares, or else as Western European."""
+    name = re.sub(r"^windows-([0-9]+).*", r"cp\1", encoding.lower().replace("windows-31j", "cp932"))
+    # Python's other codecs, such as UTF-7, can yield what is not text.
+    if re.match("utf-?8|cp|iso-8859|shift|gb|big5|euc|koi8", name):
+        with contextlib.suppress(LookupError, ValueError):
+            return data.decode(name)
+    return data.decode("cp1252", "replace")
 
 
 def file_name_of(path: str) -> str:

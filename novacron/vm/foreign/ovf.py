@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from novacron.vm.foreign import meaningless, ovirt, virtualbox, vmx
 from novacron.vm.foreign.elements import Element
 from novacron.vm.foreign.model import BootDevice, ForeignNic, ForeignVm, address_order, import_error
-from novacron.vm.foreign.ovf_disks import read_drives, title_of, unit_bytes
+from novacron.vm.foreign.ovf_disks import read_drives, read_subtype, title_of, unit_bytes
 
 # CIM resource types.
 CPU, MEMORY, NIC = "3", "4", "10"
@@ -86,7 +86,7 @@ def _default_option(envelope: Element) -> str:
     """Return the default deployment option, such as "small"."""
     options = envelope.look("DeploymentOptionSection/Configuration")
     options.sort(key=lambda one: one.peek("@default") not in ("true", "1"))
-    chosen = options[0].peek("@id") if options else ""
+    chosen = options[0].text("@id")[:200] if options else ""
     if len(options) > 1:
         envelope.note(_other_options(chosen))
     return chosen
@@ -97,7 +97,7 @@ def _other_options(chosen: str) -> str:
 
 
 def _applies(element: Element, option: str) -> bool:
-    return option in (element.peek("@configuration").split() or [option])
+    return not (named := element.peek("@configuration").split()) or option.lower() in named
 
 
 def _items_of_option(hardware: Element, option: str) -> list[Element]:
@@ -165,7 +165,7 @@ def _read_nics(system: Element, items: list[Element]) -> dict[Element, ForeignNi
     nics = {}
     for number, item in enumerate(sorted(items, key=position), 1):
         item.known_as(meaningless.OVF_NIC, label := f"NIC {number}").text("ResourceType")
-        subtype = item.text("ResourceSubType").lower()
+        subtype = read_subtype(item)
         # oVirt has the NIC's PCI address in Address, and vCloud Director repeats the MAC.
         address = "" if item.peek("Address").startswith("{") else item.text("Address")
         repeated = connections.get(item.peek("AddressOnParent"), Element("")).text("MACAddress")

@@ -44,6 +44,12 @@ def title_of(item: Element) -> str:
     return next(filter(None, titles), f"of type {item.peek('ResourceType')}")[:80]
 
 
+def read_subtype(item: Element) -> str:
+    """An appliance may name several models that it can drive, as in ``virtio lsilogic``."""
+    subtype = item.text("ResourceSubType").lower()
+    return "virtio" if "virtio" in subtype.split() else subtype
+
+
 def read_drives(
     envelope: Element, items: Sequence[Element], properties: Mapping[str, str]
 ) -> list[Drive]:
@@ -125,7 +131,7 @@ def _bus(controller: Element) -> str:
 
 def _controller_name(controller: Element) -> str:
     controller.known_as(meaningless.OVF_DEVICE, title_of(controller)).text("ResourceType")
-    subtype = controller.text("ResourceSubType").lower()
+    subtype = read_subtype(controller)
     return "sata" if "ahci" in subtype else subtype or _bus(controller)
 
 

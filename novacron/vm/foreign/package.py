@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import io
 import os
+import re
 import tarfile
 from collections.abc import Collection, Iterator
 from typing import IO, Protocol
 
 from novacron.text import decode
 from novacron.units import KIB, MIB
-from novacron.vm.foreign.model import import_error
+from novacron.vm.foreign.model import decode_as, import_error
 
 MAX_DESCRIPTOR_BYTES = 768 * KIB
 """As JSON, it fits into an API request."""
@@ -119,4 +120,6 @@ def read_text(file: IO[bytes], name: str, size_bytes: int) -> str:
     try:
         return decode(data)
     except UnicodeError:
-        return data.decode("cp1252", "replace")
+        # Both XML and .vmx files declare theirs at the top.
+        declared = re.search(rb"""(?i)encoding\s*=\s*["']([\w-]+)""", data[:KIB])
+        return decode_as(data, declared[1].decode() if declared else "")

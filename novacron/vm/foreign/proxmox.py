@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 
-from novacron.text import parse_size
+from novacron.text import parse_size, unquote
 from novacron.units import MIB
 from novacron.vm.foreign import meaningless
 from novacron.vm.foreign.elements import BOOLEANS, Element
@@ -49,7 +49,7 @@ def parse_configuration(text: str) -> Element:
             config.add("[]")
             break
         if found := re.fullmatch(r"([\w-]{1,64})\s*:(.*)", line):
-            settings.append((found[1].lower(), found[2].strip()))
+            settings.append((found[1].lower(), unquote(found[2])))
         elif line.startswith("#"):  # Proxmox keeps the VM's notes as comments.
             config.put("#", "notes")
         elif line:

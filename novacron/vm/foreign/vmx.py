@@ -16,6 +16,7 @@ from novacron.vm.foreign.model import (
     ForeignNic,
     ForeignVm,
     address_order,
+    decode_as,
     file_name_of,
     import_error,
 )
@@ -51,11 +52,7 @@ def _unescape(value: str, encoding: str) -> str:
     """Decode the bytes that are written as ``|XX``."""
 
     def decode(escapes: re.Match[str]) -> str:
-        data = bytes.fromhex(escapes[0].replace("|", ""))
-        try:
-            return data.decode(encoding or "utf-8")
-        except (LookupError, ValueError):
-            return data.decode("cp1252", "replace")
+        return decode_as(bytes.fromhex(escapes[0].replace("|", "")), encoding or "utf-8")
 
     return re.sub(r"(?:\|[0-9A-Fa-f]{2})+", decode, value)
 

@@ -1,4 +1,5 @@
 import contextlib
+import io
 import re
 
 import pytest
@@ -7,6 +8,7 @@ from hypothesis import strategies as st
 
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.foreign.descriptor import read_descriptor
+from novacron.vm.foreign.package import read_text
 from tests.vm.foreign.samples import DOMAIN, MAC, OVF, PROXMOX, descriptor, item
 
 END = "</VirtualHardwareSection>"
@@ -109,6 +111,7 @@ def test_volumes_with_one_name_need_two_files():
         (DOMAIN.replace("x86_64", "aarch64"), "aarch64"),
         (PROXMOX.replace("256", "2G"), "in MiB"),
         ("rootfs: local:subvol", "container"),
+        ("\n", "empty"),
         ("memory 512", "line 1"),
         ('memsize = "512"\nfirmware = "efi', "line 2"),
         ('encryption.data = "AAAA"', "encrypted"),
@@ -188,7 +191,7 @@ def test_windows_may_lack_the_virtio_block_driver_beside_that_of_virtio_scsi():
             "uefi secure_boot tpm windows utc",
             "virtio0, scsi2, scsi10",
             "virtio0, net1, scsi10",
-            [*UEFI_AND_TPM, *"snapshots notes UUID CPU CD-ROM tag=40 onboot backup=0".split()],
+            [*UEFI_AND_TPM, *["snapshots", "notes", "UUID", "CPU", "CD-ROM", "tag=40", "onboot", "backup=0"]],
         ),
         (
             "workstation.vmx",
@@ -240,6 +243,10 @@ def test_an_unknown_firmware_is_listed(value):
     vm = read_descriptor(f"bios: {value}\n{PROXMOX}")
     assert not vm.uefi
     assert f"the unknown value {value!r} in bios" in vm.omitted
+
+
+def test_a_proxmox_value_may_be_in_quotes():
+    assert read_descriptor(re.sub(": (.*)", r': "\1"', PROXMOX)) == read_descriptor(PROXMOX)
 
 
 def test_the_loser_of_a_repeated_key_is_listed():
@@ -299,3 +306,18 @@ def test_a_vmx_file_is_read_in_any_letter_case():
 def test_the_escapes_of_a_vmx_file_are_bytes_in_its_encoding(encoding, escapes):
     text = VMX.replace("UTF-8", encoding).replace("invoices.vmdk", f"b{escapes}ro.vmdk")
     assert read_descriptor(text).disks[0].files == ("büro.vmdk",)
+
+
+@pytest.mark.parametrize(
+    ("encoding", "name"), [("Shift_JIS", "表.vmdk"), ("windows-1251", "д.vmdk")]
+)
+def test_a_vmx_file_is_decoded_as_it_declares(encoding, name):
+    data = VMX.replace("UTF-8", encoding).replace("invoices.vmdk", name).encode(encoding)
+    text = read_text(io.BytesIO(data), "invoices.vmx", len(data))
+    assert read_descriptor(text).disks[0].files == (name,)
+
+
+def test_virtio_is_chosen_among_the_models_that_an_appliance_can_drive():
+    text = OVF.replace("vmware.sata.ahci", "virtio lsilogic").replace("E1000E", "VMXNET3 virtio")
+    vm = read_descriptor(text)
+    assert (vm.disks[0].bus(windows=False), vm.nics[0].model) == ("virtio", "virtio")

@@ -105,7 +105,10 @@ def unnoticed_edits(name, seed=0, only="", text=None):
                 )
             else:
                 is_excused = element.is_lost
-            if is_excused or (edit != "adding to" and re.search(f"({PARTLY_READ})( in .*)?$", f"{path}={element.value} in {name}")):
+            if is_excused or (
+                edit != "adding to"
+                and re.search(f"({PARTLY_READ})( in .*)?$", f"{path}={element.value} in {name}")
+            ):
                 continue
             root = parse_descriptor(text)
             edited = [*walk(root)][number]

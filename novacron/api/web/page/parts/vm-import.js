@@ -16,7 +16,13 @@ async function readText(file) {
   if (file.size > MAX_DESCRIPTOR_BYTES) throw new Error(`${file.name} is larger than 768 KiB.`);
   const data = new Uint8Array(await file.arrayBuffer());
   const utf16 = data[0] === 0xfe || data[0] === 0 ? "utf-16be" : (data[0] === 0xff || data[1] === 0) && "utf-16le";
-  return new TextDecoder(utf16 || "utf-8").decode(data);
+  const text = new TextDecoder(utf16 || "utf-8").decode(data);
+  if (utf16 || !text.includes("\ufffd")) return text;
+  try {
+    return new TextDecoder(/encoding\s*=\s*["']([\w-]+)/i.exec(text.slice(0, 1024))[1], { fatal: true }).decode(data);
+  } catch {
+    return new TextDecoder("windows-1252").decode(data);
+  }
 }
 
 /** Return the `archive` to upload and, unless it is an export, the node's `plan` for it. */

@@ -1,0 +1,46 @@
+"""The VM that a dry run of an import shows is the one that the import creates."""
+
+import json
+
+import pytest
+
+from tests.integration.test_foreign_import import cli as cli
+from tests.integration.test_foreign_import import node as node
+
+pytestmark = pytest.mark.slow
+
+CONFIGURATION = """name: shop
+memory: 128
+localtime: 1
+boot: order=net0;virtio1;net1;virtio0
+net1: virtio=BC:24:11:00:00:02,bridge=dmz
+net0: virtio=BC:24:11:00:00:01,bridge=office
+virtio0: tank:data,size=1M
+virtio1: tank:system,size=2M
+"""
+LOST = """not carried over:
+  net1 (dmz): no network was given for it
+  the network boot from net1
+  the order of the disks: virtio1 boots, so it now comes before virtio0
+"""
+
+
+def test_the_boot_order_and_the_clock_are_shown_and_kept(cli, tmp_path):
+    (config := tmp_path / "100.conf").write_text(CONFIGURATION)
+    (tmp_path / "data").write_bytes(bytes(1 << 20))
+    (tmp_path / "system").write_bytes(bytes(2 << 20))
+
+    shown = cli("vm", "import", config, "--network", "user", "--dry-run")
+    assert shown.endswith(LOST)
+    facts = {" ".join(line.split()) for line in shown.splitlines()}
+    assert facts >= {
+        "clock: local",
+        "boot order: net0, root, disk1",
+        "root: virtio, 2 MiB, from virtio1 (system)",
+        "net0: virtio, bc:24:11:00:00:01, in network user, from net0 (office)",
+    }
+
+    assert cli("vm", "import", config, "--network", "user").endswith(LOST)
+    vm = json.loads(cli("vm", "show", "shop", "--json"))
+    assert (vm["clock"], vm["boot_order"]) == ("local", ["net0", "root", "disk1"])
+    assert [disk["size_bytes"] >> 20 for disk in vm["disks"]] == [2, 1]
