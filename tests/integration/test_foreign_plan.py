@@ -36,7 +36,7 @@ def test_the_boot_order_and_the_clock_are_shown_and_kept(cli, tmp_path):
     assert facts >= {
         "clock: local",
         "boot order: net0, root, disk1",
-        "root: virtio, 2 MiB, from virtio1 (system)",
+        "root: virtio, 2.0 MiB, from virtio1 (system)",
         "net0: virtio, bc:24:11:00:00:01, in network user, from net0 (office)",
     }
 

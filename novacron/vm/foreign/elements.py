@@ -153,6 +153,7 @@ class Element:
         return self.visit()
 
     def is_known(self) -> bool:
+        """Return whether a reader has taken the element for a device or section that it knows."""
         return self._meaningless is not None
 
     def is_meaningless(self) -> bool:

@@ -102,16 +102,14 @@ def _has_secure_boot(os: Element) -> bool:
 
 
 def _read_clock(clock: Element) -> Clock:
-    if clock.peek("@offset") == "timezone":
-        zone = clock.text("@offset") and clock.text("@timezone")
-        if zone.lower().removeprefix("etc/") in ("utc", "gmt"):
-            return "utc"
-        clock.note(lost_time_zone(zone))
-        return "local"
-    if clock.peek("@offset") == "variable":
-        clock.text("@offset")
-        return clock.choice("@basis", CLOCKS, "utc")
-    return clock.choice("@offset", CLOCKS, "utc")
+    offset = clock.text("@offset").lower()
+    if offset != "timezone":
+        return clock.choice("@basis" if offset == "variable" else "@offset", CLOCKS, "utc")
+    zone = clock.text("@timezone")
+    if zone.lower().removeprefix("etc/") in ("utc", "gmt"):
+        return "utc"
+    clock.note(lost_time_zone(zone))
+    return "local"
 
 
 def _address(device: Element) -> tuple[object, ...]:

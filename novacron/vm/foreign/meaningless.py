@@ -77,7 +77,7 @@ PROXMOX = Meaningless("""
     meta digest parent lock vmgenid
     # Every VM has an equivalent, or has none and the setting is off.
     agent tablet hotplug keyboard rng0 serial0=socket vga={std,qxl*,virtio,vmware,cirrus}
-    {acpi,kvm,reboot}=1 ostype=other
+    {acpi,kvm,reboot}=1
     {numa,onboot,protection,template,freeze,tdf,balloon,cpulimit,ciupgrade}=0
     # It matters only to SCSI disks.
     scsihw

@@ -32,7 +32,9 @@ def unit_bytes(unit: str) -> int:
     text = "".join(unit.lower().split())
     if re.fullmatch(r"bytes?(\*[0-9]{1,10}(\^[0-9]{1,2})?){0,4}", text):
         factors = (factor.partition("^") for factor in text.split("*")[1:])
-        return math.prod(int(int(base) ** int(power or 1)) for base, _, power in factors)
+        size: int = math.prod(int(base) ** int(power or 1) for base, _, power in factors)
+        if 0 < size < 2**63:
+            return size
     if re.fullmatch(r"[kmgt]i?b|(kilo|mega|giga|tera)bytes?", text):
         return 1024 << 10 * "kmgt".index(text[0])
     raise import_error(f"unknown unit {unit[:40]!r}", "write it as in `byte * 2^20`")

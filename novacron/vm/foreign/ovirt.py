@@ -19,7 +19,25 @@ BIOS_TYPES = {
 """Whether a VM has q35, UEFI and Secure Boot. An OVF keeps the numbers of oVirt 4.3."""
 BOOT_SEQUENCES = {
     str(number): letters
-    for number, letters in enumerate(["C", "DC", "N", "CDN", "CND", "DCN", "DNC", "NCD", "NDC", "CD", "D", "CN", "DN", "NC", "ND"])
+    for number, letters in enumerate(
+        [
+            "C",
+            "DC",
+            "N",
+            "CDN",
+            "CND",
+            "DCN",
+            "DNC",
+            "NCD",
+            "NDC",
+            "CD",
+            "D",
+            "CN",
+            "DN",
+            "NC",
+            "ND",
+        ]
+    )
 }
 """C is the bootable disk, D the CD-ROM and N the network."""
 UTC_ZONES = ("etc/gmt", "etc/utc", "utc", "gmt", "gmt standard time", "greenwich standard time")

@@ -112,6 +112,7 @@ def test_volumes_with_one_name_need_two_files():
         (PROXMOX.replace("256", "2G"), "in MiB"),
         ("rootfs: local:subvol", "container"),
         ("\n", "empty"),
+        (OVF.replace("2^20", "9999^99"), "unknown unit"),
         ("memory 512", "line 1"),
         ('memsize = "512"\nfirmware = "efi', "line 2"),
         ('encryption.data = "AAAA"', "encrypted"),
@@ -191,7 +192,10 @@ def test_windows_may_lack_the_virtio_block_driver_beside_that_of_virtio_scsi():
             "uefi secure_boot tpm windows utc",
             "virtio0, scsi2, scsi10",
             "virtio0, net1, scsi10",
-            [*UEFI_AND_TPM, *["snapshots", "notes", "UUID", "CPU", "CD-ROM", "tag=40", "onboot", "backup=0"]],
+            [
+                *UEFI_AND_TPM,
+                *["snapshots", "notes", "UUID", "CPU", "CD-ROM", "tag=40", "onboot", "backup=0"],
+            ],
         ),
         (
             "workstation.vmx",

@@ -1,7 +1,7 @@
 """Every element of a descriptor is carried over, listed as lost, or on the list of meaningless ones.
 
 Each element of each sample is changed, removed and given a new child in turn. The VM or the list of
-losses must then differ. The last test plants faults in the readers, which this check must find.
+losses must then differ. The last tests plant faults in the readers, which this check must find.
 """
 
 import random
@@ -76,14 +76,22 @@ def apply(edit, element, value):
         element.value = value
 
 
-def is_meaningless(element):
-    is_empty = element.has_meaningless_value() or not element.value
-    only_holds_such = is_empty and element.children and all(map(is_meaningless, element))
-    return (
-        element.is_meaningless()
-        or only_holds_such
-        or (element.has_meaningless_value() and not element.children)
-    )
+def holds_nothing_of_meaning(element):
+    if element.is_meaningless():
+        return True
+    is_blank = element.has_meaningless_value() or (element.children and not element.value)
+    return is_blank and all(map(holds_nothing_of_meaning, element))
+
+
+def may_have_no_effect(edit, element, stated, name):
+    *parents, _ = lineage(element)
+    if any(one.is_meaningless() for one in lineage(element)) or any(one.is_lost for one in parents):
+        return True
+    if edit != "adding to" and re.search(f"({PARTLY_READ})( in .*)?$", f"{stated} in {name}"):
+        return True
+    if edit == "removing":
+        return holds_nothing_of_meaning(element) or re.search(f"({REDUNDANT[name]})$", stated)
+    return element.is_lost
 
 
 def unnoticed_edits(name, seed=0, only="", text=None):
@@ -92,31 +100,16 @@ def unnoticed_edits(name, seed=0, only="", text=None):
     original = parse_descriptor(text)
     expected = read_elements(original)
     for number, element in enumerate(walk(original)):
-        *parents, _ = lineage(element)
-        path = "/".join(one.name for one in lineage(element))
-        if only not in path or any(one.is_lost for one in parents):
-            continue
-        if any(one.is_meaningless() for one in lineage(element)):
-            continue
+        stated = "/".join(one.name for one in lineage(element)) + f"={element.value}"
         for edit, value in edits_of(element, draw):
-            if edit == "removing":
-                is_excused = is_meaningless(element) or re.search(
-                    f"({REDUNDANT[name]})$", f"{path}={element.value}"
-                )
-            else:
-                is_excused = element.is_lost
-            if is_excused or (
-                edit != "adding to"
-                and re.search(f"({PARTLY_READ})( in .*)?$", f"{path}={element.value} in {name}")
-            ):
+            if only not in stated or may_have_no_effect(edit, element, stated, name):
                 continue
             root = parse_descriptor(text)
             edited = [*walk(root)][number]
             apply(edit, edited, value)
-            if outcome(root) == expected and not (
-                edit == "changing" and edited.has_meaningless_value()
-            ):
-                yield f"{edit} {path}={element.value}"
+            is_noticed = outcome(root) != expected
+            if not (is_noticed or (edit == "changing" and edited.has_meaningless_value())):
+                yield f"{edit} {stated}"
 
 
 def effects_of_shuffling(name, seed=0):
