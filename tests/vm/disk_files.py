@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import struct
 import subprocess
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 from novacron.config.schema import VmSettings
@@ -80,6 +81,16 @@ def write(path: Path, start: int, length: int, byte: int) -> None:
         check=True,
         capture_output=True,
     )
+
+
+@contextlib.contextmanager
+def opened_by_qemu(path: Path, format: str, *options: str) -> Iterator[None]:
+    """Hold the locks of a running VM. qemu-io prompts once it has them."""
+    command = ["qemu-io", "-f", format, *options, str(path)]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.stdout is not None
+        assert process.stdout.read(len(b"qemu-io>")) == b"qemu-io>"
+        yield
 
 
 async def chunks(path: Path, size: int = 100_000) -> AsyncIterator[bytes]:

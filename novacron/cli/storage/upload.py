@@ -17,6 +17,7 @@ from novacron import locales, rights
 from novacron.cli.client_errors import NodeRefusedError
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.progress_bar import ProgressDisplay
+from novacron.cli.storage.disk_locks import lock_for_reading
 from novacron.cli.stored import ArgumentError
 from novacron.cli.task_progress import Task, TaskRunner, task_error
 from novacron.errors import NovaCronError
@@ -34,7 +35,8 @@ def looks_like_file(text: str) -> bool:
 def open_file(text: str, action: str) -> tuple[BufferedReader, int]:
     """Open the non-empty file or block device *text* for reading, and return it with its size.
 
-    Raises ArgumentError, in whose message *action* completes "cannot".
+    No QEMU can write to it until it is closed. Raises ArgumentError, or VmConflictError if it is in
+    use; in their messages, *action* completes "cannot".
     """
     path = Path(text).expanduser()
     why, remedy = "", "check the path"
@@ -56,6 +58,10 @@ def open_file(text: str, action: str) -> tuple[BufferedReader, int]:
         elif not stat.S_ISREG(found.st_mode):
             why, remedy = "not a regular file or block device", "write the data to a file first"
         if not why and length:
+            with contextlib.ExitStack() as on_error, rights.as_reader(path):
+                on_error.enter_context(file)
+                lock_for_reading(file.fileno(), path, f"cannot {action} {text}")
+                on_error.pop_all()
             return file, length
         file.close()
         why = why or "the file is empty"
