@@ -72,8 +72,8 @@ def register(subparsers: Subparsers) -> None:
         "--checksum",
         "--sha256",
         dest="sha256",
-        metavar="HASH|FILE",
-        help="expected SHA-256 or SHA-512 before unpacking, or a file that lists it",
+        metavar="HASH|FILE|URL",
+        help="expected SHA-256 or SHA-512 before unpacking, or a file or URL that lists it",
     )
     importing.add_argument("--pool", metavar="POOL", help="storage pool (see `novacron pool`)")
     importing.add_argument(
@@ -124,11 +124,13 @@ def register(subparsers: Subparsers) -> None:
 
 def import_image(args: argparse.Namespace) -> int:
     from novacron.vm.storage.images.names import file_name_of, is_catalog_name, name_from_source
-    from novacron.vm.storage.images.sums import SHA256_DIGITS, read_checksum
+    from novacron.vm.storage.images.sums import SHA256_DIGITS, is_checksum_url, read_checksum
 
     options = {"name": args.name, "pool": args.pool, "kind": args.kind}
     fields = {option: value for option, value in options.items() if value}
-    if args.sha256 is not None:
+    if is_checksum_url(args.sha256 or ""):
+        fields["checksum"] = args.sha256.strip()  # The node downloads the list.
+    elif args.sha256 is not None:
         sums = os.path.expanduser(args.sha256)
         text = read_file(Path(sums), "the checksum file") if os.path.isfile(sums) else args.sha256
         digest = read_checksum(text, file_name_of(args.source))

@@ -17,7 +17,7 @@ from novacron.orchestration.images.requests import ImportImage, ListImages
 from novacron.stored import Stored, new_id
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
-from novacron.vm.errors import VmConflictError, VmInvalidError
+from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.spec import Image
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images import publishers, store
@@ -31,10 +31,11 @@ from novacron.vm.storage.images.names import (
     name_from_source,
     stored_name,
 )
-from novacron.vm.storage.images.sums import read_checksum
+from novacron.vm.storage.images.sums import is_checksum_url, read_checksum
 from novacron.vm.storage.volumes import Volume
 
 MAX_DOWNLOAD_ATTEMPTS = 3
+CHECKSUM_TIMEOUT_SECONDS = 20.0  # below the API's limit for a request
 
 
 class _NewImage(TaskArguments):
@@ -231,8 +232,7 @@ class Images:
         file_name: str = "",
     ) -> Task:
         """Receive an uploaded image and queue the task that imports it. Raises VmError."""
-        if checksum:
-            checksum = read_checksum(checksum, file_name)
+        checksum = await self._read_checksum(checksum, file_name, pool or "local")
         if name:
             self._names.check(name, pool or "local")
         target = self._pools.get(pool or "local")
@@ -263,7 +263,7 @@ class Images:
             id=new_id(),
             name=name,
             kind=request.kind,
-            sha256=read_checksum(checksum, file_name_of(address.display)) if checksum else "",
+            sha256=await self._read_checksum(checksum, file_name_of(address.display), request.pool),
             url=address.display,
             pool=request.pool,
             needs_credentials=bool(address.userinfo or address.query) and not published,
@@ -279,6 +279,20 @@ class Images:
         if arguments.needs_credentials:
             self._secret_urls_by_task[task.id] = request.url
         return task
+
+    async def _read_checksum(self, text: str | None, file_name: str, pool: str) -> str:
+        """Return the digest for a file. A URL is read now, so that no task stores its credentials."""
+        if not text or not is_checksum_url(text):
+            return read_checksum(text, file_name) if text else ""
+        with trio.move_on_after(CHECKSUM_TIMEOUT_SECONDS):
+            return await publishers.download_checksum(
+                self._pools, self._pools.get(pool), text, file_name
+            )
+        raise VmUnavailableError(
+            f"cannot download {parse(text).display}",
+            why=f"the list of checksums did not arrive within {CHECKSUM_TIMEOUT_SECONDS:g} s",
+            remedy="download it yourself, and pass the file or the checksum",
+        )
 
     def without_credentials(self, task: Task) -> Task:
         """Strip the login and query, which earlier releases stored, from a download task's URL."""

@@ -19,7 +19,7 @@ Checksum = Annotated[
     Field(
         min_length=1,
         max_length=65536,
-        description="SHA-256 or SHA-512 of the file before unpacking, or a list that has it. Overrides `sha256`.",
+        description="SHA-256 or SHA-512 of the file before unpacking, a list that has it, or the list's URL. Overrides `sha256`.",
     ),
 ]
 

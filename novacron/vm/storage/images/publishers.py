@@ -51,19 +51,24 @@ async def fetch_checksum(pools: Pools, pool: Pool, entry: PublishedImage) -> str
     """Return the digest that the publisher lists for an image now. Raises VmError."""
     if "://" not in entry.checksum:
         return entry.checksum
+    return await download_checksum(pools, pool, entry.checksum, file_name_of(entry.url))
+
+
+async def download_checksum(pools: Pools, pool: Pool, url: str, file_name: str) -> str:
+    """Return the digest for *file_name* in the list at *url*. Raises VmError."""
 
     def check_size(done_bytes: int, _: int) -> None:
         if done_bytes > MAX_SUMS_BYTES:
             raise VmInvalidError(
-                f"cannot download {parse(entry.checksum).display}",
+                f"cannot download {parse(url).display}",
                 why=f"the checksum file exceeds {format_size(MAX_SUMS_BYTES)}",
-                remedy="correct the URL in the catalog",
+                remedy="give the URL of the list of checksums, such as SHA256SUMS",
             )
 
-    path = trio.Path((await download(pools, pool, entry.checksum, progress=check_size)).path)
+    path = trio.Path((await download(pools, pool, url, progress=check_size)).path)
     try:
         content = await path.read_bytes()
-        return await trio.to_thread.run_sync(read_checksum, content, file_name_of(entry.url))
+        return await trio.to_thread.run_sync(read_checksum, content, file_name)
     finally:
         with trio.CancelScope(shield=True):
             await path.unlink()

@@ -13,6 +13,11 @@ _BSD_LINE = re.compile(r"\\?([\w/-]+) ?\((.*)\) ?= ?(\w+)")
 _OTHER_TYPES = {32: "MD5", 40: "SHA-1", 56: "SHA-224", 96: "SHA-384"}
 
 
+def is_checksum_url(text: str) -> bool:
+    """Return whether *text* is the URL of a list, rather than a checksum or the list itself."""
+    return bool(re.fullmatch(r"https?://\S+", text.strip(), re.I))
+
+
 def read_checksum(content: str | bytes, file_name: str = "") -> str:
     """Return the digest for *file_name* in lower case; its length tells its type.
 

@@ -15,7 +15,7 @@ const KINDS = { disk: "Disk", iso: "ISO", boot: "Kernel or initrd" };
 const imageFields = () => [
   nameField("", false),
   select("Kind", "kind", [["", "Detect automatically"], ...Object.entries(KINDS)]),
-  field("Checksum", "checksum", { placeholder: "Optional", hint: "SHA-256 or SHA-512 of the file, before unpacking" }),
+  field("Checksum", "checksum", { placeholder: "Optional", hint: "SHA-256 or SHA-512 of the file before unpacking, or the URL of a list that has it" }),
 ];
 
 function uploadImage() {
