@@ -38,6 +38,7 @@ from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images import extents, store
 from novacron.vm.storage.images.formats import COMPRESSION_FORMATS
 from novacron.vm.storage.images.incoming import Progress, Received, SparseFileWriter
+from novacron.vm.storage.images.inspection import inspect
 from novacron.vm.storage.pool import Pool, publish_volume
 from novacron.vm.storage.pools import Pools
 from novacron.vm.versions import FIRST_SPEC_VERSION, required_version
@@ -288,6 +289,16 @@ async def unpack(
             await trio.to_thread.run_sync(store.discard, received)
 
 
+async def preview(pools: Pools, spec: bytes, pool: PoolChoice, id: str) -> tuple[Vm, Vm]:
+    """Return the VM of a ``machine.json``, and the same in the pools that it would get here."""
+    vm, origins = await trio.to_thread.run_sync(_decode_vm_spec_json, spec, "the archive")
+    members = [*map(disk_member_name, registry.writable_disks(vm)), *media_member_names(vm)]
+    sizes, sums = dict.fromkeys(members, 0), dict.fromkeys(members, "0" * 64)
+    contents = Contents(vm, sizes, sums, origins, time.time())
+    layout = await choose_pools(pools, pool, contents, vm.name, 0)
+    return vm, _relocate_vm(contents, layout, id, "the archive")[0]
+
+
 class Contents(Record):
     """What an archive or a backup holds, by member name."""
 
@@ -381,9 +392,8 @@ def _read_contents(path: Path, name: str) -> _ArchiveIndex:
         head = file.read(512)
         for magic, title, command in COMPRESSION_FORMATS:
             if head.startswith(magic):
-                raise _vm_import_error(
-                    name, f"the archive is compressed ({title})", f"run `{command} {name}`"
-                )
+                remedy = f"unpack the export with `{command}`, and import the result"
+                raise _vm_import_error(name, f"the archive is compressed ({title})", remedy)
         file.seek(0)
         members = _index_tar_members(file, path.stat().st_size, name)
         if SPEC_MEMBER not in members:
@@ -559,7 +569,7 @@ async def _with_checked_disks(vm: Vm, paths: Mapping[str, Path], name: str) -> V
     checked = {}
     for disk in registry.writable_disks(vm):
         member = disk_member_name(disk)
-        found = await store.inspect(paths[member], name=f"{member} of {name}", kind="disk")
+        found = await inspect(paths[member], name=f"{member} of {name}", kind="disk")
         if found.format != "qcow2":
             raise _vm_import_error(name, f"{member} is not a qcow2 file", "export the VM again")
         changes = {"size_bytes": found.size_bytes, "format": "qcow2"}

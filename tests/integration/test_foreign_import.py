@@ -2,17 +2,28 @@
 
 import gzip
 import json
+import lzma
 import random
 import subprocess
 
 import pytest
+import yaml
 
 from tests.integration.commands import run_here
 from tests.integration.test_web_page import browser as browser
 from tests.integration.test_web_page import log_in, look, submit, visit
+from tests.vm.disk_files import opened_by_qemu
 from tests.vm.foreign.samples import DOMAIN, MAC, OVF, PROXMOX, convert, pack, write_ovf
+from tests.vm.publisher import mirror
 
 pytestmark = pytest.mark.slow
+VMX = """displayName = "My VM"
+memsize = "256"
+scsi0:0.present = "TRUE"
+scsi0:0.fileName = "My VM.vmdk"
+scsi0:1.present = "TRUE"
+scsi0:1.fileName = "data.vmdk"
+"""
 
 
 @pytest.fixture
@@ -104,11 +115,64 @@ def test_a_refused_import_leaves_nothing(node, cli, disk, tmp_path):
     convert(disk, second := tmp_path / "vm-100-disk-1.qcow2", "-B", str(disk), "-F", "raw")
     assert "backing" in refusal(config)
     second.write_bytes(disk.read_bytes()[: 1 << 20])
-    assert "the descriptor says 8" in refusal(config)
+    assert "declares the format qcow2" in refusal(config)
+    cut = second.rename(tmp_path / "cut.raw")
+    assert "the descriptor says 8" in refusal(config, "--disk", f"sata0={cut}")
     assert "wiki" not in cli("vm", "list")
     for name in ("incoming", "machines"):
         [directory] = node.data.glob(f"vm/**/{name}")
         assert not [*directory.iterdir()]
+
+
+def test_archives_and_vmware_folders_are_previewed_and_imported(node, cli, disk, tmp_path):
+    def preview_and_import(file, name, *disk_names):
+        assert f"would import {name}" in cli("vm", "import", file, "--name", name, "--dry-run")
+        cli("vm", "import", file, "--name", name)
+        assert_holds(node, cli, name, disk, *disk_names)
+
+    files = write_ovf(tmp_path, disk)
+    (packed := tmp_path / "shop.ova.xz").write_bytes(lzma.compress(pack(files).read_bytes()))
+    preview_and_import(packed, "packed", "root")
+    packed.write_bytes(packed.read_bytes()[:-30000])
+    assert "truncated" in cli("vm", "import", packed, "--name", "cut", "--dry-run", fails=True)
+    assert "truncated" in cli("vm", "import", packed, "--name", "cut", fails=True)
+
+    (folder := tmp_path / "My VM").mkdir()
+    for file in files[1:]:
+        file.rename(folder / file.name)
+    files[0].write_text(OVF.replace("shop-disk1", "My%20VM/shop-disk1"))
+    preview_and_import(files[0], "nested", "root")
+
+    (vmx := folder / "My VM.vmx").write_text(VMX)
+    convert(disk, folder / "My VM.vmdk", "-o", "subformat=twoGbMaxExtentSparse")
+    convert(disk, folder / "data.vmdk", "-o", "subformat=monolithicFlat")
+    preview_and_import(vmx, "folder", "root", "disk1")
+    subprocess.run(["zip", "-qr", "vm.zip", folder.name], cwd=tmp_path, check=True)
+    preview_and_import(tmp_path / "vm.zip", "zipped", "root", "disk1")
+    with opened_by_qemu(flat := folder / "data-flat.vmdk", "raw"):
+        assert "in use" in cli("vm", "import", vmx, "--dry-run", fails=True)
+        assert "in use" in cli("image", "import", flat, fails=True)
+    flat.unlink()
+    assert flat.name in cli("vm", "import", vmx, "--dry-run", fails=True)
+
+    cli("vm", "export", "packed", export := tmp_path / "export.tar")
+    assert "already exists" in cli("vm", "import", export, "--dry-run", fails=True)
+    assert f"{MAC}, which is in use" in cli("vm", "import", export, "--name", "b", "--dry-run")
+    subprocess.run(["gzip", export], check=True)
+    assert f"gunzip {export}.gz" in cli("vm", "import", f"{export}.gz", fails=True)
+    said = cli("vm", "import", disk, fails=True)
+    assert disk.name in said
+    assert "image import" in said
+    assert not [*node.data.glob("vm/**/incoming/*")]
+
+
+def test_an_image_is_verified_with_the_list_at_a_url(cli, disk, tmp_path):
+    with mirror(catalog := tmp_path / "catalog", disk.read_bytes()):
+        entry = yaml.safe_load(catalog.read_text())["debian/13"]
+        options = ("--kind", "disk", "--checksum", entry["checksum"])
+        cli("image", "import", entry["url"], *options)
+        (other := tmp_path / entry["url"].rpartition("/")[2]).write_bytes(bytes(4096))
+        assert "mismatch" in cli("image", "import", other, "--name", "b", *options, fails=True)
 
 
 def test_the_page_previews_and_imports(node, cli, disk, tmp_path, browser):
@@ -121,6 +185,9 @@ def test_the_page_previews_and_imports(node, cli, disk, tmp_path, browser):
     submit(browser, "Dry run", {"Files": pack(files)})
     browser.wait_for_text("device <b>Sound", "dialog")
     look(browser, "import")
+    (packed := tmp_path / "shop.ova.gz").write_bytes(gzip.compress(pack(files).read_bytes()))
+    submit(browser, "Dry run", {"Files": packed, "Memory": "384M"})
+    browser.wait_for_text("384", "dialog [aria-live]")
     submit(browser, "Import", {})
     browser.wait_for_text("device <b>Sound", "#notices")
     assert_holds(node, cli, "shop", disk, "root")

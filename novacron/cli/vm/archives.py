@@ -48,8 +48,8 @@ def register(actions: Subparsers) -> None:
         actions,
         "import",
         import_vm,
-        "Import a VM from an export, OVA, libvirt or Proxmox",
-        "Create a stopped VM from a file written by `novacron vm export`, an OVA or OVF, a libvirt domain's\nXML or a Proxmox VM's configuration. Lists what is not carried over.",
+        "Import a VM from an export, OVA, VMware, libvirt or Proxmox",
+        "Create a stopped VM from a file written by `novacron vm export`, an OVA (also compressed or zipped),\nan OVF, a .vmx file, a libvirt domain's XML or a Proxmox VM's configuration. Lists what is not\ncarried over.",
         [
             ("novacron vm import web.tar --name web-2", "under another name"),
             ("novacron vm import shop.ova --network lan --dry-run", "show what it would become"),
@@ -96,7 +96,9 @@ def register(actions: Subparsers) -> None:
             metavar="SIZE",
             help=f"override the RAM size; {sizes.HELP}",
         ),
-        add("--dry-run", action="store_true", help="only show the VM; uploads no disk"),
+        importing.add_argument(
+            "--dry-run", action="store_true", help="only show the VM; uploads no disk"
+        ),
     ):
         yield_abbreviations(option)
 
@@ -233,12 +235,14 @@ def import_vm(args: argparse.Namespace) -> int:
     with TaskRunner(args) as runner:
         if foreign.is_foreign(args.file):
             plan, task = foreign.send(runner, args)
-        elif args.dry_run or args.network or args.disk or args.cpus or args.memory:
+        elif args.network or args.disk or args.cpus or args.memory:
             raise ArgumentError(
                 f"cannot import {args.file} with these options",
-                why="the file is not an uncompressed OVA, an OVF, a libvirt domain or a Proxmox configuration",
-                remedy="for a file from `novacron vm export`, use only --name and --pool",
+                why="an export keeps its networks, disks, vCPUs and memory",
+                remedy="for a file from `novacron vm export`, use only --name, --pool and --dry-run",
             )
+        elif args.dry_run:
+            plan, task = foreign.plan_export(runner, args), None
         else:
             task = upload(runner, "vms/import", {"name": args.name, "pool": args.pool}, args.file)
         if task is not None:

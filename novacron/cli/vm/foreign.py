@@ -4,131 +4,144 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import glob
+import io
 import os
 import re
-from collections.abc import Mapping
+import shlex
+import tarfile
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from novacron import rights
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import cell, pairs
 from novacron.cli.storage.upload import open_file, upload
 from novacron.cli.stored import ArgumentError
 from novacron.cli.task_progress import Task, TaskRunner
+from novacron.cli.vm.foreign_files import open_files
 from novacron.cli.vm.tar_upload import upload_as_tar
 from novacron.errors import VmInvalidError
 from novacron.text import as_utf8
 from novacron.vm.foreign import package
-from novacron.vm.foreign.model import import_error
+from novacron.vm.storage.images.formats import COMPRESSION_FORMATS, import_error
 
 Plan = Mapping[str, Any]
 _SNIFFED_BYTES = 16384
+_DESCRIPTOR = rb"(?m)\A\s*<|^memory: |^(?i:memsize)\s*="
 
 
 def is_foreign(text: str) -> bool:
-    """Return whether the file *text* is an OVA or a descriptor, rather than an export."""
-    file, _ = open_file(text, "send")
+    """Return whether the file *text* is not an export. Raises VmInvalidError if it is no VM at all."""
+    file, _ = open_file(text, "import")
     with file:
-        if _is_tar(file):
+        head = os.pread(file.fileno(), _SNIFFED_BYTES, 0)
+        if package.is_tar(head):
             with contextlib.suppress(VmInvalidError):
                 for name, _entry in package.iterate_files(file):
-                    if name.lower().endswith((*package.DESCRIPTOR_SUFFIXES, "machine.json")):
-                        return name != "machine.json"
-        elif re.search(rb"(?m)\A\s*<|^memory: ", as_utf8(file.read(_SNIFFED_BYTES))):
+                    if name == package.EXPORT_SPEC or name.lower().endswith(
+                        package.DESCRIPTOR_SUFFIXES
+                    ):
+                        return name != package.EXPORT_SPEC
             return True
-    return text.lower().endswith((".ova", *package.DESCRIPTOR_SUFFIXES))
-
-
-def _is_tar(file: BinaryIO) -> bool:
-    return os.pread(file.fileno(), 5, 257) == b"ustar"
+    if package.compression_of(head) or re.search(_DESCRIPTOR, as_utf8(head)):
+        return True
+    for magic, title, command in COMPRESSION_FORMATS:
+        if head.startswith(magic):
+            remedy = f"unpack it with `{command} {shlex.quote(text)}`, and import the result"
+            raise import_error(text, f"{title} archives are not supported", remedy)
+    if not text.lower().endswith((".tar", ".ova", *package.DESCRIPTOR_SUFFIXES)):
+        raise import_error(text, "the file does not describe a VM", package.ACCEPTED_FORMS)
+    return not text.lower().endswith(".tar")
 
 
 def send(runner: TaskRunner, args: argparse.Namespace) -> tuple[Plan, Task | None]:
     """Have the node check the import; then, unless it is a dry run, upload the files."""
-    given = {"name": args.name, "pool": args.pool, "networks": ",".join(args.network)}
-    given |= {"cpus": args.cpus, "memory_bytes": args.memory}
-    options = {key: value for key, value in given.items() if value}
+    options = _options(args)
     query = options | {"foreign": "true"}
     path = Path(args.file).expanduser()
-
-    def request_plan(name: str, size_bytes: int) -> Plan:
-        descriptor = package.read_text(file, name, size_bytes)
-        plan: Plan = runner.client.post("vms/import/plan", options | {"descriptor": descriptor})
-        return plan
-
     file, size = open_file(args.file, "import")
     with file, contextlib.ExitStack() as opened:
-        if _is_tar(file) or path.suffix.lower() == ".ova":
+        head = os.pread(file.fileno(), _SNIFFED_BYTES, 0)
+        compression = package.compression_of(head)
+        if compression or package.is_tar(head) or path.suffix.lower() == ".ova":
             if args.disk:
                 raise ArgumentError("--disk does not apply to an archive", remedy="unpack it first")
-            entries = dict(package.iterate_files(file))
-            entry = entries[package.find_descriptor(entries)]
-            file.seek(entry.offset_data)
-            plan = request_plan(entry.name, entry.size)
-            for name in (name for disk in plan["disks"] for name in disk["files"]):
-                package.find_disk_file(entries, name)
+            descriptor, names = (
+                _read_packed(runner, args, file, compression)
+                if compression
+                else _read_tar(file, args.file)
+            )
+            plan = _request_plan(runner, options, descriptor)
+            for name in (name for disk in plan["disks"] for name in disk["files"] if names):
+                package.find_disk_file(names, name)
             return plan, None if args.dry_run else upload(runner, "vms/import", query, args.file)
-        plan = request_plan(path.name, size)
+        plan = _request_plan(runner, options, package.read_text(file, path.name, size))
         known = path.suffix.lower() in package.DESCRIPTOR_SUFFIXES
         files: dict[str, BinaryIO] = {path.name if known else "vm.conf": file}
-        with rights.as_reader(path):
-            paths = _locate_files(path, plan, dict(args.disk))
-        for name, found in paths.items():
-            files[name] = opened.enter_context(open_file(str(found), "import")[0])
+        files |= open_files(path, plan["disks"], dict(args.disk), opened)
         return plan, None if args.dry_run else upload_as_tar(runner, "vms/import", query, files)
 
 
-def _locate_files(descriptor: Path, plan: Plan, given: Mapping[str, str]) -> dict[str, Path]:
-    """Return the files to send, by name: those beside the descriptor, and those of ``--disk``."""
-    labels = [disk["source"] for disk in plan["disks"] if len(disk["files"]) == 1]
-    for unknown in given.keys() - labels:
-        raise ArgumentError(
-            f"the VM has no disk {unknown}", remedy=f"use one of: {cell(', '.join(labels))}"
+def plan_export(runner: TaskRunner, args: argparse.Namespace) -> Plan:
+    """Have the node say what an export would become, from its spec alone."""
+    file, _ = open_file(args.file, "import")
+    with file:
+        entries = dict(package.iterate_files(file, args.file))
+        for name in {package.EXPORT_SPEC, "SHA256SUMS"} - entries.keys():
+            raise import_error(args.file, f"{name} is missing", "copy or export the VM again")
+        return _request_plan(
+            runner, _options(args), _read_entry(file, entries[package.EXPORT_SPEC])
         )
-    directory, paths = descriptor.parent, {}
-    for suffix in (".mf", ".cert") if descriptor.suffix.lower() == ".ovf" else ():
-        if path := _find_inside(directory, descriptor.stem + suffix):
-            paths[path.name] = path
-    for disk in plan["disks"]:
-        for name in disk["files"]:
-            if disk["source"] in given:
-                path = Path(given[disk["source"]]).expanduser()
-            else:
-                path = _find_inside(directory, *(name + one for one in package.VOLUME_SUFFIXES))
-            if path is None:
-                raise import_error(
-                    f"{cell(name)} is not beside {descriptor.name}",
-                    f"copy it there, or add --disk {cell(disk['source'])}=FILE",
-                )
-            paths[name] = path
-            paths |= _vmdk_extents(path)
-    return paths
 
 
-def _vmdk_extents(disk: Path) -> dict[str, Path]:
-    """Return the files that hold the data of a flat or split VMDK."""
-    patterns = ("flat", "[sf][0-9][0-9][0-9]") if disk.suffix.lower() == ".vmdk" else ()
-    return {
-        path.name: path
-        for pattern in patterns
-        for path in disk.parent.glob(f"{glob.escape(disk.stem)}-{pattern}.vmdk")
-        if _find_inside(disk.parent, path.name)
-    }
+def _options(args: argparse.Namespace) -> dict[str, object]:
+    given = {"name": args.name, "pool": args.pool, "networks": ",".join(args.network)}
+    given |= {"cpus": args.cpus, "memory_bytes": args.memory}
+    return {key: value for key, value in given.items() if value}
 
 
-def _find_inside(directory: Path, *names: str) -> Path | None:
-    """Return the first file that exists. An unpacked download may hold links and device nodes."""
-    for path in (directory / name for name in names):
-        if os.path.exists(path):
-            if path.resolve().parent != directory.resolve() or not path.is_file():
-                raise import_error(
-                    f"{cell(path.name)} is not a regular file, or links to one outside the import",
-                    "name the disk's file with --disk DISK=FILE",
-                )
-            return path
-    return None
+def _request_plan(runner: TaskRunner, options: dict[str, object], descriptor: str) -> Plan:
+    plan: Plan = runner.client.post("vms/import/plan", options | {"descriptor": descriptor})
+    return plan
+
+
+def _read_tar(file: BinaryIO, text: str) -> tuple[str, Collection[str]]:
+    """Return the descriptor in a tar archive, and the names of all its files."""
+    entries = dict(package.iterate_files(file, text))
+    return _read_entry(file, entries[package.find_descriptor(entries, text)]), entries
+
+
+def _read_entry(file: BinaryIO, entry: tarfile.TarInfo) -> str:
+    file.seek(entry.offset_data)
+    return package.read_text(file, entry.name, entry.size)
+
+
+def _read_packed(
+    runner: TaskRunner, args: argparse.Namespace, file: BinaryIO, format: str
+) -> tuple[str, Collection[str]]:
+    """As :func:`_read_tar`, but only a dry run reads on after an OVF. Else there are no names."""
+    from novacron.vm.foreign import packed
+    from novacron.vm.storage.images import archives
+
+    size_bytes = os.fstat(file.fileno()).st_size
+
+    def report(read_bytes: int) -> None:
+        runner.progress.show(f"reading {Path(args.file).name}", read_bytes, size_bytes)
+
+    reader = archives.ArchiveReader(args.file, archives.expansion_limit_bytes(size_bytes), report)
+    content = io.FileIO(file.fileno(), closefd=False)
+    try:
+        listing = packed.list_files(reader, content, format, whole=args.dry_run)
+    except OSError as exc:
+        raise ArgumentError(f"cannot read {args.file}", why=exc.strerror or str(exc)) from exc
+    if package.EXPORT_SPEC in listing.names:
+        command = next(one for _, title, one in COMPRESSION_FORMATS if title == format)
+        raise import_error(
+            args.file,
+            f"the file is an export that was packed with {format}",
+            f"unpack it with `{command} {shlex.quote(args.file)}`, and import the .tar file",
+        )
+    return listing.read_descriptor(args.file), listing.names if listing.is_complete else ()
 
 
 def format_plan(plan: Plan) -> str:

@@ -95,6 +95,32 @@ class VmImports:
         arguments = Import(id=new_id(), name=name, received=upload, former_pools=pool is None)
         return await self._tasks.enqueue(arguments, subject, caller=caller, holds=[arguments.id])
 
+    async def preview(self, spec: str, name: str, pool: str | None) -> tuple[Vm, list[str]]:
+        """Return the VM that an export with this ``machine.json`` would become, and what changes.
+
+        Reserves nothing. Raises VmError if the import would be refused.
+        """
+        choice = PoolChoice(self._pools.get(pool) if pool else None)
+        original, vm = await archive.preview(self._pools, spec.encode(), choice, new_id())
+        vm = vm.model_copy(update={"name": name or vm.name})
+        self._admission.check_new(vm.name)
+        await self._admission.names.check(vm.name)
+        await self._admission.admit_stopped(vm)
+        former = {disk.name: disk.pool for disk in original.disks}
+        notes = [
+            f"pool {former[disk.name]}, which is not usable: {disk.name} goes to {disk.pool}"
+            for disk in vm.disks
+            if disk.pool != former[disk.name] and not pool
+        ]
+        taken = self._taken_macs()
+        notes += [
+            f"MAC address {nic.mac}, which is in use" for nic in vm.nics if nic.mac.lower() in taken
+        ]
+        return vm, notes
+
+    def _taken_macs(self) -> set[str]:
+        return {nic.mac.lower() for vm in self._inventory.vms.values() for nic in vm.nics}
+
     async def _create_vm_from_archive(self, task: TaskContext, arguments: Import) -> None:
         received = archive.upload_from_dict(arguments.received)
         pool = self.pool_choice(
@@ -197,7 +223,7 @@ class VmImports:
         others = self._inventory.vms.values()
         original_is_here = any(instance_id(other) == vm.instance_id for other in others)
         replaces = name.lower() in ("", vm.name.lower()) and not original_is_here
-        taken = {nic.mac.lower() for other in others for nic in other.nics}
+        taken = self._taken_macs()
         nics = tuple(
             nic.model_copy(update={"id": new_id(), "mac": new_mac()})
             if nic.mac.lower() in taken

@@ -21,9 +21,10 @@ from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.text import format_size
 from novacron.units import MIB
-from novacron.vm.archive import UnpackedVm
+from novacron.vm.archive import UnpackedVm, disk_member_name
 from novacron.vm.devices.boot_order import boot_name
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
+from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.foreign import staging
 from novacron.vm.foreign.descriptor import read_descriptor
@@ -36,6 +37,7 @@ from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.volumes import new_name
 
+PLANNED_FIELDS = {"name", "cpus", "memory_bytes", "firmware", "chipset", "os", "secure_boot", "tpm"}
 MAX_NOTES = 100
 MAX_NOTE_CHARACTERS = 300
 
@@ -67,12 +69,13 @@ class ForeignImports:
 
     async def plan(self, request: PlanImport) -> JsonObject:
         """Describe the VM that an import would create. Raises VmError if it would be refused."""
+        if request.descriptor.lstrip().startswith("{"):
+            return await self._plan_export(request)
         source = await trio.to_thread.run_sync(read_descriptor, request.descriptor)
         vm, omitted = await self._build_admitted_vm(source, request)
-        shown = {"name", "cpus", "memory_bytes", "firmware", "chipset", "os", "secure_boot", "tpm"}
         is_local = vm.clock == "local" or (vm.clock == "auto" and source.windows)
         origins = [_describe_nic(one) for one in source.nics] + [""] * len(vm.nics)
-        return vm.model_dump(include=shown) | {
+        return vm.model_dump(include=PLANNED_FIELDS) | {
             "clock": "local" if is_local else "utc",
             "boot_order": [*vm.boot_order] or [vm.disks[0].name],
             "disks": [
@@ -84,6 +87,30 @@ class ForeignImports:
                 {"network": nic.network or nic.kind, "model": nic.model, "mac": nic.mac}
                 | {"source": origin}
                 for nic, origin in zip(vm.nics, origins, strict=False)
+            ],
+            "not_carried_over": [*omitted],
+        }
+
+    async def _plan_export(self, request: PlanImport) -> JsonObject:
+        if request.networks or request.cpus or request.memory_bytes:
+            why = "an export keeps its networks, vCPUs and memory"
+            raise import_error(why, "change them after the import")
+        pool = request.pool if "pool" in request.model_fields_set else None
+        vm, omitted = await self._imports.preview(request.descriptor, request.name or "", pool)
+        is_local = vm.clock == "local" or (vm.clock == "auto" and vm.os == "windows")
+        disks = [*writable_disks(vm)]
+        return vm.model_dump(include=PLANNED_FIELDS) | {
+            "clock": "local" if is_local else "utc",
+            "boot_order": [*vm.boot_order] or [disk.name for disk in disks[:1]],
+            "disks": [
+                {"name": disk.name, "bus": disk.bus, "size_bytes": disk.size_bytes}
+                | {"source": "the export", "files": [disk_member_name(disk)], "format": "qcow2"}
+                for disk in disks
+            ],
+            "nics": [
+                {"network": nic.network or nic.kind, "model": nic.model, "mac": nic.mac}
+                | {"source": ""}
+                for nic in vm.nics
             ],
             "not_carried_over": [*omitted],
         }
@@ -108,7 +135,7 @@ class ForeignImports:
             task.progress(step, done_bytes, total_bytes, "bytes")
 
         async def unpack(adapt: Adapt) -> UnpackedVm:
-            converted = await create_volumes(self._pools, planned, staged, disks, progress)
+            converted = await create_volumes(self._pools, planned, staged, disks, progress, omitted)
             await staged.discard()
             vm = await adapt(converted)
             omitted.extend(
@@ -119,9 +146,10 @@ class ForeignImports:
             return UnpackedVm(vm, ())
 
         try:
+            pool = self._pools.get(planned.pool)
+            staged = await staging.unpack(self._pools, pool, staged, progress)
             disks = (await _read_source(staged)).disks
             result = as_warning(await verify_files(staged, disks, progress))
-            pool = self._pools.get(planned.pool)
             await self._imports.create_vm(
                 task, planned.id, planned.name, pool, unpack, result | {"not_carried_over": omitted}
             )

@@ -37,7 +37,7 @@ class PlanImport(ImportOptions):
 
     descriptor: str = Field(
         max_length=MIB,
-        description="An OVF, a .vmx file, a libvirt domain's XML or a Proxmox VM configuration.",
+        description="An OVF, a .vmx file, a libvirt domain's XML, a Proxmox VM configuration, or an export's machine.json.",
     )
 
 
@@ -48,7 +48,7 @@ class SendVm(ImportOptions):
     data_bytes: DataBytes = None
     foreign: bool = Field(
         False,
-        description="The archive is an OVA, or a tar of a libvirt .xml or Proxmox .conf file and its disks.",
+        description="The archive is an OVA, or a tar of a .vmx, libvirt .xml or Proxmox .conf file and its disks. It may be compressed, or a zip.",
     )
 
     @model_validator(mode="after")

@@ -90,7 +90,8 @@ def _checked_disks(disks: tuple[ForeignDisk, ...]) -> Iterator[ForeignDisk]:
             # Volumes in two storages often have the same name.
             files = tuple(f"{disk.label}-{name}" for name in files)
         for name in files:
-            if not re.fullmatch(r"[^/\x00-\x1f]{1,255}", name) or not name.strip("."):
+            is_named = all(part.strip(".") for part in name.split("/"))
+            if not (is_named and re.fullmatch(r"[^\x00-\x1f]{1,255}", name)):
                 raise import_error(f"{name[:80]!r} is not a valid file name for a disk")
         yield disk._replace(files=files)
 

@@ -2,47 +2,56 @@
 
 from __future__ import annotations
 
-import contextlib
-import gzip
-import zlib
-from collections.abc import Awaitable, Callable, Sequence
+import posixpath
+import shutil
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
 import trio
 
-from novacron.system_calls import start_writeback
 from novacron.text import format_size
 from novacron.units import MIB
 from novacron.vm.devices.registry import create_files
 from novacron.vm.foreign import manifest
 from novacron.vm.foreign.model import ForeignDisk, import_error
-from novacron.vm.foreign.package import find_by_suffix, find_descriptor, find_disk_file
-from novacron.vm.foreign.staging import SUBJECT, SpaceGuard, StagedFiles, reporting_write_errors
+from novacron.vm.foreign.package import (
+    FORMATS_BY_SUFFIX,
+    find_by_suffix,
+    find_descriptor,
+    find_disk_file,
+)
+from novacron.vm.foreign.staging import (
+    SUBJECT,
+    SpaceGuard,
+    StagedFiles,
+    UnpackedFiles,
+    reporting_write_errors,
+)
 from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.images import conversion, extents
-from novacron.vm.storage.pool import publish_volume
+from novacron.vm.storage.images import archives, conversion, extents
+from novacron.vm.storage.images.incoming import StepProgress
+from novacron.vm.storage.images.preparation import Preparer, packing_of_file, siblings_of
+from novacron.vm.storage.images.unpacking import Member
+from novacron.vm.storage.pool import Pool, publish_volume
 from novacron.vm.storage.pools import Pools
-
-SPACE_POLL_SECONDS = 0.25
-
-Progress = Callable[[str, int, int], None]
-"""Called with the current step, and its bytes done and in total."""
 
 
 async def verify_files(
-    staged: StagedFiles, disks: Sequence[ForeignDisk], progress: Progress
+    staged: StagedFiles, disks: Sequence[ForeignDisk], progress: StepProgress
 ) -> list[str]:
     """Check the manifest, if there is one, and return what was not checked. Raises VmInvalidError."""
-    used = [find_disk_file(staged.names, name) for disk in disks for name in disk.files]
+    used = [find_disk_file(staged.names, name)[0] for disk in disks for name in disk.files]
+    for twice in (name for name in used if used.count(name) > 1):
+        raise import_error(f"two disks would be read from {twice}", "include a file for each disk")
     if (listing := find_by_suffix(staged.names, ".mf")) is None:
         return []
-    checksums = manifest.parse_manifest(await staged.read_text(listing))
-    for name in staged.names:
-        if name in checksums:
-            progress(f"verifying {name}", 0, 0)
-            await trio.to_thread.run_sync(manifest.verify, staged.path(name), name, checksums[name])
+    text = await staged.read_text(listing)
+    checksums = manifest.read_checksums(text, posixpath.dirname(listing), staged.names)
+    for name, expected in checksums.items():
+        progress(f"verifying {name}", 0, 0)
+        await trio.to_thread.run_sync(manifest.verify, staged.path(name), name, expected)
     unlisted = [name for name in (find_descriptor(staged.names), *used) if name not in checksums]
     notes = [f"the manifest has no checksum for {', '.join(unlisted)}"] if unlisted else []
     if find_by_suffix(staged.names, ".cert"):
@@ -51,9 +60,17 @@ async def verify_files(
 
 
 async def create_volumes(
-    pools: Pools, vm: Vm, staged: StagedFiles, sources: Sequence[ForeignDisk], progress: Progress
+    pools: Pools,
+    vm: Vm,
+    staged: StagedFiles,
+    sources: Sequence[ForeignDisk],
+    progress: StepProgress,
+    omitted: list[str],
 ) -> Vm:
-    """Create the files of *vm*, each disk from its source, and return it with their real sizes."""
+    """Create the files of *vm*, each disk from its source, and return it with their real sizes.
+
+    Where a disk turns out to differ from its description, that is appended to *omitted*.
+    """
     pool, driver = pools.get(vm.pool), driver_for(pools, vm.pool)
     disks = []
     async with pools.changing(pool):
@@ -63,7 +80,9 @@ async def create_volumes(
             if source.files:
                 target = Path(staged.directory, f"{disk.name}.qcow2")
                 with reporting_write_errors(pool):
-                    size_bytes = await _convert(pools, vm, staged, source, target, progress)
+                    size_bytes = await convert_disk(
+                        pools, pool, staged, source, target, progress, omitted
+                    )
                     await publish_volume(pool, target, disk.file, written=True, replace=True)
             else:
                 await driver.create(disk.file, size_bytes)
@@ -72,64 +91,79 @@ async def create_volumes(
     return vm.model_copy(update={"disks": tuple(disks)})
 
 
-async def _convert(
-    pools: Pools, vm: Vm, staged: StagedFiles, source: ForeignDisk, target: Path, progress: Progress
+async def convert_disk(
+    pools: Pools,
+    pool: Pool,
+    staged: StagedFiles,
+    source: ForeignDisk,
+    target: Path,
+    progress: StepProgress,
+    omitted: list[str],
 ) -> int:
-    pool, name = pools.get(vm.pool), source.files[0]
-    path, *chunks = (staged.path(find_disk_file(staged.names, one)) for one in source.files)
-    space = SpaceGuard(pools, pool)
+    """Check a disk as an image is checked, write it to *target* as qcow2, and return its size."""
+    (found, suffix), *chunks = (find_disk_file(staged.names, one) for one in source.files)
+    name, path, folder = source.files[0] + suffix, staged.path(found), target.with_suffix(".parts")
+    # A copy that gained a suffix may have been converted, so the descriptor's word no longer holds.
+    declared = "" if suffix in FORMATS_BY_SUFFIX else source.format
+    if suffix == ".raw" and source.format:
+        declared = "raw"
     progress(f"unpacking {name}", 0, 0)
-    await trio.to_thread.run_sync(_append_chunks, path, chunks, space)
-    limit_bytes = None
-    if source.gzip:  # One limit for both steps, or their ratios would multiply.
-        packed_bytes = await trio.to_thread.run_sync(extents.data_bytes, path)
-        limit_bytes = conversion.expansion_limit_bytes(packed_bytes)
-        await trio.to_thread.run_sync(_decompress, path, name, limit_bytes, space)
-    total_bytes = await trio.to_thread.run_sync(extents.data_bytes, path)
-    await pools.require_space(pool, total_bytes, SUBJECT)
-    convert = partial(
-        conversion.convert,
-        path,
-        target,
-        name=name,
-        max_bytes=limit_bytes,
-        siblings={one: staged.path(one) for one in staged.names},
-        progress=lambda done: progress(f"converting {name}", int(done * total_bytes), total_bytes),
+    parts = [staged.path(one) for one, _ in chunks]
+    await trio.to_thread.run_sync(_append_chunks, path, parts, SpaceGuard(pools, pool))
+    limit_bytes = (
+        staged.limit_bytes
+        if isinstance(staged, UnpackedFiles)
+        else archives.expansion_limit_bytes(await trio.to_thread.run_sync(extents.data_bytes, path))
     )
-    size_bytes = await _run_watched(convert, target, space)
-    # Such as a raw file that was cut short, which nothing else would reveal. Exporters round sizes.
-    if size_bytes < source.size_bytes * 0.9 - MIB:
-        raise import_error(
-            f"{name} holds {format_size(size_bytes)}, but the descriptor says {format_size(source.size_bytes)}",
-            "copy the disk again, or correct the descriptor",
+
+    def report(step: str, done_bytes: int, total_bytes: int) -> None:
+        progress(f"{step} {name}", done_bytes, total_bytes)
+
+    preparer = Preparer(pools, pool, folder, name, limit_bytes, report)
+
+    def unpack() -> tuple[Path, Mapping[str, Path], str]:
+        folder.mkdir(0o700)
+        disk = Member(found, path, "")
+        siblings: Mapping[str, Path] = siblings_of(
+            disk, [Member(one, staged.path(one), "") for one in staged.names]
         )
-    await trio.Path(path).unlink()
+        if source.gzip and suffix in ("", ".gz"):
+            [disk] = preparer.unpack_once(disk, "gzip", untar=False)
+        if packing_of_file(disk.path) and not conversion.has_format(disk.path, declared):
+            disk, beside = preparer.unpack(disk, "disk")
+            siblings = {**siblings, **beside}
+        return disk.path, siblings, conversion.apparent_format(disk.path)
+
+    plain, siblings, apparent = await trio.to_thread.run_sync(unpack)
+    total_bytes = await trio.to_thread.run_sync(extents.data_bytes, plain)
+    await pools.require_space(pool, total_bytes, SUBJECT)
+    # One limit for unpacking and converting, or their ratios would multiply.
+    max_bytes = limit_bytes if plain != path or isinstance(staged, UnpackedFiles) else None
+    size_bytes = await preparer.convert(plain, siblings, target, total_bytes, max_bytes, declared)
+    omitted += _differences(source, name, declared or apparent, apparent, size_bytes)
+    await trio.Path(plain).unlink()
+    await trio.to_thread.run_sync(shutil.rmtree, folder)
     if pool.server is not None:
         converted_bytes = await trio.to_thread.run_sync(extents.data_bytes, target)
         await pools.require_space(pool, converted_bytes, SUBJECT, staged=False)
     return size_bytes
 
 
-async def _run_watched(
-    convert: Callable[[], Awaitable[int]], target: Path, space: SpaceGuard
-) -> int:
-    """Run a conversion, whose size is unknown beforehand, and stop it at the pool's reserve."""
-
-    async def watch() -> None:
-        while True:
-            await trio.sleep(SPACE_POLL_SECONDS)
-            await space.check()
-            with contextlib.suppress(FileNotFoundError):  # Shortens the final flush.
-                await trio.to_thread.run_sync(start_writeback, target)
-
-    try:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(watch)
-            size_bytes = await convert()
-            nursery.cancel_scope.cancel()
-    except ExceptionGroup as errors:
-        raise errors.exceptions[0] from None
-    return size_bytes
+def _differences(
+    source: ForeignDisk, name: str, format: str, apparent: str, size_bytes: int
+) -> Iterator[str]:
+    """Say how a disk differs from its description. Raises VmInvalidError if it may be cut short."""
+    real, stated = format_size(size_bytes), format_size(source.size_bytes)
+    if size_bytes < source.size_bytes * 0.9 - MIB:  # Exporters round sizes.
+        if format == "raw":  # Every other format states its own size, and was found whole.
+            raise import_error(
+                f"{name} holds {real}, but the descriptor says {stated}",
+                "copy the disk again, or correct the descriptor",
+            )
+        yield f"the capacity of {stated} for {source.label}: {name} is a whole disk of {real}"
+    if format == "raw" != apparent:
+        title = conversion.TITLES[apparent]
+        yield f"the {title} format that {name} seems to have: it is declared raw, and was copied so"
 
 
 def _append_chunks(path: Path, chunks: Sequence[Path], space: SpaceGuard) -> None:
@@ -138,22 +172,3 @@ def _append_chunks(path: Path, chunks: Sequence[Path], space: SpaceGuard) -> Non
             for data in iter(partial(part.read, MIB), b""):
                 space.add(whole.write(data))
         chunk.unlink()
-
-
-def _decompress(path: Path, name: str, limit_bytes: int, space: SpaceGuard) -> None:
-    plain, zeros = path.with_suffix(".plain"), bytes(MIB)
-    try:
-        with gzip.open(path) as packed, open(plain, "xb") as file:
-            while data := packed.read(MIB):
-                if data == zeros:
-                    file.seek(packed.tell())
-                else:
-                    file.write(data)
-                space.add(len(data))
-                if file.tell() > limit_bytes:
-                    why = f"{name} unpacks to more than the limit of {format_size(limit_bytes)}"
-                    raise import_error(why, "export the VM without compression")
-            file.truncate()
-    except (gzip.BadGzipFile, EOFError, zlib.error) as exc:
-        raise import_error(f"cannot decompress {name}: {exc}") from None
-    plain.replace(path)

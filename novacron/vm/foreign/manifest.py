@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import hashlib
-import os
+import posixpath
 import re
+from collections import Counter
+from collections.abc import Collection
 from pathlib import Path
+from urllib.parse import unquote
 
 import trio
 
 from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.foreign.model import import_error
+from novacron.vm.foreign.package import plain_name
 
 _LINE = r"(?i)SHA(?:2?-)?(1|256|512)\s*\((.{1,300})\)\s*=\s*([0-9a-f]+)"
 
@@ -21,12 +25,28 @@ class Checksum(Record):
     digest: str
 
 
-def parse_manifest(text: str) -> dict[str, Checksum]:
-    """Return the checksums by file name. Raises VmInvalidError."""
+def read_checksums(text: str, folder: str, paths: Collection[str]) -> dict[str, Checksum]:
+    """Return what a manifest in *folder* lists for any of *paths*. Raises VmInvalidError."""
+    listed = {
+        unquote(posixpath.normpath(posixpath.join(folder, name))): checksum
+        for name, checksum in _parse(text).items()
+    }
+    # Folders may have been lost on either side, which is harmless where a name is unique.
+    by_name = {posixpath.basename(path): checksum for path, checksum in listed.items()}
+    counts = Counter(map(plain_name, paths)) | Counter(map(posixpath.basename, listed))
+    found = {}
+    for path in paths:
+        unique = by_name.get(plain_name(path)) if counts[plain_name(path)] == 1 else None
+        if checksum := listed.get(unquote(path), unique):
+            found[path] = checksum
+    return found
+
+
+def _parse(text: str) -> dict[str, Checksum]:
     checksums = {}
     for number, line in enumerate(text.splitlines(), 1):
         if found := re.fullmatch(_LINE, line.strip()):
-            checksums[os.path.basename(found[2])] = Checksum(f"sha{found[1]}", found[3].lower())
+            checksums[found[2].replace("\\", "/")] = Checksum(f"sha{found[1]}", found[3].lower())
         elif line.strip():
             raise import_error(f"line {number} of the manifest is not `SHA256(FILE)= DIGEST`")
     return checksums

@@ -19,7 +19,7 @@ LOST_UUID = "the UUID that the guest sees, to which licences may be tied"
 class ForeignDisk(Record):
     label: str  # in the descriptor, such as vda or scsi0
     files: tuple[str, ...]
-    """Names without folders. Several: chunks to concatenate; none: a blank disk. The file of an
+    """Only those of an OVF have folders. Several: chunks to concatenate; none: a blank disk. The file of an
     OVF may still have the %XX escapes that are decoded here."""
     controller: str
     size_bytes: int = 0  # 0 if unknown

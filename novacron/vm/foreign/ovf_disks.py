@@ -184,8 +184,10 @@ def _file_names(file: Element) -> tuple[str, ...]:
             "put the file beside the OVF, and refer to it by its name alone",
         )
     # An href is a URL, but vCenter writes a file's name into it as it is.
-    if not re.search(r"[/\\\x00-\x1f\ufffd]", unquote(name)):
-        name = unquote(name)
+    name = "/".join(
+        part if re.search(r"[/\\\x00-\x1f\ufffd]", unquote(part)) else unquote(part)
+        for part in (*(one for one in folders if one not in ("", ".")), name)
+    )
     if not (chunk_bytes := file.count("@chunkSize", "chunkSize", "0")):
         return (name,)
     count = -(-file.count("@size", f"the size of {name[:200]}") // chunk_bytes)

@@ -4,22 +4,36 @@ from __future__ import annotations
 
 import io
 import os
+import posixpath
 import re
 import tarfile
 from collections.abc import Collection, Iterator
+from itertools import product
 from typing import IO, Protocol
+from urllib.parse import unquote
 
 from novacron.text import decode
 from novacron.units import KIB, MIB
 from novacron.vm.foreign.model import decode_as, import_error
+from novacron.vm.storage.images.formats import packing_of
 
 MAX_DESCRIPTOR_BYTES = 768 * KIB
 """As JSON, it fits into an API request."""
 MAX_FILES = 1024
+MAX_NAME_CHARACTERS = 1024
 MAX_HEADER_BYTES = 4 * MIB
-DESCRIPTOR_SUFFIXES = (".ovf", ".xml", ".conf")
-VOLUME_SUFFIXES = ("", ".raw", ".qcow2", ".img", ".vmdk")
+EXPORT_SPEC = "machine.json"
+DESCRIPTOR_SUFFIXES = (".ovf", ".vmx", ".xml", ".conf")
+FORMATS_BY_SUFFIX = {
+    ".raw": "raw", ".qcow2": "qcow2", ".vmdk": "vmdk", ".vdi": "vdi", ".vhd": "vpc", ".vhdx": "vhdx",
+    ".gz": "", ".xz": "", ".zst": "", ".bz2": "", ".lz4": "", ".zip": "",
+}  # fmt: skip
+VOLUME_SUFFIXES = tuple(dict.fromkeys(("", ".raw", ".qcow2", ".img", *FORMATS_BY_SUFFIX)))
 """A copy of an LVM, ZFS or Ceph volume usually gains a suffix."""
+ACCEPTED_FORMS = (
+    "give an OVA (also compressed or zipped), an OVF, a .vmx file, a libvirt domain's XML, a Proxmox "
+    "configuration or a file from `novacron vm export`; for a disk alone, use `novacron image import`"
+)
 
 
 class Seekable(Protocol):
@@ -50,35 +64,55 @@ class _HeaderReader(io.RawIOBase):
         return self._file.tell()
 
 
-def iterate_files(file: Seekable) -> Iterator[tuple[str, tarfile.TarInfo]]:
-    """Yield each file, by its name without directories. Seeks only forward; raises VmInvalidError."""
-    seen = set()
+def is_tar(head: bytes) -> bool:
+    return head[257:262] == b"ustar"
+
+
+def compression_of(head: bytes) -> str:
+    """Return how a package that starts so is compressed or zipped, or "" if it is not."""
+    return "" if is_tar(head) else packing_of(head)
+
+
+def iterate_files(
+    file: Seekable, archive: str = "the file"
+) -> Iterator[tuple[str, tarfile.TarInfo]]:
+    """Yield each file, by its path in the archive. Seeks only forward; raises VmInvalidError."""
+    seen: set[str] = set()
     try:
         with tarfile.open(
             fileobj=_HeaderReader(file), mode="r:", encoding="utf-8", errors="replace"
-        ) as archive:
-            for entry in archive:
-                name = os.path.basename(entry.name)
-                # macOS adds ._NAME for each file's attributes.
-                if entry.isdir() or name.startswith("._"):
+        ) as entries:
+            for entry in entries:
+                name = posixpath.normpath(entry.name)
+                if entry.isdir() or is_attribute_file(name):
                     continue
                 _check_entry(entry)
-                if name in seen:
-                    raise import_error(f"{name!r} is in the archive twice", "remove one entry")
-                seen.add(name)
-                if len(seen) > MAX_FILES:
-                    raise import_error(f"the archive has more than {MAX_FILES} files")
+                add_name(seen, name)
                 yield name, entry
     except (tarfile.TarError, ValueError, OverflowError, RecursionError) as exc:
         if not seen:
-            why = "the file is not an uncompressed tar archive, as an OVA is"
-            raise import_error(why, "decompress it, or download it again") from None
-        why = f"the archive is truncated or corrupt: {exc}"
+            why = f"{archive} is not a tar archive, as an OVA is"
+            raise import_error(why, f"download it again, or {ACCEPTED_FORMS}") from None
+        why = f"{archive} is truncated or corrupt: {exc}"
         raise import_error(why, "copy or download it again") from None
 
 
+def is_attribute_file(name: str) -> bool:
+    """macOS adds ._NAME for each file's attributes."""
+    return posixpath.basename(name).startswith("._")
+
+
+def add_name(seen: set[str], name: str) -> None:
+    """Count one more file of an archive. Raises VmInvalidError."""
+    if name in seen:
+        raise import_error(f"{name[-200:]!r} is in the archive twice", "remove one entry")
+    if len(seen) == MAX_FILES or len(name) > MAX_NAME_CHARACTERS:
+        raise import_error(f"the archive has more than {MAX_FILES} files, or too long a name")
+    seen.add(name)
+
+
 def _check_entry(entry: tarfile.TarInfo) -> None:
-    if entry.size < 0 or len(entry.name) > 1024:
+    if entry.size < 0 or len(entry.name) > MAX_NAME_CHARACTERS:
         raise ValueError("invalid header")
     if entry.issparse():
         raise import_error("the archive was made with --sparse", "unpack it, and import its OVF")
@@ -98,16 +132,34 @@ def find_by_suffix(names: Collection[str], *suffixes: str) -> str | None:
     return None
 
 
-def find_descriptor(names: Collection[str]) -> str:
+def find_descriptor(names: Collection[str], archive: str = "the import") -> str:
     if (name := find_by_suffix(names, *DESCRIPTOR_SUFFIXES)) is None:
-        raise import_error("the import has no .ovf, .xml or .conf file that describes the VM")
+        why = f"{archive} holds no .ovf, .vmx, .xml or .conf file that describes a VM"
+        raise import_error(why, ACCEPTED_FORMS)
     return name
 
 
-def find_disk_file(names: Collection[str], name: str) -> str:
-    for suffix in VOLUME_SUFFIXES:
-        if name + suffix in names:
-            return name + suffix
+def plain_name(path: str) -> str:
+    """Return a file's name without folders and %XX escapes, which only some exporters decode."""
+    return unquote(posixpath.basename(path))
+
+
+def find_disk_file(paths: Collection[str], name: str) -> tuple[str, str]:
+    """Return the path of the file that a descriptor calls *name*, and the suffix that it gained.
+
+    The package may be in a folder, or have lost its folders. Raises VmInvalidError.
+    """
+    spellings = [(path, f"/{path}") for path in paths], [(one, f"/{unquote(one)}") for one in paths]
+    for tail, suffix, spelled in product(
+        (name, posixpath.basename(name)), VOLUME_SUFFIXES, spellings
+    ):
+        found = [path for path, text in spelled if text.endswith(f"/{tail}{suffix}")]
+        found.sort(key=lambda path: path.count("/"))
+        if len(found) > 1 and found[0].count("/") == found[1].count("/"):
+            why = f"{name} could be {found[0]!r} or {found[1]!r}"
+            raise import_error(why, "give the files different names, also in the descriptor")
+        if found:
+            return found[0], suffix
     raise import_error(f"{name} is missing", "include all of the VM's disks in the import")
 
 

@@ -1,29 +1,40 @@
-"""Unpacks an uploaded package as it arrives, so that the archive itself is never stored."""
+"""Unpacks an uploaded package as it arrives, so that the archive itself is never stored.
+
+Only a compressed or zipped one is stored whole, and the import's task unpacks it.
+"""
 
 from __future__ import annotations
 
 import contextlib
+import io
+import os
 import shutil
 import sys
+import tarfile
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
+from typing import Any, BinaryIO
 
 import trio
 
 from novacron.stored import Stored
 from novacron.units import MIB
 from novacron.vm.errors import VmCapacityError
-from novacron.vm.foreign import package
+from novacron.vm.foreign import package, packed
 from novacron.vm.foreign.model import import_error
-from novacron.vm.storage.images import extents
+from novacron.vm.storage.images import archives, extents
 from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.images.formats import MAX_DISK_BYTES
-from novacron.vm.storage.images.incoming import SPACE_CHECK_INTERVAL_BYTES
+from novacron.vm.storage.images.incoming import SPACE_CHECK_INTERVAL_BYTES, StepProgress
+from novacron.vm.storage.images.preparation import Preparer, packing_of_file
+from novacron.vm.storage.images.unpacking import store_entry
 from novacron.vm.storage.pool import Pool
 from novacron.vm.storage.pools import Pools
 
 SUBJECT = "the imported VM"
+ARCHIVE = "the archive"
+PACKED_FILE = "packed"
 
 
 class StagedFiles(Stored):
@@ -47,6 +58,12 @@ class StagedFiles(Stored):
             await trio.to_thread.run_sync(
                 partial(shutil.rmtree, self.directory, ignore_errors=True)
             )
+
+
+class UnpackedFiles(StagedFiles):
+    """Files out of a packed archive, whose limit also holds for each disk: ratios would multiply."""
+
+    limit_bytes: int
 
 
 class SpaceGuard:
@@ -84,11 +101,23 @@ class _ArrivingFile:
         self._remaining_bytes = source.data_bytes or 0
         self._position = self._extent_start = 0
         self._extent_end = sys.maxsize if source.data_bytes is None else 0
+        self._unread = bytearray()
+
+    def peek(self) -> bytes:
+        """Return the first block, without moving. Call it first."""
+        self._unread = bytearray(self.read(tarfile.BLOCKSIZE))
+        self._position = 0
+        return bytes(self._unread)
 
     def advance(self, end: int) -> Iterator[tuple[int, bytearray]]:
         """Move to *end*, or the end of the file, and yield the data on the way with its offset."""
         while self._position < end:
-            if self._position < self._extent_start:
+            if self._unread:
+                data = self._unread[: end - self._position]
+                del self._unread[: len(data)]
+                self._position += len(data)
+                yield self._position - len(data), data
+            elif self._position < self._extent_start:
                 self._position = min(end, self._extent_start)
             elif self._position < self._extent_end:
                 count = min(MIB, min(end, self._extent_end) - self._position)
@@ -127,15 +156,93 @@ class _ArrivingFile:
         return self._position
 
 
+class _GrowingFile(io.RawIOBase):
+    """Stores an upload as it is read, so that no client waits long after its last byte."""
+
+    def __init__(self, arriving: _ArrivingFile, file: BinaryIO, space: SpaceGuard) -> None:
+        self._arriving, self._file, self._space = arriving, file, space
+        self._position = 0
+
+    def store(self, end: int) -> None:
+        for offset, data in self._arriving.advance(end):
+            self._file.seek(offset)
+            self._space.add(self._file.write(data))
+        self._file.truncate(self._arriving.tell())
+
+    def readinto(self, buffer: Any) -> int:
+        self.store(self._position + len(buffer))
+        count = os.preadv(self.fileno(), [buffer], self._position)
+        self._position += count
+        return count
+
+    def readable(self) -> bool:
+        return True
+
+    def fileno(self) -> int:
+        return self._file.fileno()
+
+    def tell(self) -> int:
+        return self._position
+
+
+def _store_packed(
+    directory: str, arriving: _ArrivingFile, format: str, data_bytes: int, space: SpaceGuard
+) -> str:
+    """Store a packed upload, and its descriptor as the first file. Return the descriptor's name."""
+    path = Path(directory, PACKED_FILE)
+    with open(path, "x+b") as file:
+        growing = _GrowingFile(arriving, file, space)
+        # A zip's index comes last, and the limit depends on the size.
+        is_needed_whole = format == "zip" or not data_bytes
+        growing.store(sys.maxsize if is_needed_whole else tarfile.BLOCKSIZE)
+        limit_bytes = archives.expansion_limit_bytes(data_bytes or extents.data_bytes(path))
+        reader = archives.ArchiveReader(
+            ARCHIVE, limit_bytes, lambda _: trio.from_thread.check_cancelled()
+        )
+        content = io.FileIO(path) if is_needed_whole else growing
+        listing = packed.list_files(reader, content, format, whole=False)
+        name = package.find_descriptor(listing.names, ARCHIVE)
+        growing.store(sys.maxsize)
+    Path(directory, "0").write_bytes(listing.descriptors[name])
+    return name
+
+
+async def unpack(
+    pools: Pools, pool: Pool, staged: StagedFiles, progress: StepProgress
+) -> StagedFiles:
+    """Return all files of a package, of which a packed one has only its descriptor so far."""
+    folder, path = Path(staged.directory), Path(staged.directory, PACKED_FILE)
+
+    def store_files() -> StagedFiles:
+        if not path.exists():
+            return staged
+        limit_bytes = archives.expansion_limit_bytes(extents.data_bytes(path))
+        preparer = Preparer(pools, pool, folder, ARCHIVE, limit_bytes, progress)
+        staged.path(staged.names[0]).unlink()
+        with preparer.reader.reading(preparer.open(path), packing_of_file(path)) as entries:
+            names = tuple(
+                store_entry(entry, folder / str(number)).name
+                for number, entry in enumerate(packed.iterate_files(preparer.reader, entries))
+            )
+        path.unlink()
+        return UnpackedFiles(directory=staged.directory, names=names, limit_bytes=limit_bytes)
+
+    with reporting_write_errors(pool):
+        return await trio.to_thread.run_sync(store_files)
+
+
 async def receive(pools: Pools, pool: Pool, source: FileSource, size_bytes: int) -> StagedFiles:
-    """Store the files of an arriving tar archive, whose size may be 0 for unknown. Raises VmError."""
+    """Store the files of an arriving archive, whose size may be 0 for unknown. Raises VmError."""
     staged = StagedFiles(directory=str(pool.new_temp_path()))
     arriving, space = _ArrivingFile(source, size_bytes), SpaceGuard(pools, pool)
+    needed_bytes = size_bytes if source.data_bytes is None else source.data_bytes
 
-    def unpack() -> tuple[str, ...]:
+    def store_files() -> tuple[str, ...]:
         names: list[str] = []
         Path(staged.directory).mkdir(0o700)
-        for name, entry in package.iterate_files(arriving):
+        if format := package.compression_of(arriving.peek()):
+            return (_store_packed(staged.directory, arriving, format, needed_bytes, space),)
+        for name, entry in package.iterate_files(arriving, ARCHIVE):
             if entry.size > MAX_DISK_BYTES:
                 raise import_error(f"{name} is larger than {MAX_DISK_BYTES} bytes")
             with open(Path(staged.directory, str(len(names))), "xb") as file:
@@ -151,11 +258,10 @@ async def receive(pools: Pools, pool: Pool, source: FileSource, size_bytes: int)
 
     try:
         async with contextlib.aclosing(source):
-            needed_bytes = size_bytes if source.data_bytes is None else source.data_bytes
             await pools.require_space(pool, needed_bytes, SUBJECT)
             with reporting_write_errors(pool):
                 # Slow clients must not use up the threads that other work shares.
-                names = await trio.to_thread.run_sync(unpack, limiter=trio.CapacityLimiter(1))
+                names = await trio.to_thread.run_sync(store_files, limiter=trio.CapacityLimiter(1))
             if size_bytes not in (0, arriving.tell()) or (
                 source.data_bytes is not None and await source.read(1)
             ):

@@ -140,7 +140,9 @@ def test_any_edit_is_read_or_refused(text, place, replacement):
     words[place % len(words)] = replacement
     with contextlib.suppress(VmInvalidError):
         assert all(
-            "/" not in name for one in read_descriptor("".join(words)).disks for name in one.files
+            not {"", ".."} & {*name.split("/")}
+            for one in read_descriptor("".join(words)).disks
+            for name in one.files
         )
 
 
@@ -289,7 +291,7 @@ def test_disks_have_the_files_sizes_and_formats_that_are_declared():
         ("invoices-1.vmdk", 64, "vmdk"),
         (2, ""),
         (2, ""),
-        ("rescue disk.vmdk", 1, "vmdk"),
+        ("disks/rescue disk.vmdk", 1, "vmdk"),
     ]
     assert declared(OVF.replace("shop-disk1", "a%2fb"))[0] == ("a%2fb.vmdk", 0, "")
     assert declared(OVIRT.replace('"COW"', '"RAW"'))[0] == ("volume-system", 10, "raw")

@@ -26,7 +26,7 @@ async def upload(pools, body, size=0, data_bytes=None):
 
 async def test_holes_take_no_space(pools):
     body = HEADER.pack(0, 4096) + header("vm/disk", 1 << 40).ljust(4096, b"x")
-    found = (await upload(pools, body, (1 << 40) + 4096, 4096)).path("disk").stat()
+    found = (await upload(pools, body, (1 << 40) + 4096, 4096)).path("vm/disk").stat()
     assert found.st_size == 1 << 40
     assert found.st_blocks < 1000
 
@@ -35,7 +35,7 @@ async def test_bad_archives_leave_nothing(pools):
     for cause, *arguments in (
         ("truncated", header("a", 100) + b"short"),
         ("outside", header("a") + header("../b")),
-        ("twice", header("a") + header("b/a")),
+        ("twice", header("a") + header("./a")),
         ("too large", header("a") + header("b", 1 << 40, tarfile.GNUTYPE_LONGNAME)),
         ("1024 files", b"".join(header(str(number)) for number in range(1025))),
         ("announced", header("a"), 4096),

@@ -16,20 +16,23 @@ import trio
 from novacron.units import GIB
 from novacron.vm.errors import VmError
 from novacron.vm.storage import qemu_img
-from novacron.vm.storage.images import vmdk
+from novacron.vm.storage.images import archives, vmdk
 from novacron.vm.storage.images.formats import (
     HEAD_BYTES,
     SECTOR_BYTES,
+    check_declared_raw,
     delta_disk_error,
     detect_format,
     import_error,
+    is_iso,
     truncated_image_error,
 )
+from novacron.vm.storage.images.inspection import inspect
 
-MAX_EXPANSION = 500
-EXPANSION_ALLOWANCE_BYTES = 2 * GIB
 MEMORY_LIMIT_BYTES = 2 * GIB  # of address space, with the stacks of up to 64 I/O threads
 CPU_SECONDS_PER_GIB = 300
+TITLES = {"qcow2": "qcow2", "vmdk": "VMDK", "vdi": "VDI", "vhdx": "VHDX", "vpc": "VHD"}
+_QCOW2_MAGIC = b"QFI\xfb"
 _VHD_MAGIC = b"conectix"
 _SIGNATURES = (
     (0, b"KDMV", "vmdk"),
@@ -40,22 +43,31 @@ _SIGNATURES = (
 )
 
 
-def expansion_limit_bytes(packed_bytes: int) -> int:
-    """Return the most that a file of this size may unpack or convert to."""
-    return EXPANSION_ALLOWANCE_BYTES + MAX_EXPANSION * packed_bytes
-
-
 def foreign_format(path: Path) -> str:
     """Return qemu-img's name for a VMDK, VHD, VHDX or VDI file, and "" for any other. Blocks."""
+    format = apparent_format(path)
+    return "" if format in ("raw", "qcow2") else format
+
+
+def has_format(path: Path, declared: str) -> bool:
+    """Return whether a file can be read in the format that is declared for it. Blocks."""
+    # A raw disk and a fixed VHD start with the guest's data, which may look like anything.
+    if declared == "raw" or (declared == "vpc" and _read_ends(path)[1].startswith(_VHD_MAGIC)):
+        return True
+    return apparent_format(path) == declared
+
+
+def apparent_format(path: Path) -> str:
+    """Return qemu-img's name for the format whose signature a file has, else "raw". Blocks."""
     head, tail, _ = _read_ends(path)
-    if head.startswith(b"QFI\xfb"):
-        return ""
+    if head.startswith(_QCOW2_MAGIC):
+        return "qcow2"
     for offset, magic, format in _SIGNATURES:
         if head.startswith(magic, offset):
             return format
     if vmdk.is_descriptor(head):
         return "vmdk"
-    return "vpc" if tail.startswith(_VHD_MAGIC) else ""
+    return "vpc" if tail.startswith(_VHD_MAGIC) else "raw"
 
 
 async def convert(
@@ -63,25 +75,26 @@ async def convert(
     target: Path,
     *,
     name: str,
+    declared: str = "",
     siblings: Mapping[str, Path] | None = None,
     max_bytes: int | None = None,
     progress: qemu_img.Progress | None = None,
 ) -> int:
     """Convert a VMDK, VHD, VHDX, VDI, raw or qcow2 file to the new qcow2 file *target*.
 
-    Returns the disk's size. *name* appears in errors. *siblings* are the files, by name, that a
-    VMDK descriptor may refer to. *target* may grow to *max_bytes*, by default the expansion limit.
-    It is not flushed, and is removed on failure. Raises VmInvalidError for a bad disk, or as
-    :func:`qemu_img.run`.
+    Returns the disk's size. *name* appears in errors. Without a *declared* format, the content
+    decides. *siblings* are the files, by name, that a VMDK descriptor may refer to. *target* may
+    grow to *max_bytes*, by default the expansion limit. It is not flushed, and is removed on
+    failure. Raises VmInvalidError for a bad disk, or as :func:`qemu_img.run`.
     """
     descriptor = target.with_name(f"{target.name}.descriptor")
 
     def prepare() -> tuple[str, list[Path], int]:
-        if extents := vmdk.read_extents(source, name):
+        format, files = _choose_format(source, name, declared), [source]
+        if format == "vmdk" and (extents := vmdk.read_extents(source, name)):
             files = [descriptor, *vmdk.write_descriptor(descriptor, extents, siblings or {}, name)]
-            format = "vmdk"
-        else:
-            files, format = [source], _check_disk(source, name)
+        elif format:
+            _check_disk(source, name, format)
         target.touch(0o600)  # The sandbox can create nothing.
         return format, files, sum(file.stat().st_size for file in files)
 
@@ -92,10 +105,11 @@ async def convert(
     leftovers = [descriptor, target]
     try:
         format, files, source_bytes = await trio.to_thread.run_sync(prepare)
+        format = format or (await inspect(source, name=name, kind="disk")).format
         limits = qemu_img.ResourceLimits(
             MEMORY_LIMIT_BYTES,
             CPU_SECONDS_PER_GIB * (1 + source_bytes // GIB),
-            expansion_limit_bytes(source_bytes) if max_bytes is None else max_bytes,
+            archives.expansion_limit_bytes(source_bytes) if max_bytes is None else max_bytes,
         )
         await qemu_img.run(
             "convert", "-f", format, "-O", "qcow2", files[0], target,
@@ -127,12 +141,28 @@ def _read_ends(path: Path) -> tuple[bytes, bytes, int]:
         return file.read(HEAD_BYTES), tail, size_bytes
 
 
-def _check_disk(path: Path, name: str) -> str:
-    """Return the format of a disk that is whole and needs no other file."""
+def _choose_format(path: Path, name: str, declared: str) -> str:
+    """Return the format in which to read a file, or "" if :func:`inspect` tells."""
+    if declared and not has_format(path, declared):
+        title, found = TITLES[declared], TITLES.get(apparent_format(path))
+        raise import_error(
+            name,
+            f"the descriptor declares the format {title}, but the file "
+            + (f"is in the format {found}" if found else "is raw, truncated or no disk"),
+            "copy the file again, or correct the descriptor; name a converted copy with its suffix",
+        )
+    if (format := declared or apparent_format(path)) == "raw":
+        return format if declared or is_iso(_read_ends(path)[0]) else ""
+    return "" if format == "qcow2" else format
+
+
+def _check_disk(path: Path, name: str, format: str) -> None:
+    """Raise VmInvalidError unless a disk is whole and needs no other file."""
     head, tail, size_bytes = _read_ends(path)
-    if not (format := foreign_format(path)):
+    if format == "raw":
         with open(path, "rb") as file:
-            return detect_format(file, size_bytes, name, "disk").format
+            check_declared_raw(file, size_bytes, name)
+        return
     if size_bytes < SECTOR_BYTES:
         raise truncated_image_error(name, f"only {size_bytes} bytes")
     if format == "vmdk":
@@ -148,4 +178,3 @@ def _check_disk(path: Path, name: str) -> str:
         start, block_bytes, blocks = struct.unpack_from("<I28xI8xI", head, 0x158)
         if (whole := start + blocks * block_bytes) > size_bytes:
             raise truncated_image_error(name, f"only {size_bytes} of {whole} bytes")
-    return format

@@ -74,16 +74,13 @@ def detect_format(
     With *expected_kind* ``boot`` (kernel or initrd), any content is accepted. With ``disk``, a raw
     file needs no known signature, as some systems have none. Raises VmInvalidError.
     """
-    if size == 0:
-        raise import_error(name, "the file is empty", "check the source, then copy the file again")
-    file.seek(0)
-    head = file.read(HEAD_BYTES)
+    head = _read_head(file, size, name)
     if expected_kind == "boot":
         _reject_html_page(head, name)
         return ImageFormat("boot", "raw", size)
     if head.startswith(b"QFI\xfb"):
         found = ImageFormat("disk", "qcow2", _qcow2_size(head, size, name))
-    elif head[ISO_DESCRIPTOR_OFFSET + 1 :][:5] == b"CD001":
+    elif is_iso(head):
         _reject_truncated_iso(head, size, name)
         found = ImageFormat("iso", "raw", size)
     else:
@@ -104,6 +101,26 @@ def detect_format(
             "check the source of the file",
         )
     return found
+
+
+def check_declared_raw(file: BinaryIO, size: int, name: str) -> None:
+    """Raise VmInvalidError if a disk that is known to be raw is truncated. It may hold anything."""
+    head = _read_head(file, size, name)
+    if is_iso(head):
+        _reject_truncated_iso(head, size, name)
+    else:
+        _check_raw(file, head, size, name, force=True)
+
+
+def _read_head(file: BinaryIO, size: int, name: str) -> bytes:
+    if size == 0:
+        raise import_error(name, "the file is empty", "check the source, then copy the file again")
+    file.seek(0)
+    return file.read(HEAD_BYTES)
+
+
+def is_iso(head: bytes) -> bool:
+    return head.startswith(b"CD001", ISO_DESCRIPTOR_OFFSET + 1)
 
 
 def packing_of(head: bytes) -> str:

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import time
 from functools import partial
 from importlib import import_module
-from pathlib import Path
 
 import trio
 
@@ -14,43 +12,17 @@ from novacron.durable import fsync_directory
 from novacron.stored import new_id
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Image
-from novacron.vm.storage import qemu_img
 from novacron.vm.storage.images.checksum import sha256_of, sha512_of
-from novacron.vm.storage.images.formats import ImageFormat, Kind, detect_format
+from novacron.vm.storage.images.formats import Kind
 from novacron.vm.storage.images.incoming import Progress, Received, StepProgress
+from novacron.vm.storage.images.inspection import inspect
 from novacron.vm.storage.images.names import name_from_source
 from novacron.vm.storage.images.sums import SHA256_DIGITS, read_checksum
-from novacron.vm.storage.images.truncation import find_truncation
 from novacron.vm.storage.pool import Pool, publish_volume
 from novacron.vm.storage.pools import Pools
 
 SUFFIXES = {"qcow2": ".qcow2", "raw": ".raw"}
 INDEX_SUFFIX = ".index"
-
-
-async def inspect(path: Path, *, name: str = "", kind: Kind | None = None) -> ImageFormat:
-    """Detect an image file's format and validate it, including any qcow2 tables.
-
-    For *kind*, see :func:`novacron.vm.storage.images.formats.detect_format`. Raises VmInvalidError if the
-    file is unusable, and VmUnavailableError if qemu-img is not installed.
-    """
-    name = name or path.name
-
-    def detect_image_format() -> ImageFormat:
-        with open(path, "rb") as file:
-            return detect_format(file, os.fstat(file.fileno()).st_size, name, kind)
-
-    found = await trio.to_thread.run_sync(detect_image_format)
-    if found.format == "qcow2":
-        problem = await qemu_img.find_corruption(path, what=f"import {name}")
-        problem = problem or await find_truncation(path, what=f"import {name}")
-        if problem:
-            raise VmInvalidError(
-                f"cannot import {name}",
-                why=f"the file is corrupt or truncated: {problem}",
-                remedy="copy or download the file again, and verify its SHA-256",
-            )
-    return found
 
 
 async def accept(

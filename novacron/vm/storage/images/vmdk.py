@@ -23,6 +23,7 @@ MAX_GRAIN_TABLES = MIB // 8  # 4 TiB, twice what a sparse extent can address
 _HEADER = struct.Struct("<8xIQQQQI8xQ")
 """Flags, capacity, grain size, descriptor offset and size, entries per table, directory offset."""
 _COMPRESSED = 1 << 16
+_DIRECTORY_IN_FOOTER = 2**64 - 1
 _EXTENT = re.compile(
     r'\w+\s+(\d{1,15})\s+(FLAT|VMFS|SPARSE)\s+"([^"]+)"(?:\s+(\d{1,15}))?\s*(?:#.*)?', re.I
 )
@@ -129,11 +130,17 @@ def check_sparse(path: Path, name: str, *, alone: bool) -> None:
             raise import_error(name, "the file is one extent of a split VMDK", _PACK_TOGETHER)
         if (tables := -(-capacity // (grain * entries))) > MAX_GRAIN_TABLES:
             raise _invalid(name, f"more than {MAX_GRAIN_TABLES} grain tables")
-        if flags & _COMPRESSED:
-            return  # qemu-img notices a missing compressed grain, but reads others as zeros.
-        for table in set(struct.unpack(f"<{tables}I", read(directory, 4 * tables))) - {0}:
-            if (last := max(struct.unpack(f"<{entries}I", read(table, 4 * entries)))) > 1:
-                read(last + (capacity % grain or grain), 0)
+        if directory == _DIRECTORY_IN_FOOTER and flags & _COMPRESSED:
+            return  # qemu-img notices that the footer is missing.
+        listed = struct.unpack(f"<{tables}I", read(directory, 4 * tables))
+        for table, number in {
+            table: number for number, table in enumerate(listed) if table
+        }.items():
+            grains = struct.unpack(f"<{entries}I", read(table, 4 * entries))
+            # qemu-img notices a cut compressed grain, but reads others as zeros.
+            if (last := max(grains)) > 1 and not flags & _COMPRESSED:
+                start = (number * entries + grains.index(last)) * grain
+                read(last + max(0, min(grain, capacity - start)), 0)
 
 
 def _reject_parent(text: str, name: str) -> None:

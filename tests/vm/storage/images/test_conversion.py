@@ -15,7 +15,7 @@ from tests.vm import disk_files
 async def test_a_reference_that_the_checks_miss_cannot_be_opened(tmp_path, monkeypatch):
     other, disk = disk_files.raw_disk(tmp_path / "other"), tmp_path / "disk"
     disk_files.qemu_img("create", "-f", "qcow2", "-b", other, "-F", "raw", disk)
-    monkeypatch.setattr(conversion, "_check_disk", lambda *_: "qcow2")
+    monkeypatch.setattr(conversion, "_choose_format", lambda *_: "qcow2")
     with pytest.raises(VmInvalidError, match=r"other.*Permission denied"):
         await conversion.convert(disk, tmp_path / "target", name="disk")
     assert not (tmp_path / "target").exists()

@@ -9,7 +9,7 @@ import trio
 
 from novacron.units import MIB
 from novacron.vm.errors import VmCapacityError, VmInvalidError
-from novacron.vm.storage.images import conversion, preparation, unpacking
+from novacron.vm.storage.images import archives, preparation
 from tests.vm.disk_files import imported, qemu_img, raw_disk, ready_pools
 
 TO = "qemu-img convert -f raw os.raw -O"
@@ -117,9 +117,9 @@ async def test_a_bad_file_is_refused_with_its_cause(script, why, ship, pools):
     ],
 )
 async def test_a_bomb_stops_at_the_limit(script, declares_size, ship, pools, monkeypatch):
-    monkeypatch.setattr(conversion, "expansion_limit_bytes", lambda _: MIB // 2)
+    monkeypatch.setattr(archives, "expansion_limit_bytes", lambda _: MIB // 2)
     if declares_size:
-        monkeypatch.delattr(unpacking.Unpacker, "_counted")
+        monkeypatch.delattr(archives.ArchiveReader, "_counted")
     with pytest.raises(VmInvalidError, match=r"past the limit.*512"):
         await imported(pools, ship(script))
 

@@ -10,7 +10,10 @@ import { buildTar, listTar } from "./tar.js";
 import { button, errorBanner, facts, row, usageBar } from "./widgets.js";
 
 const MAX_DESCRIPTOR_BYTES = 768 * 1024;
-const VOLUME_SUFFIXES = ["", ".raw", ".qcow2", ".img", ".vmdk"];
+const VOLUME_SUFFIXES = ["", ..."raw qcow2 img vmdk vdi vhd vhdx gz xz zst bz2 lz4 zip".split(" ").map((one) => `.${one}`)];
+const GZIP = "1f8b";
+// The first bytes of gzip, xz, zstd (twice), bzip2, lz4 and zip.
+const PACKED = [GZIP, "fd377a58", "28b52ffd", "502a4d18", "425a68", "04224d18", "504b0304"];
 
 async function readText(file) {
   if (file.size > MAX_DESCRIPTOR_BYTES) throw new Error(`${file.name} is larger than 768 KiB.`);
@@ -25,21 +28,52 @@ async function readText(file) {
   }
 }
 
-/** Return the `archive` to upload and, unless it is an export, the node's `plan` for it. */
-async function prepare(chosen, options) {
-  const packed = chosen.length === 1 ? await listTar(chosen[0]) : [];
-  const files = packed.length ? packed : chosen;
-  const has = (name) => files.some((file) => file.name === name);
-  if (packed.length && has("machine.json")) {
-    if (options.networks || options.cpus || options.memory_bytes) throw new Error("An export keeps its networks, vCPUs and memory.");
-    return { archive: chosen[0] };
+/** Return the files at the start of a gzipped tar archive, the last of which may be cut. */
+async function listGzipStart(archive) {
+  const reader = archive.stream().pipeThrough(new DecompressionStream("gzip")).getReader();
+  const pieces = [];
+  for (let size = 0; size < 2 * MAX_DESCRIPTOR_BYTES; size += pieces.at(-1).length) {
+    const { value } = await reader.read();
+    if (!value) return listTar(new Blob(pieces));
+    pieces.push(value);
   }
-  const [descriptor] = [".ovf", ".xml", ".conf"].flatMap((suffix) => files.filter((file) => file.name.toLowerCase().endsWith(suffix)));
-  if (!descriptor) throw new Error("Choose an uncompressed OVA or export, or an .ovf, .xml or .conf file together with its disks.");
-  const plan = await post("/vms/import/plan", { ...options, descriptor: await readText(descriptor) });
-  const missing = plan.disks.flatMap((disk) => disk.files).filter((name) => !VOLUME_SUFFIXES.some((suffix) => has(name + suffix)));
+  await reader.cancel();
+  return (await listTar(new Blob(pieces))).slice(0, -1);
+}
+
+const findDescriptor = (files, suffixes) => suffixes.flatMap((suffix) => files.filter((file) => file.name.toLowerCase().endsWith(suffix)))[0];
+const unescaped = (name) => name.replace(/(%[0-9a-f]{2})+/gi, (run) => new URLSearchParams(`x=${run}`).get("x"));
+
+/** Return the `archive` to upload, whether it is `foreign`, and the `descriptor` if a browser can read it. */
+async function inspect(chosen) {
+  const packed = chosen.length === 1 ? await listTar(chosen[0]) : [];
+  const start = [...new Uint8Array(await chosen[0].slice(0, 4).arrayBuffer())].map((byte) => byte.toString(16).padStart(2, "0")).join("");
+  if (chosen.length === 1 && !packed.length && PACKED.some((magic) => start.startsWith(magic))) {
+    // The node unpacks it, and reports any damage.
+    const first = start.startsWith(GZIP) ? await listGzipStart(chosen[0]).catch(() => []) : [];
+    if (first[0]?.name === "machine.json") throw new Error(`${chosen[0].name} is a compressed export. Unpack it first.`);
+    return { archive: chosen[0], foreign: true, descriptor: findDescriptor(first, [".ovf"]) };
+  }
+  const spec = packed.find((file) => file.name === "machine.json");
+  if (spec) return { archive: chosen[0], foreign: false, descriptor: spec };
+  const files = packed.length ? packed : chosen;
+  const descriptor = findDescriptor(files, [".ovf", ".vmx", ".xml", ".conf"]);
+  if (!descriptor) throw new Error("Choose an OVA or an export, or an .ovf, .vmx, .xml or .conf file together with its disks.");
+  return { archive: packed.length ? chosen[0] : buildTar(chosen), foreign: true, descriptor, names: files.map((file) => file.name) };
+}
+
+/** Return what `inspect` does, and the node's `plan` if there is one. */
+async function prepare(chosen, options, dryRun = false) {
+  if (!chosen.length) throw new Error("Choose the files to import.");
+  const found = await inspect(chosen);
+  if (!found.foreign && (options.networks || options.cpus || options.memory_bytes)) throw new Error("An export keeps its networks, vCPUs and memory.");
+  if (!found.descriptor || !(found.foreign || dryRun)) return found;
+  const plan = await post("/vms/import/plan", { ...options, descriptor: await readText(found.descriptor) });
+  const names = found.names?.flatMap((name) => [name, unescaped(name)]);
+  const has = (name) => VOLUME_SUFFIXES.some((suffix) => names.includes(name.split("/").at(-1) + suffix));
+  const missing = names ? plan.disks.flatMap((disk) => disk.files).filter((name) => !has(name)) : [];
   if (missing.length) throw new Error(`Missing disks: ${missing.join(", ")}`);
-  return { plan, archive: packed.length ? chosen[0] : buildTar(chosen) };
+  return { ...found, plan };
 }
 
 const describe = (plan) => [
@@ -58,7 +92,7 @@ const describe = (plan) => [
 
 export async function importVm() {
   const [{ pools }, { networks }] = await Promise.all(["/pools", "/networks"].map(get));
-  const hint = "An OVA or an export; or an OVF, libvirt XML or Proxmox .conf file together with its disks";
+  const hint = "An export or an OVA, which may be compressed; or an OVF, .vmx, libvirt XML or Proxmox .conf file together with its disks";
   const chooser = field("Files", null, { type: "file", multiple: true, required: true, hint });
   const input = chooser.querySelector("input");
   const output = h("div", { "aria-live": "polite" });
@@ -66,8 +100,8 @@ export async function importVm() {
 
   async function dryRun() {
     try {
-      const { plan } = await prepare([...input.files], readFormValues(input.form));
-      update(output, plan ? describe(plan) : h("p", {}, "This is a NovaCron export, which has no dry run."));
+      const { plan } = await prepare([...input.files], readFormValues(input.form), true);
+      update(output, plan ? describe(plan) : h("p", {}, "A browser cannot look into this archive. Import it, or preview it with: novacron vm import FILE --dry-run"));
     } catch (error) {
       update(output, errorBanner(error));
     }
@@ -93,9 +127,9 @@ export async function importVm() {
   openForm("Import VM", "Import", fields, async (options, signal) => {
     update(output, []);
     try {
-      const { plan, archive } = await prepare([...input.files], options);
+      const { foreign, archive } = await prepare([...input.files], options);
       const { body, ...format } = await withoutZeros(archive, (done) => update(bar, usageBar(done, archive.size, "read", bytes)), signal);
-      const query = new URLSearchParams({ ...options, ...format, size: archive.size, foreign: Boolean(plan) });
+      const query = new URLSearchParams({ ...options, ...format, size: archive.size, foreign });
       return await upload(`/vms/import?${query}`, body, ({ loaded }) => update(bar, usageBar(loaded, body.size, "sent", bytes)), signal);
     } finally {
       update(bar, []);
