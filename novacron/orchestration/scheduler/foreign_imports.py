@@ -21,13 +21,15 @@ from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments
 from novacron.text import format_size
 from novacron.units import MIB
-from novacron.vm.archive import UnpackedVm
+from novacron.vm.archive import UnpackedVm, disk_member_name
+from novacron.vm.devices.boot_order import boot_name
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
+from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.foreign import staging
 from novacron.vm.foreign.descriptor import read_descriptor
 from novacron.vm.foreign.disks import create_volumes, verify_files
-from novacron.vm.foreign.model import ForeignNic, ForeignVm, import_error
+from novacron.vm.foreign.model import BootDevice, ForeignNic, ForeignVm, import_error
 from novacron.vm.foreign.package import find_descriptor
 from novacron.vm.networks.drivers import USER_NETWORK
 from novacron.vm.qemu.machine_types import for_chipset
@@ -35,6 +37,7 @@ from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.images.file_streams import FileSource
 from novacron.vm.storage.volumes import new_name
 
+PLANNED_FIELDS = {"name", "cpus", "memory_bytes", "firmware", "chipset", "os", "secure_boot", "tpm"}
 MAX_NOTES = 100
 MAX_NOTE_CHARACTERS = 300
 
@@ -66,16 +69,47 @@ class ForeignImports:
 
     async def plan(self, request: PlanImport) -> JsonObject:
         """Describe the VM that an import would create. Raises VmError if it would be refused."""
+        if request.descriptor.lstrip().startswith("{"):
+            return await self._plan_export(request)
         source = await trio.to_thread.run_sync(read_descriptor, request.descriptor)
         vm, omitted = await self._build_admitted_vm(source, request)
-        shown = {"name", "cpus", "memory_bytes", "firmware", "chipset", "os", "secure_boot", "tpm"}
-        return vm.model_dump(include=shown) | {
+        is_local = vm.clock == "local" or (vm.clock == "auto" and source.windows)
+        origins = [_describe_nic(one) for one in source.nics] + [""] * len(vm.nics)
+        return vm.model_dump(include=PLANNED_FIELDS) | {
+            "clock": "local" if is_local else "utc",
+            "boot_order": [*vm.boot_order] or [vm.disks[0].name],
             "disks": [
                 {"name": disk.name, "bus": disk.bus, "source": one.label, "files": [*one.files]}
+                | {"size_bytes": one.size_bytes, "format": one.format}
                 for disk, one in zip(vm.disks, source.disks, strict=True)
             ],
             "nics": [
                 {"network": nic.network or nic.kind, "model": nic.model, "mac": nic.mac}
+                | {"source": origin}
+                for nic, origin in zip(vm.nics, origins, strict=False)
+            ],
+            "not_carried_over": [*omitted],
+        }
+
+    async def _plan_export(self, request: PlanImport) -> JsonObject:
+        if request.networks or request.cpus or request.memory_bytes:
+            why = "an export keeps its networks, vCPUs and memory"
+            raise import_error(why, "change them after the import")
+        pool = request.pool if "pool" in request.model_fields_set else None
+        vm, omitted = await self._imports.preview(request.descriptor, request.name or "", pool)
+        is_local = vm.clock == "local" or (vm.clock == "auto" and vm.os == "windows")
+        disks = [*writable_disks(vm)]
+        return vm.model_dump(include=PLANNED_FIELDS) | {
+            "clock": "local" if is_local else "utc",
+            "boot_order": [*vm.boot_order] or [disk.name for disk in disks[:1]],
+            "disks": [
+                {"name": disk.name, "bus": disk.bus, "size_bytes": disk.size_bytes}
+                | {"source": "the export", "files": [disk_member_name(disk)], "format": "qcow2"}
+                for disk in disks
+            ],
+            "nics": [
+                {"network": nic.network or nic.kind, "model": nic.model, "mac": nic.mac}
+                | {"source": ""}
                 for nic in vm.nics
             ],
             "not_carried_over": [*omitted],
@@ -101,7 +135,7 @@ class ForeignImports:
             task.progress(step, done_bytes, total_bytes, "bytes")
 
         async def unpack(adapt: Adapt) -> UnpackedVm:
-            converted = await create_volumes(self._pools, planned, staged, disks, progress)
+            converted = await create_volumes(self._pools, planned, staged, disks, progress, omitted)
             await staged.discard()
             vm = await adapt(converted)
             omitted.extend(
@@ -112,9 +146,10 @@ class ForeignImports:
             return UnpackedVm(vm, ())
 
         try:
+            pool = self._pools.get(planned.pool)
+            staged = await staging.unpack(self._pools, pool, staged, progress)
             disks = (await _read_source(staged)).disks
             result = as_warning(await verify_files(staged, disks, progress))
-            pool = self._pools.get(planned.pool)
             await self._imports.create_vm(
                 task, planned.id, planned.name, pool, unpack, result | {"not_carried_over": omitted}
             )
@@ -133,6 +168,7 @@ class ForeignImports:
             if disk.bus != one.controller
         ]
         vm = await self._with_nics(vm, source.nics, options, omitted)
+        vm = _with_boot_order(vm, source, omitted)
         await self._admission.admit(vm, Purpose.IMPORT)
         omitted = [*dict.fromkeys(one[:MAX_NOTE_CHARACTERS] for one in (*omitted, *source.omitted))]
         if len(omitted) > MAX_NOTES:
@@ -146,20 +182,18 @@ class ForeignImports:
         default = request.nics[0].network if request.nics else USER_NETWORK
         networks = options.networks.split(",") if options.networks else [default][: len(sources)]
         omitted += [
-            f"NIC {number} ({one.network or one.adapter}): no network was given for it"
-            for number, one in enumerate(sources, 1)
-            if number > len(networks)
+            f"{_describe_nic(one)}: no network was given for it" for one in sources[len(networks) :]
         ]
-        sources = (*sources, *[ForeignNic("e1000e", "", "")] * len(networks))[: len(networks)]
+        sources = (*sources, *[ForeignNic("", "e1000e", "", "")] * len(networks))[: len(networks)]
         wanted = []
-        for number, (network, source) in enumerate(zip(networks, sources, strict=True), 1):
+        for network, source in zip(networks, sources, strict=True):
             mac = None
             with contextlib.suppress(VmInvalidError):
                 mac = parse_mac(source.mac, "")
             if source.mac and mac is None:
                 omitted.append(f"MAC address {source.mac}, which is invalid or reserved")
             if not source.adapter.startswith(source.model):
-                omitted.append(f"the {source.adapter} model of NIC {number}: it is an e1000e")
+                omitted.append(f"the {source.adapter} model of {source.label}: it is an e1000e")
             wanted.append(NewNic(network=network, mac=mac, model=source.model))
         return await self._reservations.plan(vm, CreateVm(name=vm.name, nics=tuple(wanted)))
 
@@ -167,6 +201,23 @@ class ForeignImports:
 async def _read_source(staged: staging.StagedFiles) -> ForeignVm:
     text = await staged.read_text(find_descriptor(staged.names))
     return await trio.to_thread.run_sync(read_descriptor, text)
+
+
+def _describe_nic(nic: ForeignNic) -> str:
+    return f"{nic.label} ({(nic.network or nic.adapter)[:80]})"
+
+
+def _with_boot_order(vm: Vm, source: ForeignVm, omitted: list[str]) -> Vm:
+    names: dict[BootDevice, str] = dict(zip(source.disks, map(boot_name, vm.disks), strict=True))
+    names.update(zip(source.nics, map(boot_name, vm.nics), strict=False))
+    order = tuple(names[one] for one in source.boot_order if one in names)
+    omitted += [
+        f"the network boot from {one.label}"
+        for one in source.boot_order
+        if isinstance(one, ForeignNic) and one not in names
+    ]
+    # A VM boots from its root disk without an order, which older nodes do not know.
+    return vm.model_copy(update={"boot_order": order if len(order) > 1 else ()})
 
 
 def _build_vm(source: ForeignVm, options: ImportOptions, cpu_model: str, machine_type: str) -> Vm:
