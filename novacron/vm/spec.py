@@ -123,6 +123,14 @@ class FirewallRule(Stored):
     peer_vm: str | None = None
     """A VM's id, so that the rule follows a rename and never admits a later VM of that name."""
     peer_vm_name: str = ""  # for display, if that VM no longer exists
+    governs: Annotated[bool, Since(FIRST_SPEC_VERSION)] = False
+    """Whether a published port among :attr:`ports` is no longer open to everyone. Rules that earlier
+    releases stored do not have that effect."""
+
+    def covers_port(self, port: Publish) -> bool:
+        """Return whether the rule's traffic includes the guest's side of a published *port*."""
+        first, last = self.ports or (1, 65535)
+        return self.protocol in ("any", port.protocol) and first <= port.guest_port <= last
 
 
 class Firewall(Stored):
@@ -131,6 +139,31 @@ class Firewall(Stored):
     inbound: Literal["allow", "deny"] = "allow"
     outbound: Literal["allow", "deny"] = "allow"
     rules: tuple[FirewallRule, ...] = ()
+    closed_ports: Annotated[tuple[str, ...], Since(FIRST_SPEC_VERSION)] = ()
+    """The guest's ports, such as tcp:80, whose rule for a published port has been removed."""
+
+    def keeps_open(self, port: Publish) -> bool:
+        """Return whether a published *port* is exempt from the inbound policy."""
+        is_governed = any(rule.governs and rule.covers_port(port) for rule in self.rules)
+        return not is_governed and f"{port.protocol}:{port.guest_port}" not in self.closed_ports
+
+
+def _limits_published_port(vm: "VmSpec") -> bool:
+    """Return whether an older release, which opens every published port, would admit more."""
+    firewall = vm.firewall
+    if firewall is None or firewall.inbound == "allow":
+        return False
+    for_anyone = [
+        rule
+        for rule in firewall.rules
+        if rule.direction == "in" and not (rule.peer_cidr or rule.peer_network or rule.peer_vm)
+    ]
+    return any(
+        not firewall.keeps_open(port) and not any(rule.covers_port(port) for rule in for_anyone)
+        for nic in vm.nics
+        if nic.network
+        for port in nic.publish
+    )
 
 
 class Hardware(Stored, HardwareSettings):
@@ -239,7 +272,11 @@ class VmSpec(Hardware, PolicySettings):
     """The cloud-init instance id; a change provisions the guest again. None means the VM's id."""
     related_ids: Annotated[dict[str, str], Since(FIRST_SPEC_VERSION)] = {}  # noqa: RUF012
     """The ids of the VMs that ``after``, ``near`` and ``away_from`` name, by name."""
-    firewall: Annotated[Firewall | None, Since(3, "a firewall")] = None
+    firewall: Annotated[
+        Firewall | None,
+        Since(3, "a firewall"),
+        Since(6, "a firewall that limits a published port", when=_limits_published_port),
+    ] = None
 
     @field_validator("spec_version")
     @classmethod

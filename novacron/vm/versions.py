@@ -7,7 +7,7 @@ version while the field differs from its default. A VM that uses nothing new fit
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
@@ -17,19 +17,23 @@ if TYPE_CHECKING:
     from pydantic import BaseModel
 
 FIRST_SPEC_VERSION: Final = 1  # of releases that neither state nor check a version
-SPEC_VERSION: Final = 5  # the newest supported; the first release that adds a field raises it
+SPEC_VERSION: Final = 6  # the newest supported; the first release that adds a field raises it
 
 
 class Since:
     """Marks a field with the spec version that introduced it.
 
     ``Since(FIRST_SPEC_VERSION)`` marks a later field that an older node may drop without harm.
-    *feature* names it in error messages, and defaults to the field's name.
+    *feature* names it in error messages, and defaults to the field's name. With *when*, the
+    version is needed only for those records that an older release would treat differently.
     """
 
-    def __init__(self, version: int, feature: str = "") -> None:
+    def __init__(
+        self, version: int, feature: str = "", when: Callable[[Any], bool] = lambda record: True
+    ) -> None:
         self.version = version
         self.feature = feature
+        self.when = when
 
 
 def required_version(*records: BaseModel) -> int:
@@ -68,7 +72,7 @@ def _used_features(value: Any) -> Iterator[tuple[int, str]]:
             yield stated, ""
         model: type = type(value)
         for name, since, default in _fields_with_since_version(model):
-            if getattr(value, name) != default:
+            if getattr(value, name) != default and since.when(value):
                 yield since.version, since.feature or name
         yield from _used_features([one for one in vars(value).values() if not isinstance(one, str)])
 

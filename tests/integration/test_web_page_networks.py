@@ -69,6 +69,7 @@ def test_networks_nics_and_firewalls_need_no_terminal(node: LocalNode, browser: 
     browser.wait_for_text("<img src=x>", "dialog [role=alert]")
     submit(browser, "Add", {"Traffic": "TCP:5432", "Peer": "network:backend"})
     browser.wait_for_text("1 allow inbound tcp:5432 network:backend")
+    browser.wait_for_text("Implied allow inbound any gateway backend at 10.20.0.1")
     browser.wait_for_text("deny inbound, allow outbound")
     look(browser, "vm-network")
     responses.Vm.model_validate(node.ask("vms/db"))
@@ -77,7 +78,9 @@ def test_networks_nics_and_firewalls_need_no_terminal(node: LocalNode, browser: 
     responses.GuestNetwork.model_validate(node.ask("networks/backend"))
     browser.click("Remove rule")
     submit(browser, "Remove")
-    browser.wait_for_text("No rules")
+    wait_until(
+        lambda: "tcp:5432" not in browser.evaluate("document.body.innerText"), "the rule to go"
+    )
 
     browser.click("backend")
     browser.wait_for_text("db 10.20.0.5")

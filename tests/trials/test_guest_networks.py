@@ -215,7 +215,9 @@ def a_running_guest_gets_a_nic_on_a_lan(story: Story) -> None:
     web = story.web
     novacron(web.host, f"network create lan --bridge {BRIDGE} --subnet {LAN} --gateway {ROUTER}")
     novacron(story.db.host, f"vm nic add web --network lan --ip {WEB_ON_LAN}")
-    novacron(web.host, f"vm firewall web allow tcp:80 --from {ROUTER}")
+    # These rules take the place of the one that opened the published port to everyone.
+    for client in ROUTER, CLIENT:
+        novacron(web.host, f"vm firewall web allow tcp:80 --from {client}")
     # The guest's DHCP client flushes the addresses before it brings the link up.
     wait_until(lambda: web.succeeds("ip link show eth1 | grep -w UP"), "the guest to see the NIC")
     web.run(f"ip address add {WEB_ON_LAN}/32 dev eth1; ip route add {ROUTER} dev eth1")

@@ -79,7 +79,7 @@ class Firewalls(Group):
 
     @operation("vm.firewall.read", "GET /vms/{vm}/firewall", action="vm.read", answer="VmFirewall")
     async def view(self, caller: Caller, request: OfVm) -> JsonObject:
-        """Get a VM's firewall policies and rules."""
+        """Get a VM's firewall: its policies, its rules, and every rule that is enforced."""
         return await (await self._use(GuestNetworks)).firewalls.read(request)
 
     @operation("vm.firewall.edit", "PATCH /vms/{vm}/firewall", answer="VmFirewall")
@@ -94,5 +94,5 @@ class Firewalls(Group):
 
     @operation("vm.firewall.remove", "DELETE /vms/{vm}/firewall/rules/{rule}", answer="VmFirewall")
     async def remove_rule(self, caller: Caller, request: requests.RemoveFirewallRule) -> JsonObject:
-        """Remove a firewall rule. The later rules move up by one number."""
+        """Remove a firewall rule, also that of a published port. The later rules move up by one number."""
         return await (await self._use(GuestNetworks)).firewalls.remove_rule(request)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from novacron.cli.actions import add_node_action, add_quiet_option, quote_segment
@@ -29,6 +29,7 @@ _OPERANDS = {
     **dict.fromkeys(_POLICIES, "the traffic: tcp:PORT, udp:FIRST-LAST, tcp, udp, icmp or any"),
     "remove": "the number of a rule",
 }
+_OLDER_RELEASE = "the VM's node runs an older release, which also allows published ports, the gateway, replies and DHCP without listing them"
 
 
 def register(actions: Subparsers) -> None:
@@ -38,9 +39,9 @@ def register(actions: Subparsers) -> None:
         "firewall",
         run_firewall_command,
         "Show or change a VM's firewall",
-        "Show or change the firewall on a VM's NICs in guest networks. The first matching rule decides,\notherwise the direction's policy. A direction's first rule, if it allows, makes deny its policy.\nReplies, published ports, DHCP, DNS and `vm ssh` on a private network always pass.",
+        "Show or change the firewall on a VM's NICs in guest networks. The first matching rule decides,\notherwise the direction's policy. A direction's first rule, if it allows, makes deny its policy.\nThe list includes the implied rules. A published port has a rule that opens it to everyone,\nuntil you remove that rule or allow the port yourself.",
         [
-            ("novacron vm firewall db", "show the rules"),
+            ("novacron vm firewall db", "show every rule that is enforced"),
             (
                 "novacron vm firewall db allow tcp:5432 --from web",
                 "and deny other connections to db",
@@ -76,7 +77,7 @@ def register(actions: Subparsers) -> None:
     peers.add_argument("--to", metavar="PEER", help="match the VM's own connections to this peer")
     parser.add_argument(
         "--position",
-        type=_parse_rule_number,
+        type=_parse_position,
         metavar="NUMBER",
         help="the new rule's number (default: last)",
     )
@@ -95,8 +96,12 @@ def register(actions: Subparsers) -> None:
     parser.set_defaults(parser=parser)
 
 
-def _parse_rule_number(text: str) -> int:
+def _parse_position(text: str) -> int:
     return parse_integer(1, 1000, text)
+
+
+def _parse_rule_number(text: str) -> int:
+    return parse_integer(1, 2000, text)
 
 
 def _check_usage(args: argparse.Namespace) -> None:
@@ -130,7 +135,7 @@ def run_firewall_command(args: argparse.Namespace) -> int:
     except SystemExit as exit:  # argparse has printed its message already.
         return int(exit.code or 0)
     client, path = client_for(args), f"vms/{quote_segment(args.name)}/firewall"
-    notes = []
+    notes: list[str] = []
     if args.verb == "show":
         firewall = client.get(path, "")
     elif args.verb == "remove":
@@ -144,13 +149,33 @@ def run_firewall_command(args: argparse.Namespace) -> int:
         rule = _rule_fields(args)
         before = client.get(path, "")
         firewall = client.post(f"{path}/rules", rule)
-        policy = _DIRECTIONS[rule["direction"]]
-        if before[policy] != firewall[policy]:
-            notes.append(
-                f"this is the first {policy} rule, so all other {policy} connections are now denied; "
-                f"undo that with `novacron vm firewall {cell(firewall['vm'])} policy --{rule['direction']} allow`"
-            )
-    return print_result(args, firewall, "\n".join([_format_firewall(firewall), *notes]))
+        notes += _consequences(before, firewall, rule["direction"])
+    return print_result(args, firewall, "\n".join([format_firewall(firewall), *notes]))
+
+
+def _consequences(before: Firewall, after: Firewall, direction: str) -> Iterator[str]:
+    """Yield what a new rule has changed besides the list of rules."""
+    policy, command = _DIRECTIONS[direction], f"novacron vm firewall {cell(after['vm'])}"
+    still_open = _open_ports(after)
+    if before[policy] != after[policy]:
+        yield (
+            f"this is the first {policy} rule, so {policy} connections are now denied unless a rule "
+            f"above allows them; undo that with `{command} policy --{direction} allow`"
+        )
+        for traffic, number in still_open.items() if direction == "in" else ():
+            yield f"the published port {traffic} stays open to everyone; close it with `{command} remove {number}`"
+    for traffic in _open_ports(before):
+        if traffic not in still_open:
+            yield f"the published port {traffic} now admits only what your rules allow"
+
+
+def _open_ports(firewall: Firewall) -> dict[str, int]:
+    """Return the numbers of the rules that open published ports, by their traffic."""
+    return {
+        cell(rule["traffic"]): rule["number"]
+        for rule in firewall.get("effective", ())
+        if (rule["origin"], rule["action"]) == ("published", "allow")
+    }
 
 
 def _rule_fields(args: argparse.Namespace) -> dict[str, Any]:
@@ -165,13 +190,34 @@ def _rule_fields(args: argparse.Namespace) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None}
 
 
-def _format_firewall(firewall: Firewall) -> str:
+def format_firewall(firewall: Firewall) -> str:
+    """Return every rule in the order in which they decide, then the policies and the notes."""
     rows = [
-        [rule["number"], rule["action"], rule["direction"], rule["traffic"], rule["peer"] or "any"]
-        for rule in firewall["rules"]
+        [
+            *(rule[name] for name in ("number", "action", "direction", "traffic")),
+            rule["peer"] or "any",
+            ",".join(rule.get("nics", ())) or "all",
+            _details(rule),
+        ]
+        for rule in firewall.get("effective", firewall["rules"])
     ]
-    rules = table(("rule", "action", "direction", "traffic", "peer"), rows) if rows else "no rules"
-    return f"{rules}\n{_format_policies(firewall)}"
+    columns = ("rule", "action", "direction", "traffic", "peer", "nic", "details")
+    notes = firewall.get("notes", [_OLDER_RELEASE])
+    return "\n".join(
+        [
+            table(columns, rows, wrap_last=True) if rows else "no rules",
+            _format_policies(firewall),
+            *(f"note: {cell(note)}" for note in notes),
+        ]
+    )
+
+
+def _details(rule: Mapping[str, Any]) -> str:
+    addresses = rule.get("addresses")
+    parts = [rule.get("reason")]
+    if rule["peer"] and addresses not in (None, [rule["peer"]]):
+        parts.insert(0, f"at {', '.join(addresses or ()) or 'no address'}")
+    return "; ".join(filter(None, parts))
 
 
 def _format_policies(firewall: Firewall) -> str:
@@ -188,4 +234,5 @@ def summarize_firewall(firewall: Firewall) -> list[str]:
         f"{rule['action']} {rule['traffic']} {'to' if rule['direction'] == 'out' else 'from'} {rule['peer'] or 'any'}"
         for rule in firewall["rules"]
     ]
+    rules += [f"allow {traffic} from any (published)" for traffic in _open_ports(firewall)]
     return [*rules, _format_policies(firewall)]

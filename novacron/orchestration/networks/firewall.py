@@ -2,22 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Final
+
+import trio
 
 from novacron.component import JsonObject
+from novacron.orchestration.host.hooks import Hooks
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.firewall_rules import (
-    format_traffic,
+    open_ports,
     parse_subnet,
     parse_traffic,
     with_rule,
+    with_rules,
+    without_rule,
 )
+from novacron.orchestration.networks.host import HostNetworks
+from novacron.orchestration.networks.ledger import NicLedger
 from novacron.orchestration.networks.port_settings import PortSettings
+from novacron.orchestration.networks.vm_filters import VmFilters
 from novacron.orchestration.requests import OfVm
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
-from novacron.vm.networks.drivers import driver_of, managed_nics
+from novacron.vm.networks.drivers import managed_nics
 from novacron.vm.spec import Firewall, FirewallRule, Vm
 
 if TYPE_CHECKING:
@@ -28,66 +36,93 @@ if TYPE_CHECKING:
         RemoveFirewallRule,
     )
 
+SPEC_VERSION_WITH_CHECKPOINTS: Final = 6
+SHARE_SECONDS: Final = 3.0
+"""How long a change waits for the cluster's record of the VM, from which the gateways read it."""
+POLL_SECONDS: Final = 0.02
+
 
 class Firewalls:
     """The operations on the firewalls of this node's VMs. Each returns the firewall."""
 
     def __init__(
-        self, inventory: Inventory, catalog: NetworkCatalog, settings: PortSettings
+        self,
+        inventory: Inventory,
+        catalog: NetworkCatalog,
+        settings: PortSettings,
+        host: HostNetworks,
+        hooks: Hooks,
     ) -> None:
         self._inventory = inventory
         self._catalog = catalog
         self._settings = settings
+        self._host = host
+        self._hooks = hooks
+        self._vms = VmFilters(catalog, inventory)
 
     async def read(self, request: OfVm) -> JsonObject:
+        if managed_nics(self._inventory.find_vm(request.vm)):
+            await self._host.load_records()
         return self._view(self._inventory.find_vm(request.vm))
 
     async def add_rule(self, request: AddFirewallRule) -> JsonObject:
         """Add a rule, unless the VM already has it. Raises VmError."""
         _check_has_filtered_nic(self._inventory.find_vm(request.vm))
         rule = await self._build_rule(request)
-        return await self._change(request, lambda now: with_rule(now, rule, request.position))
+        return await self._change(request, lambda now, _: with_rule(now, rule, request.position))
 
     async def _build_rule(self, request: NewFirewallRule) -> FirewallRule:
         protocol, ports = parse_traffic(request.traffic)
+        governs = (request.action, request.direction) == ("allow", "in") and ports is not None
         return FirewallRule(
-            action=request.action, direction=request.direction, protocol=protocol, ports=ports
+            action=request.action,
+            direction=request.direction,
+            protocol=protocol,
+            ports=ports,
+            governs=governs,
         ).model_copy(update=await self._peer_fields((request.peer or "any").strip()))
 
     async def remove_rule(self, request: RemoveFirewallRule) -> JsonObject:
         """Remove a rule. The policy stays, so that removing the last allow opens nothing."""
 
-        def without_rule(firewall: Firewall) -> Firewall:
-            rules = list(firewall.rules)
-            if request.rule > len(rules):
+        def remove(firewall: Firewall, vm: Vm) -> Firewall:
+            last = len(firewall.rules) + len(open_ports(firewall, vm.nics))
+            if request.rule > last:
                 raise VmNotFoundError(
                     f"{request.vm} has no firewall rule {request.rule}",
-                    why=f"the last rule is number {len(rules)}" if rules else "it has no rules",
+                    why=f"the last rule is number {last}" if last else "it has no rules",
                     remedy=f"list them: novacron vm firewall {request.vm}",
                 )
-            del rules[request.rule - 1]
-            return firewall.model_copy(update={"rules": tuple(rules)})
+            return without_rule(firewall, vm.nics, request.rule)
 
-        return await self._change(request, without_rule)
+        return await self._change(request, remove)
 
     async def edit(self, request: EditFirewall) -> JsonObject:
         """Set the policies and rules, after removing everything if asked to. Raises VmError."""
-        changes = request.model_dump(include={"inbound", "outbound"}, exclude_none=True)
-        if request.rules or "deny" in changes.values():
+        policies = request.model_dump(include={"inbound", "outbound"}, exclude_none=True)
+        if request.rules or "deny" in policies.values():
             _check_has_filtered_nic(self._inventory.find_vm(request.vm))
-        if request.rules is not None:
-            changes["rules"] = tuple([await self._build_rule(one) for one in request.rules])
-        return await self._change(
-            request, lambda now: (Firewall() if request.reset else now).model_copy(update=changes)
-        )
+        rules = [await self._build_rule(one) for one in request.rules or ()]
 
-    async def _change(self, request: OfVm, change: Callable[[Firewall], Firewall]) -> JsonObject:
+        def edited(firewall: Firewall, _: Vm) -> Firewall:
+            firewall = (Firewall() if request.reset else firewall).model_copy(update=policies)
+            return firewall if request.rules is None else with_rules(firewall, rules)
+
+        return await self._change(request, edited)
+
+    async def _change(
+        self, request: OfVm, change: Callable[[Firewall, Vm], Firewall]
+    ) -> JsonObject:
         def with_firewall(vm: Vm) -> Vm:
-            firewall = change(vm.firewall or Firewall())
+            firewall = change(vm.firewall or Firewall(), vm)
             # None, so that the VM fits older releases again.
             return vm.model_copy(update={"firewall": None if firewall == Firewall() else firewall})
 
-        return self._view(await self._settings.change(request.vm, with_firewall))
+        vm = await self._settings.change(request.vm, with_firewall)
+        with trio.move_on_after(SHARE_SECONDS):
+            while self._gateways_lag(vm):  # noqa: ASYNC110
+                await trio.sleep(POLL_SECONDS)
+        return self._view(vm)
 
     async def _peer_fields(self, text: str) -> dict[str, str]:
         """Return the fields of a rule for the peer *text*. Raises VmError."""
@@ -153,35 +188,45 @@ class Firewalls:
         )
 
     def _view(self, vm: Vm) -> JsonObject:
-        firewall = vm.firewall or Firewall()
-        names = {nic.vm_id: nic.vm_name for nic in self._catalog.nics.values()}
+        from novacron.orchestration.networks.effective_firewall import Directory
+        from novacron.orchestration.networks.firewall_view import firewall_view
+
+        catalog = self._catalog
+        names = {nic.vm_id: nic.vm_name for nic in catalog.nics.values()}
         names |= {id: one.name for id, one in self._inventory.vms.items()}
-        return {
-            "vm": vm.name,
-            "inbound": firewall.inbound,
-            "outbound": firewall.outbound,
-            "unfiltered": [one.network_name for one in map(driver_of, vm.nics) if not one.managed],
-            "rules": [
-                {
-                    "number": number,
-                    "action": rule.action,
-                    "direction": rule.direction,
-                    "traffic": format_traffic(rule),
-                    "peer": _format_peer(rule, names),
-                }
-                for number, rule in enumerate(firewall.rules, 1)
-            ],
-        }
+        reservations, vms = NicLedger(catalog).in_force(), self._vms.all()
+        directory = Directory(catalog.networks, reservations, catalog.nodes.values(), vms)
+        view = firewall_view(vm, directory, names)
+        return view | {"notes": [*view["notes"], *self._why_not_enforced(vm)]}
 
+    def _why_not_enforced(self, vm: Vm) -> Iterator[str]:
+        from novacron.orchestration.networks.checkpoints import needs_checkpoints
 
-def _format_peer(rule: FirewallRule, vm_names: dict[str, str]) -> str | None:
-    if rule.peer_vm is not None:
-        return vm_names.get(rule.peer_vm, f"{rule.peer_vm_name} (gone)")
-    if rule.peer_network is not None:
-        return f"network:{rule.peer_network}"
-    if rule.peer_cidr is None:
-        return None
-    return rule.peer_cidr.removesuffix("/128" if ":" in rule.peer_cidr else "/32")
+        for name, why in sorted(self._host.problems.items()):
+            if any(nic.network == name for nic in vm.nics):
+                yield f"the rules may NOT be in effect, as this node cannot set up network {name}: {why}"
+        if self._gateways_lag(vm):
+            yield "the gateways do NOT have the latest rules yet; see `novacron cluster status`"
+        releases = self._hooks.peer_releases.loaded
+        if releases is not None and any(needs_checkpoints(vm.firewall, nic) for nic in vm.nics):
+            older = {p.id for p in releases() if p.spec_version < SPEC_VERSION_WITH_CHECKPOINTS}
+            for name, owner in sorted(self._catalog.gateways.items()):
+                if owner.node in older:
+                    yield f"clients that the gateway of {name} hides behind its own or NAT's address are NOT recognised until {owner.node_name} is upgraded"
+
+    def _gateways_lag(self, vm: Vm) -> bool:
+        """Return whether another node's gateway reads a firewall that *vm* no longer has."""
+        from novacron.orchestration.networks.checkpoints import needs_checkpoints
+
+        if all(one.node == self._catalog.own_id for one in self._catalog.gateways.values()):
+            return False
+        listed = self._vms.listed(vm.id)
+        shared = listed.firewall if listed else None
+        return shared != vm.firewall and any(
+            needs_checkpoints(firewall, nic)
+            for firewall in (shared, vm.firewall)
+            for nic in vm.nics
+        )
 
 
 def _check_has_filtered_nic(vm: Vm) -> None:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable, Sequence
 from ipaddress import ip_network
 from typing import Final, Literal, cast
 
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError
-from novacron.vm.spec import Firewall, FirewallRule
+from novacron.vm.spec import Firewall, FirewallRule, Nic, Publish
 
 MAX_RULES: Final = 1000
 
@@ -55,6 +56,11 @@ def format_traffic(rule: FirewallRule) -> str:
     return f"{rule.protocol}:{first}" + (f"-{last}" if last != first else "")
 
 
+def format_published(port: Publish) -> str:
+    """Return the traffic that a published port brings to the guest, such as ``tcp:80``."""
+    return f"{port.protocol}:{port.guest_port}"
+
+
 def parse_subnet(text: str) -> str | None:
     """Return an address or subnet in CIDR notation; None for a name. Raises VmInvalidError."""
     if not re.search(r"[:/,\s]|^[0-9.-]+\.[0-9*]*$", text):
@@ -78,7 +84,8 @@ def with_rule(firewall: Firewall, rule: FirewallRule, position: int | None) -> F
     """
     has_rule = any(_is_same(one, rule) for one in firewall.rules)
     if has_rule and position is None:
-        return firewall
+        renewed = (rule if _is_same(one, rule) else one for one in firewall.rules)
+        return firewall.model_copy(update={"rules": tuple(renewed)})
     rules = [one for one in firewall.rules if not _is_same(one, rule)]
     index = len(rules) if position is None else position - 1
     what = f"cannot {rule.action} {format_traffic(rule)}"
@@ -104,8 +111,39 @@ def with_rule(firewall: Firewall, rule: FirewallRule, position: int | None) -> F
     return firewall.model_copy(update=changes)
 
 
+def with_rules(firewall: Firewall, rules: Iterable[FirewallRule]) -> Firewall:
+    """Return *firewall* with other *rules*. Those that it has already keep their effect."""
+    known = {_identity(one): one.governs for one in firewall.rules}
+    kept = (r.model_copy(update={"governs": known.get(_identity(r), r.governs)}) for r in rules)
+    return firewall.model_copy(update={"rules": tuple(kept)})
+
+
+def open_ports(firewall: Firewall, nics: Iterable[Nic]) -> list[str]:
+    """Return the published ports that have a rule of their own, numbered after the user's rules."""
+    published = (port for nic in nics if nic.network for port in nic.publish)
+    ordered = sorted(published, key=lambda port: (port.protocol, port.guest_port))
+    opened = (format_published(port) for port in ordered if firewall.keeps_open(port))
+    return list(dict.fromkeys(opened)) if firewall.inbound == "deny" else []
+
+
+def without_rule(firewall: Firewall, nics: Sequence[Nic], number: int) -> Firewall:
+    """Return *firewall* without a rule, which opens no published port. Raises IndexError."""
+    rules, opened = list(firewall.rules), open_ports(firewall, nics)
+    if number > len(rules):
+        closing = [opened[number - len(rules) - 1]]
+    else:
+        del rules[number - 1]
+        firewall = firewall.model_copy(update={"rules": tuple(rules)})
+        closing = [one for one in open_ports(firewall, nics) if one not in opened]
+    return firewall.model_copy(update={"closed_ports": (*firewall.closed_ports, *closing)})
+
+
+def _identity(rule: FirewallRule) -> FirewallRule:
+    return rule.model_copy(update={"peer_vm_name": "", "governs": False})
+
+
 def _is_same(one: FirewallRule, other: FirewallRule) -> bool:
-    return one == other.model_copy(update={"peer_vm_name": one.peer_vm_name})
+    return _identity(one) == _identity(other)
 
 
 def _covers(wide: FirewallRule, narrow: FirewallRule) -> bool:

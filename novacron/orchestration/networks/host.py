@@ -11,6 +11,7 @@ import trio
 
 from novacron.cluster.state.errors import StateError
 from novacron.observe import Gauge
+from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.controller import loop_pass
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.catalog import NetworkCatalog
@@ -25,6 +26,7 @@ from novacron.orchestration.networks.records import (
     NodeRecord,
 )
 from novacron.orchestration.networks.survey import NodeSurvey, Surveyor
+from novacron.orchestration.networks.vm_filters import VmFilters
 from novacron.orchestration.peers import Node, Peers
 from novacron.vm.errors import VmError, VmUnavailableError
 from novacron.vm.networks.host_service import NetworkService
@@ -69,6 +71,7 @@ class HostNetworks:
         self.own = own
         self.service = service
         self.nics = nics
+        self._vm_filters = VmFilters(catalog, inventory)
         self._catalog = catalog
         self._inventory = inventory
         self.peers = peers
@@ -113,7 +116,9 @@ class HostNetworks:
         state = await cluster.wait_started()
         changes = [(one, self._note_change) for one in (NETWORKS, NICS, NODES, GATEWAYS)]
         async with trio.open_nursery() as nursery:
-            await nursery.start(cluster.follow, changes, self._note_reload)
+            await nursery.start(
+                cluster.follow, [*changes, (VMS, self._note_listed_vm)], self._note_reload
+            )
             nursery.start_soon(self._follow_members, state)
             while True:
                 await self._apply_next_change()
@@ -151,6 +156,10 @@ class HostNetworks:
     def _note_change(self, key: str = "") -> None:
         self._is_stale = True
         self._wakeup.set()
+
+    def _note_listed_vm(self, id: str) -> None:
+        if self._vm_filters.has_changed(id):
+            self._note_change()
 
     def _note_reload(self) -> None:
         self._published = None
@@ -333,6 +342,8 @@ class HostNetworks:
             nics,
             gateways,
             underlay.source if networks else None,
+            nodes=self._catalog.nodes.values(),
+            vms=self._vm_filters.all(),
         )
         for fault in set(faults) - self._faults:
             log.warning("ignoring an invalid record of a guest network: %s", fault)

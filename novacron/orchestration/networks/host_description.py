@@ -5,13 +5,18 @@ An invalid record costs only what depends on it: a NIC whose firewall cannot be 
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from ipaddress import ip_address, ip_interface, ip_network
 
 from pydantic import ValidationError
 
+from novacron.orchestration.networks.checkpoints import checkpoints_of, needs_checkpoints
+from novacron.orchestration.networks.effective_firewall import (
+    CLOSED,
+    Directory,
+    effective_firewall,
+)
 from novacron.orchestration.networks.local_nics import LocalNic
 from novacron.orchestration.networks.records import (
     GatewayRecord,
@@ -19,8 +24,10 @@ from novacron.orchestration.networks.records import (
     NicRecord,
     NodeRecord,
 )
+from novacron.orchestration.networks.vm_filters import VmFilter
 from novacron.record import Record
 from novacron.vm.networks.description import (
+    Checkpoint,
     Forward,
     Gateway,
     Host,
@@ -30,9 +37,8 @@ from novacron.vm.networks.description import (
     Peer,
     Port,
     PrivateNetwork,
-    Rule,
 )
-from novacron.vm.spec import Firewall, FirewallRule, Nic
+from novacron.vm.spec import Firewall, Nic
 
 
 class Described(Record):
@@ -51,9 +57,15 @@ def describe_host(
     local_nics: Iterable[LocalNic],
     gateways: Collection[str],
     address: str | None,
+    *,
+    nodes: Iterable[NodeRecord] = (),
+    vms: Mapping[str, VmFilter] | None = None,
 ) -> Described:
-    """Describe the host at the tunnel *address*, which serves the networks named in *gateways*."""
-    builder = _Builder(networks, reservations)
+    """Describe the host at the tunnel *address*, which serves the networks named in *gateways*.
+
+    *nodes* and *vms* are those of the whole cluster, for the firewalls.
+    """
+    builder = _Builder(Directory(networks, reservations, nodes, vms or {}))
     described: dict[str, Lan | PrivateNetwork] = {}
     invalid = {}
     for name, network in sorted(networks.items()):
@@ -82,8 +94,23 @@ def describe_host(
         peers=tuple(tunnels.values()),
         networks=tuple(described.values()),
         ports=tuple(ports),
+        checkpoints=tuple(builder.checkpoints(gateways)),
     )
     return Described(description, invalid, builder.faults)
+
+
+def describe_ports(
+    nics: Iterable[Nic], firewall: Firewall, directory: Directory
+) -> list[tuple[Nic, Port, PrivateNetwork | None]]:
+    """Return those of a VM's *nics* that get a port, each with it and with its private network."""
+    builder, found = _Builder(directory), []
+    for nic in nics:
+        if (record := directory.networks.get(nic.network or "")) is not None:
+            with builder.skipping(f"NIC {nic.mac}"):
+                network = builder.network(record, is_gateway=False)
+                port = builder.port(network.id, LocalNic(nic, firewall))
+                found.append((nic, port, network if isinstance(network, PrivateNetwork) else None))
+    return found
 
 
 def describe_lan(network: GuestNetwork) -> Lan:
@@ -92,18 +119,13 @@ def describe_lan(network: GuestNetwork) -> Lan:
 
 
 class _Builder:
-    def __init__(
-        self, networks: Mapping[str, GuestNetwork], reservations: Mapping[str, NicRecord]
-    ) -> None:
+    def __init__(self, directory: Directory) -> None:
         self.faults: list[str] = []
-        self._networks = networks
-        self._by_network: dict[str | None, list[tuple[str, NicRecord]]] = defaultdict(list)
-        self._addresses_by_vm: dict[str, list[str]] = defaultdict(list)
-        self._reservations = reservations
-        self._outside = {one for net in networks.values() for one in net.outside_addresses}
-        for mac, record in sorted(reservations.items()):
-            self._by_network[record.network].append((mac, record))
-            self._addresses_by_vm[record.vm_id] += record.addresses
+        self._directory = directory
+        self._by_network = directory.by_network
+        self._reservations = directory.reservations
+        networks = directory.networks.values()
+        self._outside = {one for network in networks for one in network.outside_addresses}
 
     @contextmanager
     def skipping(self, subject: str) -> Iterator[None]:
@@ -179,16 +201,13 @@ class _Builder:
         )
 
     def port(self, network: int, local: LocalNic) -> Port:
-        nic, firewall = local.nic, local.firewall or Firewall()
+        nic = local.nic
         try:
-            rules = tuple(map(self._rule, firewall.rules))
-            if firewall.inbound == "deny":
-                # Last, so that a rule can still keep a client away from a published port.
-                rules += _allow_published_ports(nic)
+            firewall = effective_firewall(local.firewall, [nic], self._directory)
         except ValueError as exc:
-            # Without one of its rules the firewall might admit what that rule denies.
             self.faults.append(f"the firewall of NIC {nic.mac}: {_first_cause(exc)}")
-            firewall, rules = Firewall(inbound="deny", outbound="deny"), ()
+            firewall = CLOSED
+        rules = tuple(one.rule for one in firewall.rules)
         reservation = self._reservations.get(nic.mac)
         return Port(
             network=network,
@@ -202,34 +221,15 @@ class _Builder:
             rules=rules,
         )
 
-    def _rule(self, rule: FirewallRule) -> Rule:
-        peers = self._peers_of(rule)
-        return Rule(
-            action=rule.action,
-            direction=rule.direction,
-            protocol=rule.protocol,
-            ports=rule.ports,
-            peers=None if peers is None else tuple(ip_network(one, strict=False) for one in peers),
-        )
-
-    def _peers_of(self, rule: FirewallRule) -> Sequence[str] | None:
-        """Return the addresses that *rule* matches: none for a deleted VM or network."""
-        if rule.peer_cidr is not None:
-            return [rule.peer_cidr]
-        if rule.peer_vm is not None:
-            return self._addresses_by_vm.get(rule.peer_vm, ())
-        if rule.peer_network is not None:
-            network = self._networks.get(rule.peer_network)
-            return () if network is None else network.subnets
-        return None
-
-
-def _allow_published_ports(nic: Nic) -> tuple[Rule, ...]:
-    published = sorted({(port.protocol, port.guest_port) for port in nic.publish})
-    return tuple(
-        Rule(action="allow", direction="in", protocol=protocol, ports=(port, port))
-        for protocol, port in published
-    )
+    def checkpoints(self, gateways: Collection[str]) -> Iterator[Checkpoint]:
+        for id, vm in sorted(self._directory.vms.items()) if gateways else ():
+            for nic in vm.nics:
+                record = self._reservations.get(nic.mac.lower())
+                if record and record.vm_id == id and needs_checkpoints(vm.firewall, nic):
+                    with self.skipping(f"the firewall of NIC {nic.mac}"):
+                        yield from checkpoints_of(
+                            vm.firewall, nic, record, self._directory, gateways
+                        )
 
 
 def _first_cause(exc: ValueError) -> str:

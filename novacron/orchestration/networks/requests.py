@@ -115,7 +115,11 @@ class AddFirewallRule(NewFirewallRule, OfVm):
 
 
 class RemoveFirewallRule(OfVm):
-    rule: int = Field(ge=1, le=1000, description="The rule's number, counted from 1.")
+    rule: int = Field(
+        ge=1,
+        le=2000,
+        description="The rule's number, counted from 1. The rules of published ports follow the others.",
+    )
 
 
 class EditFirewall(OfVm):

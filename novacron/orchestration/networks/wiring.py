@@ -47,7 +47,7 @@ class NetworkServices(FeatureServices):
             why_no_failover,
         )
         ports = PortSettings(host, Fence(context.hooks), self.host_networks.sync)
-        self.firewalls = Firewalls(inventory, catalog, ports)
+        self.firewalls = Firewalls(inventory, catalog, ports, self.host_networks, context.hooks)
         self.nics = Nics(host, vms.overlays, catalog, self.reservations, ports, vms.vms.view)
         self.networks = NetworkAdministration(
             context, catalog, inventory, self.reservations, self.host_networks, self.gateways

@@ -139,7 +139,21 @@ class Rule(Strict):
     protocol: Literal["tcp", "udp", "icmp", "any"]
     ports: tuple[PortNumber, PortNumber] | None = None
     peers: tuple[Subnet, ...] | None = None
-    """None matches any peer, and an empty tuple none."""
+    """None matches any peer, and an empty tuple none but those below."""
+    macs: tuple[Mac, ...] = ()
+    """NICs that match whichever IP address they use."""
+    link_local_macs: tuple[Mac, ...] = ()
+    """NICs that match at their IPv6 link-local addresses."""
+
+
+class Checkpoint(Strict):
+    """Inbound rules that a gateway applies to the connections that it forwards to a VM."""
+
+    addresses: tuple[Address, ...]
+    port: tuple[Literal["tcp", "udp"], PortNumber] | None = None
+    """None for all traffic to these addresses."""
+    rules: tuple[Rule, ...] = ()
+    policy: Policy = "allow"
 
 
 class Port(Strict):
@@ -166,6 +180,7 @@ class HostDescription(Strict):
     peers: tuple[Peer, ...] = ()
     networks: tuple[Annotated[Lan | PrivateNetwork, Field(discriminator="kind")], ...] = ()
     ports: tuple[Port, ...] = ()
+    checkpoints: tuple[Checkpoint, ...] = ()
 
     def private_networks(self) -> list[PrivateNetwork]:
         return [network for network in self.networks if isinstance(network, PrivateNetwork)]

@@ -173,6 +173,22 @@ def test_the_firewall_says_when_a_rule_changed_its_policy(vm: Run, rest: Answers
     assert "inbound connections are now denied" in vm("firewall web allow tcp:22")[1]
 
 
+def test_the_firewall_says_what_becomes_of_a_published_port(vm: Run, rest: Answers) -> None:
+    opening = firewall_view()["rules"][0] | {"number": 2, "traffic": "tcp:80", "peer": None}
+    with_open_port = firewall_view(effective=[opening | {"origin": "published"}], notes=[])
+    rest.by_path[f"{WEB}/firewall"] = (200, firewall_view(inbound="allow", rules=[]))
+    rest.by_path[f"{WEB}/firewall/rules"] = (200, with_open_port)
+    assert "tcp:80 stays open to everyone" in vm("firewall web allow tcp:22")[1]
+    rest.by_path[f"{WEB}/firewall"] = rest.by_path[f"{API}/vms/{VM}/firewall"] = 200, with_open_port
+    assert "allow tcp:80 from any (published)" in " ".join(vm("show web")[1].split())
+    rest.by_path[f"{WEB}/firewall/rules"] = (200, firewall_view(effective=[], notes=[]))
+    assert "tcp:80 now admits only" in vm("firewall web allow tcp:80 --from db")[1]
+
+
+def test_the_firewall_says_that_an_older_node_lists_no_implied_rules(vm: Run) -> None:
+    assert "older release" in vm("firewall web")[1]
+
+
 def test_the_firewall_names_the_nics_that_bypass_it(vm: Run, rest: Answers) -> None:
     assert "NOT filtered" not in vm("firewall web")[1]
     rest.by_path[f"{WEB}/firewall"] = (200, firewall_view() | {"unfiltered": ["user"]})

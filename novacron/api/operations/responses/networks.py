@@ -82,13 +82,40 @@ class FirewallRuleView(Response):
     )
 
 
+class EffectiveFirewallRule(Response):
+    """A rule as it is enforced. A rule of the user's may need several, which share its number."""
+
+    number: int | None = Field(description="The number that removes it; null if nothing does.")
+    origin: Literal["anti-spoofing", "implied", "rule", "published"]
+    action: Literal["allow", "deny"]
+    direction: Literal["in", "out", "both"] = Field(description="To the VM, from it, or both.")
+    traffic: str = Field(
+        description="As in a rule, or a name such as dhcp, which `reason` explains."
+    )
+    peer: str | None = Field(description="As in a rule, or gateway; null for any peer.")
+    addresses: list[str] = Field(
+        description="The IP addresses, subnets and MAC addresses by which the peer is recognised."
+    )
+    nics: list[str] = Field(
+        description="The NICs to which it applies, by network or MAC address; empty for all."
+    )
+    reason: str = Field(description="What it is for, or empty.")
+
+
 class VmFirewall(Response):
     """The filter on a VM's NICs in guest networks. The first matching rule decides."""
 
     vm: str = Field(description="The VM's name.")
     inbound: Literal["allow", "deny"] = Field(description="Policy for connections to the VM.")
     outbound: Literal["allow", "deny"] = Field(description="Policy for connections from the VM.")
-    rules: list[FirewallRuleView]
+    rules: list[FirewallRuleView] = Field(description="The rules that the user has set.")
     unfiltered: list[str] = Field(
         [], description="The VM's NICs that the firewall does not filter: `user`, or a bridge."
+    )
+    effective: list[EffectiveFirewallRule] = Field(
+        [],
+        description="Every rule that is enforced before the policies, in the order in which they decide.",
+    )
+    notes: list[str] = Field(
+        [], description="What else limits the VM's traffic, and where the rules fall short."
     )

@@ -7,14 +7,18 @@ dynamic sets hold because not every kernel tracks connections on a bridge.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final, Literal
+from typing import Final
 
 from novacron.vm.networks.description import Policy, Port, Rule, port_name
+from novacron.vm.networks.implied_rules import (
+    FIREWALL_RULES,
+    FLOW_TIMEOUT_SECONDS,
+    KNOWN_FLOWS,
+    Direction,
+    has_firewall,
+)
 from novacron.vm.networks.kernel.nftables import chain_text, set_text
 
-Direction = Literal["in", "out"]
-
-FLOW_TIMEOUT_SECONDS: Final = 120
 MAX_FLOWS: Final = 262_144  # per set, for all ports
 NEW_FLOWS_PER_SECOND: Final = 500
 """Per port and direction, so that a scan or a flood does not fill the sets."""
@@ -24,34 +28,12 @@ _PEER: Final = {"in": "s", "out": "d"}  # as in saddr and dport
 _GUEST: Final = {"in": "d", "out": "s"}
 _OPPOSITE: Final[dict[Direction, Direction]] = {"in": "out", "out": "in"}
 _ICMP: Final = {"ip": "icmp", "ip6": "icmpv6"}
-_ERRORS: Final = "destination-unreachable, time-exceeded, parameter-problem"
-_DISCOVERY: Final = (
-    "nd-router-solicit, nd-router-advert, nd-neighbor-solicit, nd-neighbor-advert, "
-    "mld-listener-query, mld-listener-report, mld-listener-done, mld2-listener-report"
-)
-_INFRASTRUCTURE: Final = {
-    "in": [
-        "meta protocol ip udp sport 67 udp dport 68 accept",
-        "ip6 daddr fe80::/64 udp dport 546 accept",
-        "oifname . ip saddr @gateways_ip accept",
-        "oifname . ip6 saddr @gateways_ip6 accept",
-    ],
-    "out": [
-        "meta protocol ip udp sport 68 udp dport 67 accept",
-        "meta protocol ip6 udp sport 546 udp dport 547 accept",
-        "meta l4proto { tcp, udp } th dport 53 iifname . ip daddr @gateways_ip accept",
-        "meta l4proto { tcp, udp } th dport 53 iifname . ip6 daddr @gateways_ip6 accept",
-    ],
-}
+_MAX_LINES_OF_MACS: Final = 4
 
 
 def firewall_text(ports: Iterable[Port]) -> Iterator[str]:
     """Yield the chains ``firewall_in`` and ``firewall_out`` for the ports in the set ``firewalled``."""
-    restricted = [
-        port
-        for port in ports
-        if "deny" in (port.inbound, port.outbound, *(rule.action for rule in port.rules))
-    ]
+    restricted = list(filter(has_firewall, ports))
     yield set_text("firewalled", "type ifname", (f'"{port_name(p.mac)}"' for p in restricted))
     for direction in _OPPOSITE:
         yield from _flow_sets(direction)
@@ -59,7 +41,9 @@ def firewall_text(ports: Iterable[Port]) -> Iterator[str]:
         chains: dict[tuple[str, ...], str] = {}  # ports with the same rules share a chain
         verdicts = []
         for port in restricted:
-            name = chains.setdefault(_rules(port, direction), f"rules_{direction}_{len(chains)}")
+            policy = port.inbound if direction == "in" else port.outbound
+            rules = rules_text(port.rules, direction, policy, allow=f"goto allow_{direction}")
+            name = chains.setdefault(rules, f"rules_{direction}_{len(chains)}")
             verdicts.append(f'"{port_name(port.mac)}" : goto {name}')
         yield chain_text(f"allow_{direction}", _remember_flow(direction))
         yield from (chain_text(name, rules) for rules, name in chains.items())
@@ -100,32 +84,31 @@ def _match_flow(name: str, protocol: str, icmp_type: str) -> str:
 
 
 def _before_rules(direction: Direction) -> Iterator[str]:
-    yield "tcp flags & (syn | ack) != syn accept"
-    yield "ether type { arp, 0x8035 } accept"
-    yield "meta protocol { ip, ip6 } jump whole_headers"
-    # Only the first fragment has the ports, and the others are useless without it.
-    yield "ip frag-off & 0x1fff != 0 accept"
-    yield "meta protocol ip6 frag frag-off != 0 accept"
+    for rule in FIREWALL_RULES:
+        for statement in rule.statements.get(direction, ()):
+            yield from _accept_replies(direction) if statement == KNOWN_FLOWS else [statement]
+    yield f"{_PORT[direction]} vmap @rules_{direction}"
+
+
+def _accept_replies(direction: Direction) -> Iterator[str]:
     for name, protocol, key in _flows(direction):
         flows = f"@{name}_{_OPPOSITE[direction]}"
         reply = _match_flow(name, protocol, "echo-reply")
         yield f"{reply} {key} {flows} update {flows} {{ {key} }} accept"
-    yield f"icmp type {{ {_ERRORS} }} accept"
-    yield f"icmpv6 type {{ {_ERRORS}, packet-too-big, {_DISCOVERY} }} accept"
-    yield "ip protocol igmp ip ttl 1 accept"
-    yield from _INFRASTRUCTURE[direction]
-    yield f"{_PORT[direction]} vmap @rules_{direction}"
 
 
-def _rules(port: Port, direction: Direction) -> tuple[str, ...]:
-    verdicts: dict[Policy, str] = {"allow": f"goto allow_{direction}", "deny": "drop"}
+def rules_text(
+    rules: Iterable[Rule], direction: Direction, policy: Policy, *, allow: str
+) -> tuple[str, ...]:
+    """Return the lines of a chain for the *rules* of one direction; *allow* is that verdict."""
+    verdicts: dict[Policy, str] = {"allow": allow, "deny": "drop"}
     lines = [
         f"{peer}{_traffic(rule)}{verdicts[rule.action]}"
-        for rule in port.rules
+        for rule in rules
         if rule.direction == direction
         for peer in _peers(rule)
     ]
-    return (*lines, verdicts[port.inbound if direction == "in" else port.outbound])
+    return (*lines, verdicts[policy])
 
 
 def _peers(rule: Rule) -> list[str]:
@@ -133,11 +116,16 @@ def _peers(rule: Rule) -> list[str]:
     if rule.peers is None:
         return [""]
     field = f"{_PEER[rule.direction]}addr"
+    macs = rule.macs if len(rule.macs) <= _MAX_LINES_OF_MACS else [f"{{ {', '.join(rule.macs)} }}"]
     return [
-        f"ip {field} {peer} "
-        if peer.version == 4
-        else f"ip6 {field} {peer.network_address.exploded}/{peer.prefixlen} "
-        for peer in rule.peers
+        *(
+            f"ip {field} {peer} "
+            if peer.version == 4
+            else f"ip6 {field} {peer.network_address.exploded}/{peer.prefixlen} "
+            for peer in rule.peers
+        ),
+        *(f"ether {field} {mac} " for mac in macs),
+        *(f"ether {field} {mac} ip6 {field} fe80::/10 " for mac in rule.link_local_macs),
     ]
 
 

@@ -22,6 +22,7 @@ from novacron.vm.networks.description import (
     gateway_mac,
     port_name,
 )
+from novacron.vm.networks.kernel.checkpoints import checkpoints_text
 from novacron.vm.networks.kernel.gateway_plan import DNS_PORT, GatewayPlan
 from novacron.vm.networks.kernel.nat import ANY_BRIDGE, IP, TCP_OR_UDP
 from novacron.vm.networks.kernel.nftables import chain_text, set_text
@@ -60,6 +61,7 @@ def inet_text(
     arriving, local, forwarded = [], [], ["iifname . oifname @same_bridge accept"]
     if plans:
         parts += [*_gateway_sets(description, plans), *_gateway_chains(plans, interface_names)]
+        parts += checkpoints_text(description.checkpoints)
         arriving.append(f"iifname {ANY_BRIDGE} goto guest_to_host")
         local.append("ip6 saddr @outside6 ip6 saddr != @leased_addresses drop")
         if (uid := _uid(QEMU_USER)) is not None:

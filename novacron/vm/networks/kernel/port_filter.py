@@ -1,6 +1,7 @@
 """Filters the frames from and to the VMs' taps: anti-spoofing, firewalls and MSS clamping.
 
-Ports are looked up in sets, so a frame costs the same however many there are.
+Ports are looked up in sets, so a frame costs the same however many there are. `vm firewall` describes
+what is dropped here with ``implied_rules.dropped_frames``; change both together.
 """
 
 from __future__ import annotations
@@ -8,7 +9,6 @@ from __future__ import annotations
 import socket
 from collections import defaultdict
 from collections.abc import Iterator
-from ipaddress import IPv6Address
 from typing import Final
 
 from novacron.vm.networks.description import (
@@ -18,6 +18,11 @@ from novacron.vm.networks.description import (
     PrivateNetwork,
     gateway_mac,
     port_name,
+)
+from novacron.vm.networks.implied_rules import (
+    ROUTER_LINK_LOCAL,
+    gateway_addresses,
+    unpinned_versions,
 )
 from novacron.vm.networks.kernel import beacons
 from novacron.vm.networks.kernel.firewall import firewall_text
@@ -34,7 +39,6 @@ _DROP_BRIDGE_CONTROL: Final = "ether daddr 01:80:c2:00:00:00/44 drop"  # STP, LA
 # nft 1.0.6 has no names for these fields.
 _TARGET: Final = "@th,64,128"  # of a neighbour solicitation or advertisement
 _DHCP_CLIENT: Final = "@th,288,48"
-_ROUTER_LINK_LOCAL: Final = IPv6Address("fe80::1")
 # Nearly all traffic, and no firewall judges it. The other rules would accept it too, but at a cost
 # of some percent of the throughput.
 _ESTABLISHED: Final = "meta l4proto tcp @th,104,8 & 0x2 == 0"
@@ -80,7 +84,6 @@ _CHAINS: Final = {
         "drop",
     ],
     "check_ip": [
-        "meta l4proto tcp iifname . ip saddr @addresses_ip return",
         "jump whole_headers",
         "udp dport 68 drop",
         "udp dport 67 goto check_dhcp_client",
@@ -99,7 +102,6 @@ _CHAINS: Final = {
         "drop",
     ],
     "check_ip6": [
-        "meta l4proto tcp iifname . ip6 saddr @addresses_ip6 return",
         "jump whole_headers",
         "udp dport 546 drop",
         "icmpv6 type { nd-router-advert, nd-redirect } drop",
@@ -109,13 +111,13 @@ _CHAINS: Final = {
         "ip6 saddr :: icmpv6 type { mld-listener-report, mld2-listener-report } return",
         "iifname . ip6 saddr @addresses_ip6 return",
         # Guests choose their link-local addresses at random.
-        f"ip6 saddr fe80::/64 ip6 saddr != {_ROUTER_LINK_LOCAL} iifname . ip6 saddr != @gateways_ip6 return",
+        f"ip6 saddr fe80::/64 ip6 saddr != {ROUTER_LINK_LOCAL} iifname . ip6 saddr != @gateways_ip6 return",
         "drop",
     ],
     "check_target": [
         f"iifname . {_TARGET} @targets return",
         f"iifname . {_TARGET} @gateway_targets drop",
-        f"@th,64,64 0xfe80000000000000 {_TARGET} != {int(_ROUTER_LINK_LOCAL):#x} return",
+        f"@th,64,64 0xfe80000000000000 {_TARGET} != {int(ROUTER_LINK_LOCAL):#x} return",
         "drop",
     ],
     "check_guest": [
@@ -226,10 +228,7 @@ def _elements(port: Port, network: PrivateNetwork | None) -> Iterator[tuple[str,
     yield "known", ""
     if network is not None:
         yield "clamps", f" : jump mtu_{network.mtu}"
-        gateways = [router.ip for router in network.routers]
-        if any(address.version == 6 for address in gateways):
-            gateways += [_ROUTER_LINK_LOCAL, _link_local(gateway_mac(network.id))]
-        for address in gateways:
+        for address in gateway_addresses(network):
             yield f"gateways_{_IP[address.version]}", f" . {address.exploded}"
             if address.version == 6:
                 yield "gateway_targets", f" . {int(address):#x}"
@@ -243,13 +242,5 @@ def _elements(port: Port, network: PrivateNetwork | None) -> Iterator[tuple[str,
         yield f"senders_{_IP[address.version]}", f" . {port.mac} . {address.exploded}"
         if address.version == 6:
             yield "targets", f" . {int(address):#x}"
-    if network is None:
-        for version in sorted(_IP.keys() - {address.version for address in port.addresses}):
-            yield f"unpinned_{_IP[version]}", ""
-
-
-def _link_local(mac: str) -> IPv6Address:
-    """Return the address that Linux derives from *mac* (modified EUI-64)."""
-    octets = bytes.fromhex(mac.replace(":", ""))
-    identifier = bytes([octets[0] ^ 2]) + octets[1:3] + b"\xff\xfe" + octets[3:]
-    return IPv6Address(b"\xfe\x80" + bytes(6) + identifier)
+    for version in unpinned_versions(port, network):
+        yield f"unpinned_{_IP[version]}", ""

@@ -54,7 +54,15 @@ function nicTable(vm) {
   return table(columns, vm.nics, "No NICs.");
 }
 
+const OLDER_RELEASE = "the VM's node runs an older release, which also allows published ports, the gateway, replies and DHCP without listing them";
+
+function details({ peer, addresses, reason }) {
+  const isResolved = peer && addresses && addresses.join() !== peer;
+  return [isResolved && `at ${addresses.join(", ") || "no address"}`, reason].filter(Boolean).join("; ");
+}
+
 function firewallSection(vm, firewall) {
+  const rules = firewall.effective ?? firewall.rules;
   const route = `${vmPath(vm)}/firewall`;
   const addRule = () =>
     openForm(
@@ -65,7 +73,7 @@ function firewallSection(vm, firewall) {
         field("Traffic", "traffic", { required: true, hint: "tcp:PORT, udp:FIRST-LAST, tcp, udp, icmp or any" }),
         field("Peer", "peer", { placeholder: "Any", hint: "A VM's name, network:NAME, an address or a subnet" }),
         field("Position", "position", { type: "number", min: 1, parse: Number, placeholder: "Last" }),
-        h("p", {}, "If a direction's first rule allows, all other connections in that direction are denied."),
+        h("p", {}, "If a direction's first rule allows, that direction's policy becomes deny. A rule that allows a published port replaces the rule that opens it to everyone."),
       ],
       (request) => post(`${route}/rules`, request),
     );
@@ -83,16 +91,21 @@ function firewallSection(vm, firewall) {
       call("DELETE", `${route}/rules/${rule.number}`),
     );
   const columns = [
-    { title: "Rule", value: (rule) => rule.number },
-    { title: "Action", value: (rule) => `${rule.action} ${rule.direction}bound` },
+    { title: "Rule", value: (rule) => rule.number ?? "Implied" },
+    { title: "Action", value: (rule) => `${rule.action} ${rule.direction === "both" ? "both ways" : `${rule.direction}bound`}` },
     { title: "Traffic", value: (rule) => rule.traffic },
     { title: "Peer", value: (rule) => rule.peer ?? "any" },
-    { end: true, cell: (rule) => actionButton("Remove rule", () => remove(rule)) },
+    { title: "NIC", minor: true, value: (rule) => rule.nics?.join(", ") || "all" },
+    { title: "Details", long: true, value: details },
+    // The first line of a rule stands for all of them.
+    { end: true, cell: (rule) => rule.number && rules.find((one) => one.number === rule.number) === rule && actionButton("Remove rule", () => remove(rule)) },
   ];
   return [
     row(actionButton("Add rule", addRule, "primary"), actionButton("Edit policy", editPolicy), actionButton("Reset", reset)),
-    table(columns, firewall.rules, "No rules."),
+    table(columns, rules, "No rules."),
     note(`Without a matching rule: ${firewall.inbound} inbound, ${firewall.outbound} outbound`),
+    firewall.unfiltered?.length > 0 && warning(`Not filtered: the NIC on ${firewall.unfiltered.join(" and ")}`),
+    (firewall.notes ?? [OLDER_RELEASE]).map((text) => h("p", {}, `Note: ${text}.`)),
   ];
 }
 
