@@ -31,6 +31,7 @@ from novacron.vm.networks.description import (
     Port,
     PrivateNetwork,
     Rule,
+    Zone,
 )
 from novacron.vm.spec import Firewall, FirewallRule, Nic
 
@@ -99,11 +100,14 @@ class _Builder:
         self._networks = networks
         self._by_network: dict[str | None, list[tuple[str, NicRecord]]] = defaultdict(list)
         self._addresses_by_vm: dict[str, list[str]] = defaultdict(list)
+        self._private_by_vm: dict[str, set[str]] = defaultdict(set)
         self._reservations = reservations
         self._outside = {one for net in networks.values() for one in net.outside_addresses}
         for mac, record in sorted(reservations.items()):
             self._by_network[record.network].append((mac, record))
             self._addresses_by_vm[record.vm_id] += record.addresses
+            if (network := networks.get(record.network or "")) and network.kind == "private":
+                self._private_by_vm[record.vm_id].add(network.name)
 
     @contextmanager
     def skipping(self, subject: str) -> Iterator[None]:
@@ -138,6 +142,9 @@ class _Builder:
                     mac=mac,
                     addresses=tuple(map(ip_address, record.addresses)),
                     default_route=record.default_route,
+                    other_networks=tuple(
+                        sorted(self._private_by_vm[record.vm_id] - {network.name})
+                    ),
                 )
                 hosts.append(host)
                 for port in record.publish:
@@ -158,7 +165,18 @@ class _Builder:
             dns=tuple(map(ip_address, network.dns)),
             hosts=tuple(hosts),
             forwards=tuple(forwards.values()),
+            other_zones=tuple(
+                map(self._zone, sorted({name for host in hosts for name in host.other_networks}))
+            ),
         )
+
+    def _zone(self, network: str) -> Zone:
+        hosts = []
+        for mac, record in self._by_network[network]:
+            with self.skipping(f"the reservation of NIC {mac}"):
+                addresses = tuple(map(ip_address, record.addresses))
+                hosts.append(Host(name=record.vm_name, mac=mac, addresses=addresses))
+        return Zone(network=network, hosts=tuple(hosts))
 
     def peer(self, node: NodeRecord, gateways: Iterable[str]) -> Peer:
         published = []

@@ -93,6 +93,15 @@ class Host(Strict):
     addresses: tuple[Address, ...]
     default_route: bool = True
     """False if an earlier NIC of the VM provides the default route."""
+    other_networks: tuple[HostName, ...] = ()
+    """The VM's other private networks, whose names it may resolve here too."""
+
+
+class Zone(Strict):
+    """The names of another private network."""
+
+    network: HostName
+    hosts: tuple[Host, ...]
 
 
 class Forward(Strict):
@@ -115,6 +124,8 @@ class Gateway(Strict):
     """Upstream servers; empty for the host's."""
     hosts: tuple[Host, ...] = ()
     forwards: tuple[Forward, ...] = ()
+    other_zones: tuple[Zone, ...] = ()
+    """Those of the hosts' other networks."""
 
 
 class PrivateNetwork(Strict):

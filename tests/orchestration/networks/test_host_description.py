@@ -35,6 +35,23 @@ def test_only_the_gateway_gets_hosts_and_forwards():
     assert [(one.port, str(one.target)) for one in gateway.forwards] == [(443, "10.1.0.5")]
 
 
+def test_a_gateway_gets_the_names_of_its_guests_other_private_networks():
+    def nic(vm, network):
+        return NicRecord(vm_id=vm[0], vm_name=vm, network=f"net{network}", addresses=("10.0.0.9",))
+
+    nics = [nic("web", 2), nic("web", 4), nic("db", 2), nic("db", 3), nic("proxy", 1)]
+    networks = {f"net{number}": private_network(number) for number in (2, 3, 4)}
+    networks["net4"] = networks["net4"].model_copy(update={"kind": "lan", "bridge": "br0"})
+    by_mac = {f"52:54:00:00:01:0{number}": one for number, one in enumerate(nics)}
+    gateway = describe(networks, by_mac, gateways=["net1"]).description.networks[0].gateway
+    assert {one.name: one.other_networks for one in gateway.hosts} == {
+        "web": ("net2",),
+        "proxy": (),
+    }
+    [zone] = gateway.other_zones
+    assert (zone.network, [host.name for host in zone.hosts]) == ("net2", ["web", "db"])
+
+
 def test_peers_resolve_and_published_ports_pass_after_the_rules():
     rules = (
         FirewallRule(action="deny", peer_cidr="198.51.100.7"),

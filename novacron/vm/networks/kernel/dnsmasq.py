@@ -1,6 +1,6 @@
-"""One dnsmasq for each active gateway: DHCP, router advertisements and DNS.
+"""The dnsmasq of each active gateway, for DHCP, router advertisements and DNS, and those of its views.
 
-It outlives the network service, so that a restart interrupts nothing, but not the gateway's lease.
+Each outlives the network service, so that a restart interrupts nothing, but not the gateway's lease.
 """
 
 from __future__ import annotations
@@ -15,17 +15,28 @@ import signal
 import socket
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
 from novacron.durable import make_directory, write_atomically
 from novacron.vm.errors import VmUnavailableError
-from novacron.vm.networks.description import DNS_SUFFIX, Gateway, PrivateNetwork, bridge_name
+from novacron.vm.networks.description import (
+    DNS_SUFFIX,
+    Gateway,
+    PrivateNetwork,
+    Zone,
+    bridge_name,
+)
 from novacron.vm.networks.kernel.commands import TIMEOUT_SECONDS, require_program
-from novacron.vm.networks.kernel.gateway_plan import DNS_PORT
+from novacron.vm.networks.kernel.dns_views import View, plan_views
+from novacron.vm.networks.kernel.gateway_plan import DNS_PORT, GatewayPlan
 from novacron.vm.networks.kernel.isolation import ROUTER_LIFETIME_SECONDS
 
+_Files = dict[str, list[str]]
+"""The lines of each file. All but the options are named after their option, and can be reloaded."""
+_OPTIONS: Final = "dnsmasq.conf"
+_RESERVATIONS: Final = "dhcp-hostsfile"
 _LEASE: Final = "7d"
 _RENEWAL_SECONDS: Final = 3600  # so that changed options reach the guests
 _PUBLIC_DIRECTORY: Final = Path("/run/novacron-dnsmasq")
@@ -61,18 +72,45 @@ def files_directory(state_directory: Path) -> Path:
     return _PUBLIC_DIRECTORY / hashlib.sha256(os.fsencode(path)).hexdigest()[:16]
 
 
-def configuration(network: PrivateNetwork, gateway: Gateway) -> dict[str, str]:
-    """Return the text of each of dnsmasq's files, by name."""
-    bridge, domain = bridge_name(network.id), f"{network.name}.{DNS_SUFFIX}".lower()
+def _domain(network: str) -> str:
+    return f"{network}.{DNS_SUFFIX}".lower()
+
+
+def _dns_files(plan: GatewayPlan, networks: Sequence[PrivateNetwork], view: View) -> _Files:
+    """Return the files of a DNS server that passes on no question about any of *networks*."""
+    gateway = plan.gateway
     options = [
-        f"interface={bridge}",
+        f"interface={plan.bridge}",
+        # Its sockets are bound to the bridge's index, which changes when a deleted bridge is repaired.
+        f"# interface index {socket.if_nametoindex(plan.bridge)}",
         "except-interface=lo",
         "bind-interfaces",
-        f"port={DNS_PORT}",
+        f"port={view.port}",
         "user=nobody",
         "no-hosts",
         "domain-needed",
-        f"local=/{domain}/",
+        *(f"server={server}" for server in gateway.dns),
+    ]
+    if gateway.dns or not gateway.nat:  # the host's resolver would be a way out
+        options.append("no-resolv")
+    # Not among the options, so that a new network needs no restart.
+    local = [f"server=/{_domain(network.name)}/" for network in networks]
+    local += [f"rev-server={router.network}" for one in networks for router in one.routers]
+    names = []
+    taken: set[str] = set()
+    for zone in (Zone(network=plan.network.name, hosts=gateway.hosts), *view.zones):
+        for host in zone.hosts:
+            # Without the domain, a VM named like a public host would receive that host's traffic.
+            short = "" if "." in host.name or host.name.lower() in taken else f" {host.name}"
+            names += [f"{a} {host.name}.{_domain(zone.network)}{short}" for a in host.addresses]
+        taken |= {host.name.lower() for host in zone.hosts}
+    return {_OPTIONS: options, "servers-file": local, "addn-hosts": names}
+
+
+def _with_dhcp(files: _Files, network: PrivateNetwork, gateway: Gateway) -> _Files:
+    bridge, domain = bridge_name(network.id), _domain(network.name)
+    options = [
+        *files[_OPTIONS],
         "leasefile-ro",
         "dhcp-authoritative",
         "dhcp-ignore=tag:!known",
@@ -83,13 +121,9 @@ def configuration(network: PrivateNetwork, gateway: Gateway) -> dict[str, str]:
         "quiet-dhcp",
         "quiet-dhcp6",
         "quiet-ra",
-        *(f"server={server}" for server in gateway.dns),
     ]
-    if gateway.dns or not gateway.nat:  # the host's resolver would be a way out
-        options.append("no-resolv")
     for router in network.routers:
         subnet = router.network
-        options.append(f"rev-server={subnet}")
         if router.version == 4:
             options += [
                 f"dhcp-range={subnet.network_address},static,{subnet.netmask},{_LEASE}",
@@ -110,7 +144,7 @@ def configuration(network: PrivateNetwork, gateway: Gateway) -> dict[str, str]:
                 # Guests renew with the server that has this identity, on whichever node it is.
                 f"dhcp-duid=32473,{network.id.to_bytes(3).hex(':')}",
             ]
-    reservations, host_options, names = [], [], []
+    reservations, host_options = [], []
     for host in gateway.hosts:
         tag = host.mac.replace(":", "")
         fields = [host.mac, f"set:{tag}", *([] if host.default_route else ["set:no-default-route"])]
@@ -118,40 +152,71 @@ def configuration(network: PrivateNetwork, gateway: Gateway) -> dict[str, str]:
         reservations.append(",".join(fields))
         # Not in the reservation, where dnsmasq would misread names such as "ignore", "5m" or "a.b".
         host_options.append(f'tag:{tag},12,"{host.name}"')
-        # Without the domain, a VM named like a public host would receive that host's traffic.
-        short = "" if "." in host.name else f" {host.name}"
-        names += [f"{address} {host.name}.{domain}{short}" for address in host.addresses]
-    files = {
-        "dnsmasq.conf": options,
-        "dhcp-hostsfile": reservations,
-        "dhcp-optsfile": host_options,
-        "addn-hosts": names,
-    }
-    return {name: "".join(f"{line}\n" for line in lines) for name, lines in files.items()}
+    return files | {_OPTIONS: options, _RESERVATIONS: reservations, "dhcp-optsfile": host_options}
 
 
 class Dnsmasq:
-    """The server whose files are in *directory*, whichever process started it. Raises OSError."""
+    """The servers whose files are in *directory*, whichever process started them. Raises OSError."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._main = _Server(directory)
+        self._views = {path.name: _Server(path) for path in directory.glob("view-*")}
+        self._served: object = None
+
+    def sync(
+        self, plan: GatewayPlan, networks: Sequence[PrivateNetwork], remaining_seconds: float
+    ) -> None:
+        """Start, reload or restart them as needed. Raises VmUnavailableError if one does not start.
+
+        *networks* are all private networks, whose names and addresses the outside never hears of.
+        """
+        wanted = plan.network, list(networks), socket.if_nametoindex(plan.bridge)
+        if wanted == self._served and all(one.is_running() for one in self._servers()):
+            return
+        self._served = None
+        views = {f"view-{view.port}": view for view in plan_views(plan.gateway)}
+        for name in self._views.keys() - views.keys():
+            self._views.pop(name).stop()
+        files = _dns_files(plan, networks, View(DNS_PORT, (), ()))
+        files = _with_dhcp(files, plan.network, plan.gateway)
+        self._main.sync(files, plan.network, remaining_seconds)
+        for name, view in views.items():
+            server = self._views.setdefault(name, _Server(self._directory / name))
+            server.sync(_dns_files(plan, networks, view), plan.network, remaining_seconds)
+        self._served = wanted
+
+    def extend(self, remaining_seconds: float) -> None:
+        """Let them run for that long, even if no network service is left to stop them."""
+        for server in self._servers():
+            server.extend(remaining_seconds)
+
+    def stop(self) -> None:
+        """End them and delete their files."""
+        for server in self._servers():
+            server.stop()
+
+    def _servers(self) -> list[_Server]:
+        return [*self._views.values(), self._main]
+
+
+class _Server:
+    """One dnsmasq process."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._child: subprocess.Popen[bytes] | None = None
-        self._served: tuple[PrivateNetwork, int] | None = None
 
-    def sync(self, network: PrivateNetwork, gateway: Gateway, remaining_seconds: float) -> None:
-        """Start, reload or restart it as needed. Raises VmUnavailableError if it does not start."""
+    def is_running(self) -> bool:
+        return self._server() is not None
+
+    def sync(self, lines: _Files, network: PrivateNetwork, remaining_seconds: float) -> None:
         server = self._server()
-        index = socket.if_nametoindex(bridge_name(network.id))
-        if server is not None and (network, index) == self._served:
-            return
-        self._served = None
-        files = configuration(network, gateway)
-        # Its sockets are bound to the bridge's index, which changes when a deleted bridge is repaired.
-        files["dnsmasq.conf"] += f"# interface index {index}\n"
+        files = {name: "".join(f"{line}\n" for line in lines[name]) for name in lines}
         old = {name: self._read(name) for name in files}
         # It remembers leases in memory, and would not give a released address to another NIC.
-        released = set(old["dhcp-hostsfile"].split()) - set(files["dhcp-hostsfile"].split())
-        if released or old["dnsmasq.conf"] != files["dnsmasq.conf"]:
+        released = set(old.get(_RESERVATIONS, "").split()) - set(lines.get(_RESERVATIONS, ()))
+        if released or old[_OPTIONS] != files[_OPTIONS]:
             server = None
         if server is None:
             self._kill()
@@ -163,19 +228,16 @@ class Dnsmasq:
             (self._directory / name).chmod(0o644)
         self.extend(remaining_seconds)
         if server is None:
-            self._start(network)
+            self._start(network, [name for name in files if name != _OPTIONS])
         else:
             os.kill(server, signal.SIGHUP)
-        self._served = network, index
 
     def extend(self, remaining_seconds: float) -> None:
-        """Let it run for that long, even if no network service is left to stop it."""
         until = float(Path("/proc/uptime").read_text().split()[0]) + remaining_seconds
         with contextlib.suppress(FileNotFoundError):
             write_atomically(self._directory / "until", f"{int(until)}\n".encode())
 
     def stop(self) -> None:
-        """End it and delete its files."""
         self._kill()
         shutil.rmtree(self._directory, ignore_errors=True)
         if self._directory.parent.parent == _PUBLIC_DIRECTORY:
@@ -188,14 +250,14 @@ class Dnsmasq:
         for path in (*public, parent, self._directory):
             path.chmod(path.stat().st_mode | 0o011)
 
-    def _start(self, network: PrivateNetwork) -> None:
+    def _start(self, network: PrivateNetwork, reloaded: Sequence[str]) -> None:
         directory = self._directory
         command = [
             require_program("dnsmasq"),
             "--keep-in-foreground",
-            f"--conf-file={directory}/dnsmasq.conf",
+            f"--conf-file={directory}/{_OPTIONS}",
             f"--pid-file={directory}/pid",
-            *(f"--{n}={directory}/{n}" for n in ("dhcp-hostsfile", "dhcp-optsfile", "addn-hosts")),
+            *(f"--{name}={directory}/{name}" for name in reloaded),
         ]
         for name in ("pid", "group", "lock"):
             (directory / name).unlink(missing_ok=True)

@@ -162,7 +162,7 @@ class Gateways:
                 self._announcements[network] = _announce(plan, pending.get(network, []))
         with _noting(problems, *self._active):
             self._forwarding.enable(plans)
-        self._sync_servers(problems)
+        self._sync_servers(description, problems)
         for plan in changed:  # last, because it takes long with many connections
             with _noting(problems, plan.network.id):
                 conntrack.refresh_connections(plan)
@@ -300,14 +300,14 @@ class Gateways:
             _ip([*commands, f"link set {plan.bridge} address {gateway_mac(plan.network.id)}"])
         self._write_addresses([plan])
 
-    def _sync_servers(self, problems: dict[int, VmError]) -> None:
+    def _sync_servers(self, description: HostDescription, problems: dict[int, VmError]) -> None:
         for network in set(self._servers) - set(self._active):
             self._servers[network].stop()
             del self._servers[network]
         for network, plan in self._active.items():
             server = self._servers.setdefault(network, Dnsmasq(self._files / f"dnsmasq-{network}"))
             with _noting(problems, network):
-                server.sync(plan.network, plan.gateway, self._remaining(network))
+                server.sync(plan, description.private_networks(), self._remaining(network))
 
 
 def _now() -> float:

@@ -22,6 +22,7 @@ from novacron.vm.networks.description import (
     gateway_mac,
     port_name,
 )
+from novacron.vm.networks.kernel.dns_views import redirection_text
 from novacron.vm.networks.kernel.gateway_plan import DNS_PORT, GatewayPlan
 from novacron.vm.networks.kernel.nat import ANY_BRIDGE, IP, TCP_OR_UDP
 from novacron.vm.networks.kernel.nftables import chain_text, set_text
@@ -82,6 +83,7 @@ def inet_text(
     tunnels_in, tunnels_out = _tunnel_rules(description)
     return [
         *parts,
+        *redirection_text(plans),
         _hook("prerouting", [untracked], priority=-300),
         _hook("input", [*arriving, *tunnels_in]),
         _hook("forward", [*forwarded, *transit_rules]),

@@ -12,11 +12,14 @@ from ipaddress import ip_address
 import pytest
 
 from bench.lab.netns import Namespace
+from novacron.vm.networks.description import Gateway, PrivateNetwork
+from novacron.vm.networks.kernel.dns_views import MAX_VIEWS, plan_views
 from tests.vm.networks.kernel.gateway_fixtures import site as site
 from tests.vm.networks.kernel.gateway_fixtures import with_br_netfilter
 from tests.vm.networks.kernel.gateway_site import (
     BACKEND,
     OTHER,
+    VERSIONS,
     Site,
     eventually,
     gateway,
@@ -153,6 +156,71 @@ def test_names_resolve_beside_the_hosts_own_dns_server(site: Site) -> None:
     assert site.a.describe(network(BACKEND, gateway(hosts=[successor])), other) == {}
     assert offer(site, web, mac(50))[0] == private(4, 5)
     assert resolve(site, web, "web") == b""
+
+
+def test_a_guest_resolves_the_names_of_its_own_networks_and_no_others(site: Site) -> None:
+    web, proxy = site.guest(site.b, 5), site.guest(site.b, 6)
+    upstream = site.listen(site.outside, 53, UDP)
+    # Like a host's firewall that admits only the documented port.
+    site.a.namespace.run(
+        [
+            "nft",
+            "add table inet host; add chain inet host input { type filter hook input priority 10; };"
+            'add rule inet host input iifname "ncb*" meta l4proto { tcp, udp } th dport != 10053 drop',
+        ]
+    )
+
+    def in_other(name: str, number: int) -> dict:
+        addresses = [private(version, number, OTHER) for version in VERSIONS]
+        return {"name": name, "mac": mac(number, OTHER), "addresses": addresses}
+
+    def networks(*others: str, zone: tuple[dict, ...] = ()) -> tuple[PrivateNetwork, ...]:
+        hosts = [reservation("web", 5, other_networks=others), reservation("proxy", 6)]
+        zones = [{"network": "other", "hosts": [in_other("web", 5), in_other("db", 9), *zone]}]
+        return network(BACKEND, gateway(hosts=hosts, other_zones=zones)), network(OTHER)
+
+    def servers() -> set[str]:
+        return set(re.findall(r'"dnsmasq",pid=(\d+)', site.a.namespace.run(["ss", "-lunp"])))
+
+    site.a.serve(*networks("other"))
+    for version, kind in (4, A), (6, AAAA):
+        db = ip_address(private(version, 9, OTHER))
+        for name in "db", "db.other.internal":
+            assert resolve(site, web, name, kind, version) == db.packed
+            assert resolve(site, proxy, name, kind, version) == b""
+        assert resolve(site, web, db.reverse_pointer, PTR) == labels("db.other.internal")
+        assert resolve(site, proxy, db.reverse_pointer, PTR) == b""
+    assert resolve(site, web, "web") == socket.inet_aton(private(4, 5)), "its own network's wins"
+    assert resolve(site, web, "proxy.backend.internal") == socket.inet_aton(private(4, 6))
+    assert resolve(site, web, "missing.other.internal") == b""
+    with site.open(web, private(4, 1)) as stream:
+        stream.connect((private(4, 1), 53))
+        stream.sendall(len(question("db", A)).to_bytes(2) + question("db", A))
+        assert stream.recv(2000).endswith(socket.inet_aton(private(4, 9, OTHER)))
+    # The first question that leaves is about the site's own domain.
+    for guest in web, proxy:
+        site.send(guest, private(4, 1), 53, question("wiki.corp.internal", A))
+        assert labels("wiki.corp.internal") in upstream.recv(2000)
+
+    eventually(lambda: len(servers()) == 2)
+    before = servers()
+    site.a.restart()
+    site.a.serve(*networks("other", zone=(in_other("cache", 10),)))
+    eventually(lambda: resolve(site, web, "cache.other.internal"))
+    assert servers() == before
+    assert site.a.describe(*networks()) == {}
+    assert resolve(site, web, "db.other.internal") == b""
+    assert len(servers()) == 1
+
+
+def test_each_set_of_further_networks_gets_one_view_up_to_the_limit() -> None:
+    names = [f"net{number}" for number in range(MAX_VIEWS + 1)]
+    hosts = [reservation("vm", n, other_networks=[name]) for n, name in enumerate(names, 2)]
+    hosts += [reservation("twin", 200, other_networks=names[:1]), reservation("alone", 201)]
+    zones = [{"network": name, "hosts": []} for name in names]
+    views = plan_views(Gateway.model_validate({"hosts": hosts, "other_zones": zones}))
+    assert len({view.port for view in views}) == len(views) == MAX_VIEWS
+    assert list(map(str, views[0].clients)) == [private(v, n) for n in (2, 200) for v in VERSIONS]
 
 
 def test_a_server_that_cannot_start_is_reported_and_retried(site: Site) -> None:

@@ -1,0 +1,77 @@
+"""Lets a gateway answer each guest for all of that guest's networks, and for no other.
+
+dnsmasq gives every client the same answers. So the guests that share the same further networks get
+a DNS server of their own, a *view*, to which their queries are redirected by source address.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Final
+
+from novacron.record import Record
+from novacron.vm.networks.description import Address, Gateway, Zone
+from novacron.vm.networks.kernel.gateway_plan import DNS_PORT, GatewayPlan
+from novacron.vm.networks.kernel.nat import IP
+from novacron.vm.networks.kernel.nftables import chain_text
+
+MAX_VIEWS: Final = 128
+"""Per gateway, since each is a process. The guests of further ones get the network's own names."""
+FIRST_VIEW_PORT: Final = 10400
+
+
+class View(Record):
+    port: int
+    clients: tuple[Address, ...]
+    zones: tuple[Zone, ...]
+    """The other networks whose names it has."""
+
+
+def plan_views(gateway: Gateway) -> tuple[View, ...]:
+    zones = {zone.network: zone for zone in gateway.other_zones}
+    clients: dict[tuple[str, ...], list[Address]] = defaultdict(list)
+    for host in gateway.hosts:
+        if names := tuple(sorted(zones.keys() & host.other_networks)):
+            clients[names] += host.addresses
+    views: dict[int, View] = {}
+    for names in sorted(clients)[:MAX_VIEWS]:
+        # From the names, so that a view rarely changes its port when others come and go.
+        slot = zlib.crc32(" ".join(names).encode()) % MAX_VIEWS
+        while slot in views:
+            slot = (slot + 1) % MAX_VIEWS
+        served = tuple(zones[name] for name in names)
+        views[slot] = View(FIRST_VIEW_PORT + slot, tuple(clients[names]), served)
+    return tuple(views.values())
+
+
+def redirection_text(plans: Sequence[GatewayPlan]) -> list[str]:
+    """Return the chains of ``inet novacron`` that hand each client's queries to its view.
+
+    The port changes after all filters, and back before them. So the host's firewall and connection
+    tracking see only the usual DNS port, and no guest can address a view directly.
+    """
+    queries, replies = [], []
+    for plan in plans:
+        ports = {client: view.port for view in plan_views(plan.gateway) for client in view.clients}
+        for router in plan.network.routers:
+            ip = IP[router.version]
+            clients = [client for client in ports if client.version == router.version]
+            by_client = ", ".join(f"{client} : {ports[client]}" for client in clients)
+            pairs = ", ".join(f"{client} . {ports[client]}" for client in clients)
+            for protocol in ("udp", "tcp") if clients else ():
+                queries.append(
+                    f"{ip} daddr {router.ip} {protocol} dport {DNS_PORT} "
+                    f"{protocol} dport set {ip} saddr map {{ {by_client} }}"
+                )
+                replies.append(
+                    f"{ip} saddr {router.ip} {ip} daddr . {protocol} sport {{ {pairs} }} "
+                    f"{protocol} sport set {DNS_PORT}"
+                )
+    if not queries:
+        return []
+    return [
+        chain_text("dns_queries", ["type filter hook input priority 1000", *queries]),
+        chain_text("dns_replies", ["type filter hook output priority -450", *replies]),
+    ]
