@@ -5,9 +5,10 @@ A path parameter's field has the same name. Annotations are objects: pydantic wo
 
 from typing import TYPE_CHECKING, Annotated, Any, Literal, Self, get_args
 
-from pydantic import BaseModel, ConfigDict, Field, create_model, model_validator
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field, create_model, model_validator
 
 from novacron.orchestration.hardware_requests import ChangedHardware, NewHardware, implied_fields
+from novacron.vm.networks.trunks import normalize_trunk
 from novacron.vm.settings import (
     NAME_PATTERN,
     REFERENCE_LIMITS,
@@ -23,6 +24,7 @@ from novacron.vm.versions import FIRST_SPEC_VERSION
 
 Bytes = Annotated[int, Field(gt=0, lt=2**63)]
 Name = Annotated[str, Field(pattern=NAME_PATTERN)]
+TrunkText = Annotated[str, AfterValidator(normalize_trunk)]
 Reference = Annotated[str, Field(**REFERENCE_LIMITS)]
 """A name, an id, or the first four or more characters of an id."""
 ImageReference = Annotated[
@@ -79,6 +81,10 @@ class NewNic(Request):
     )
     limit_bits_per_second: int = Field(
         0, ge=0, lt=2**53, description="Rate limit in each direction; 0: no limit."
+    )
+    trunk: TrunkText = Field(
+        "",
+        description="The VLANs whose tagged frames pass, such as 10,20-29, or all. Needs a lan without a VLAN, and anti_spoofing false.",
     )
 
 

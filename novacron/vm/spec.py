@@ -104,6 +104,8 @@ class Nic(Stored):
     limit_bits_per_second: Annotated[int, Since(3, "a NIC rate limit")] = 0
     """In each direction; 0 for no limit."""
     model: Annotated[NicModel, Since(4, "an e1000e NIC")] = "virtio"
+    trunk: Annotated[tuple[tuple[int, int], ...], Since(6, "a VLAN trunk")] = ()
+    """The first and last id of each range of VLANs whose tagged frames pass."""
 
     def number(self) -> int:
         """Return the number in the names net0 and eth0, which stays when another NIC is removed."""

@@ -63,7 +63,7 @@ class Nics(Group):
 
     @operation("vm.nic.edit", "PATCH /vms/{vm}/nics/{nic}", answer="Vm")
     async def edit(self, caller: Caller, request: requests.EditNic) -> JsonObject:
-        """Change a NIC's anti-spoofing or rate limit, with immediate effect."""
+        """Change a NIC's anti-spoofing, rate limit or trunk, with immediate effect."""
         return await (await self._use(GuestNetworks)).nics.edit(request)
 
     @operation("vm.nic.remove", "DELETE /vms/{vm}/nics/{nic}")

@@ -17,6 +17,7 @@ from novacron.cli.stored import ArgumentError
 from novacron.text import parse_duration
 from novacron.units import MIB
 from novacron.vm.cloud_init.text_files import read_text
+from novacron.vm.networks.trunks import normalize_trunk
 from novacron.vm.settings import MAX_REPLICATION_INTERVAL_SECONDS, NAME_PATTERN, TAG_PATTERN
 
 T = TypeVar("T")
@@ -138,6 +139,14 @@ def parse_addresses(text: str) -> list[str]:
     if not words:
         raise argparse.ArgumentTypeError("expected an address, or none")
     return [] if text.strip().lower() == "none" else words
+
+
+def parse_trunk(text: str) -> str:
+    """Parse VLAN ids and ranges such as ``10,20-29``; ``none`` gives an empty string."""
+    try:
+        return normalize_trunk(text)
+    except ValueError as exc:
+        raise argparse.ArgumentTypeError(str(exc)) from None
 
 
 def parse_mac(text: str) -> str:

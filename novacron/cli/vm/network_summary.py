@@ -44,6 +44,7 @@ def _nic_fields(nic: View, loopback_why: str) -> dict[str, Any]:
         limit = nic["limit_bits_per_second"]
         fields |= {name: nic[name] for name in ("queues", "anti_spoofing")}
         fields["rate_limit"] = format_bit_rate(limit) if limit else None
+        fields["trunk"] = nic.get("trunk")
     elif nic["kind"] == "user" and nic.get("host_loopback", True):  # Always, on older releases.
         fields["host_loopback"] = "open"
     elif nic["kind"] == "user":

@@ -14,10 +14,12 @@ from novacron.cli.vm.arguments import (
     parse_bits_per_second,
     parse_mac,
     parse_network_name,
+    parse_trunk,
 )
 
 USER_NETWORK = "user"
 RATE_HELP = "limit in each direction, for example 100Mbit, or none"
+TRUNK_HELP = "VLANs whose tagged frames pass, for example 10,20-29, all or none"
 
 
 class _NicOption(argparse.Action):
@@ -111,6 +113,7 @@ def add_nic_options(container: argparse._ActionsContainer) -> None:
         type=parse_bits_per_second,
         metavar="RATE",
     )
+    _add_option(container, "--trunk", "trunk", TRUNK_HELP, type=parse_trunk, metavar="VLANS")
 
 
 def _add_option(
@@ -139,6 +142,8 @@ def given_nics(args: argparse.Namespace) -> list[dict[str, Any]]:
             )
         if not nics or (several and field == "network"):
             nics.append({})
+        if field == "trunk" and nics[-1].get(field):
+            value = f"{nics[-1][field]},{value}"
         nics[-1][field] = [*nics[-1].get(field, ()), *value] if field == "ips" else value
     return nics
 
@@ -150,7 +155,7 @@ def default_network(client: NodeClient, nic: dict[str, Any]) -> str:
             return str(network["name"])
     if nic.keys() - {"mac"}:
         raise ArgumentError(
-            "--ip, --rate-limit and --no-anti-spoofing need a guest network",
+            "--ip, --rate-limit, --trunk and --no-anti-spoofing need a guest network",
             why="no network was given, and none is the default",
             remedy="add --network NAME; `novacron network list` shows the networks",
         )

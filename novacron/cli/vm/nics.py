@@ -15,13 +15,15 @@ from novacron.cli.actions import (
     quote_segment,
 )
 from novacron.cli.client import NodeClient, client_for
+from novacron.cli.manual import yield_abbreviations
 from novacron.cli.output.tables import cell, print_result, table
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.cli.task_progress import Task, TaskRunner, with_notes
-from novacron.cli.vm.arguments import parse_bits_per_second, parse_network_name
+from novacron.cli.vm.arguments import parse_bits_per_second, parse_network_name, parse_trunk
 from novacron.cli.vm.device_options import MODELS, add_choice
 from novacron.cli.vm.nic_options import (
     RATE_HELP,
+    TRUNK_HELP,
     USER_NETWORK,
     add_network_option,
     add_nic_options,
@@ -66,11 +68,12 @@ def register(actions: Subparsers) -> None:
         nic,
         "edit",
         edit_nic,
-        "Change a NIC's rate limit or anti-spoofing",
-        "Change the rate limit or anti-spoofing of a NIC on a guest network, with immediate effect.",
+        "Change a NIC's rate limit, anti-spoofing or trunk",
+        "Change the rate limit, anti-spoofing or trunk of a NIC on a guest network, with immediate effect.",
         [
             ("novacron vm nic edit web --rate-limit 100Mbit", ""),
             ("novacron vm nic edit router backend --no-anti-spoofing", "let it route"),
+            ("novacron vm nic edit router lan --trunk 10,20-29", "let it use these VLANs"),
         ],
     )
     remove = add_node_action(
@@ -112,6 +115,11 @@ def register(actions: Subparsers) -> None:
         help="drop frames from other MAC and IP addresses",
     )
     edit.add_argument("--rate-limit", type=parse_bits_per_second, metavar="RATE", help=RATE_HELP)
+    yield_abbreviations(
+        edit.add_argument(
+            "--trunk", action="append", type=parse_trunk, metavar="VLANS", help=TRUNK_HELP
+        )
+    )
     add_quiet_option(edit)
     add_task_options(add)
     add_task_options(remove)
@@ -148,7 +156,10 @@ def list_nics(args: argparse.Namespace) -> int:
         ]
         for nic in nics
     ]
-    heads = ("network", "mac", "addresses", "mtu", "anti-spoofing", "rate_limit")
+    heads = ["network", "mac", "addresses", "mtu", "anti-spoofing", "rate_limit"]
+    if any(nic.get("trunk") for nic in nics):
+        heads.append("trunk")
+        rows = [[*row, nic.get("trunk")] for row, nic in zip(rows, nics, strict=True)]
     text = table(heads, rows, optional=("mtu",)) if rows else "no NICs"
     return print_result(args, {"nics": nics}, text)
 
@@ -216,11 +227,13 @@ def _choose_nic(client: NodeClient, args: argparse.Namespace, *, guest_networks_
 def edit_nic(args: argparse.Namespace) -> int:
     given = {"anti_spoofing": args.anti_spoofing, "limit_bits_per_second": args.rate_limit}
     body = {field: value for field, value in given.items() if value is not None}
+    if args.trunk is not None:
+        body["trunk"] = ",".join(args.trunk)
     if not body:
         raise ArgumentError(
             f"cannot change a NIC of {args.name}",
             why="no changes were given",
-            remedy="give --rate-limit, --anti-spoofing or --no-anti-spoofing",
+            remedy="give --rate-limit, --trunk, --anti-spoofing or --no-anti-spoofing",
         )
     client = client_for(args)
     nic = _choose_nic(client, args, guest_networks_only=True)

@@ -112,6 +112,10 @@ class Ports:
     async def open_port(self, vm: Vm, nic: Nic) -> PortDescriptors:
         return await (await self._hooks.taps.get()).open_port(vm, nic)
 
+    async def announce_trunks(self, vm: Vm) -> None:
+        if (taps := self._hooks.taps.loaded) is not None:
+            await taps.announce_trunks(vm)
+
     async def connect(self, vm: Vm, guest: Guest, port: int) -> trio.abc.HalfCloseableStream:
         """Connect to a TCP port of the guest, on whichever network it has."""
         if guest.user_netdev is not None or not (networks_of(vm) or self._hooks.connect_port.is_up):

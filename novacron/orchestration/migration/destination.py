@@ -435,6 +435,8 @@ class MigrationDestination:
             await overlays.recover_guest(guest, on_resume=migration.ANNOUNCEMENT)
             # Again, in case the guest had resumed before this node restarted.
             await migration.announce_self(guest)
+            if (ports := self._hypervisor.ports) is not None:
+                await ports.announce_trunks(self._inventory.vms[guest.id])
             await guest.refresh_disks()
             if not (await guest.execute("query-status"))["running"]:
                 await guest.pause()

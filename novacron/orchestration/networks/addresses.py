@@ -100,6 +100,25 @@ def why_misfit(nic: Nic, network: GuestNetwork) -> str:
     return next(filter(None, reasons), "")
 
 
+def check_trunk(nic: Nic, network: GuestNetwork, what: str) -> None:
+    """Raise VmInvalidError if *nic* is a trunk, but cannot be one in *network*."""
+    if not nic.trunk:
+        return
+    if network.kind != "lan" or network.vlan is not None:
+        found = f"VLAN {network.vlan}" if network.vlan else "a private network"
+        raise VmInvalidError(
+            what,
+            why=f"a trunk needs a lan without a VLAN of its own, but {network.name} is {found}",
+            remedy=f"create one: novacron network create NAME --bridge {network.bridge or 'BRIDGE'}",
+        )
+    if nic.anti_spoofing:
+        raise VmInvalidError(
+            what,
+            why="a trunk cannot have anti-spoofing, because its addresses in the VLANs are unknown",
+            remedy="use --no-anti-spoofing with a trunk, or --trunk none",
+        )
+
+
 def first_free(subnet: IpSubnet, start: int, is_taken: Callable[[str], bool]) -> str | None:
     """Return the first free host address from the offset *start*, wrapping around."""
     ipv4 = subnet.version == 4

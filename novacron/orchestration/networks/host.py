@@ -38,6 +38,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("novacron.orchestration")
 
+ANNOUNCEMENTS: Final = 3
 COALESCE_SECONDS: Final = 0.05
 REFRESH_SECONDS: Final = 10.0
 """No event tells of a new bridge, a changed address, or a service that has lost its description."""
@@ -195,6 +196,15 @@ class HostNetworks:
                 remedy=f"see which nodes have it with `novacron network show {network.name}`",
             )
         return await self.service.open_port(nic.mac, nic.queues)
+
+    async def announce_trunks(self, vm: Vm) -> None:
+        """Tell the switches in the tagged VLANs that *vm* now runs here. Logs a failure."""
+        # Repeated, because a broadcast may be lost.
+        for mac in [nic.mac for nic in vm.nics if nic.trunk] * ANNOUNCEMENTS:
+            try:
+                await self.service.announce_trunk(mac)
+            except VmError as exc:
+                log.warning("cannot announce %s in its VLANs: %s", vm.name, exc)
 
     async def _find_network(self, name: str) -> GuestNetwork:
         await self.load_records()

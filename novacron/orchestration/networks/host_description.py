@@ -215,6 +215,7 @@ class _Builder:
             default_route=reservation is None or reservation.default_route,
             anti_spoofing=nic.anti_spoofing,
             limit_bits_per_second=nic.limit_bits_per_second,
+            trunk=nic.trunk,
             inbound=firewall.inbound,
             outbound=firewall.outbound,
             rules=rules,

@@ -13,7 +13,7 @@ from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.admission import Purpose
-from novacron.orchestration.networks.addresses import static_addressing
+from novacron.orchestration.networks.addresses import check_trunk, static_addressing
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import has_default_route
 from novacron.orchestration.networks.port_settings import PortSettings
@@ -28,6 +28,7 @@ from novacron.vm.cloud_init.seed import overwrite_open_seed
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.live import nic_hot_plug
 from novacron.vm.networks.drivers import driver_of
+from novacron.vm.networks.trunks import parse_trunk
 from novacron.vm.qemu import loopback_guard
 from novacron.vm.spec import Nic, Vm
 
@@ -209,16 +210,22 @@ class Nics:
         changes = request.model_dump(
             include={"anti_spoofing", "limit_bits_per_second"}, exclude_none=True
         )
+        if request.trunk is not None:
+            changes["trunk"] = parse_trunk(request.trunk)
+            await self._catalog.cluster.load()
 
         def with_changed_nic(vm: Vm) -> Vm:
             nic = find_nic(vm, request.nic)
+            what = f"cannot change the NIC {nic.mac} of {vm.name}"
             if not driver_of(nic).managed:
                 raise VmInvalidError(
-                    f"cannot change the NIC {nic.mac} of {vm.name}",
-                    why="only a NIC in a guest network has anti-spoofing and a rate limit",
+                    what,
+                    why="only a NIC in a guest network has anti-spoofing, a rate limit and a trunk",
                     remedy=f"add one: novacron vm nic add {vm.name} --network NAME",
                 )
             changed = nic.model_copy(update=changes)
+            if changed.trunk:
+                check_trunk(changed, self._catalog.find(nic.network or ""), what)
             return _with_nics(vm, (changed if one is nic else one for one in vm.nics))
 
         return await self._view((await self._settings.change(request.vm, with_changed_nic)).id)

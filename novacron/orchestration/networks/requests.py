@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from novacron.orchestration.requests import Name, NewNic, OfVm, Request
+from novacron.orchestration.requests import Name, NewNic, OfVm, Request, TrunkText
 
 Address = Annotated[str, Field(max_length=64)]
 Policy = Literal["allow", "deny"]
@@ -85,6 +85,9 @@ class EditNic(OfNic):
     )
     limit_bits_per_second: int | None = Field(
         None, ge=0, lt=2**53, description="Rate limit in each direction; 0: no limit."
+    )
+    trunk: TrunkText | None = Field(
+        None, description="The VLANs whose tagged frames pass, such as 10,20-29; or all, or none."
     )
 
 

@@ -20,6 +20,7 @@ from novacron.cluster.state.store import Revision
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.addresses import (
     addresses_of,
+    check_trunk,
     first_free,
     parse_mac,
     parse_one_per_version,
@@ -47,6 +48,7 @@ from novacron.tasks.queue import Tasks
 from novacron.vm.devices.pci import NIC_SLOTS
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.networks.drivers import USER_NETWORK
+from novacron.vm.networks.trunks import parse_trunk
 from novacron.vm.qemu import loopback_guard
 from novacron.vm.settings import NicModel
 from novacron.vm.spec import Nic, Publish, Vm
@@ -247,6 +249,12 @@ class NicReservations:
                     why="the user network has no fixed addresses, rate limits or anti-spoofing",
                     remedy="omit these options, or use a network from `novacron network list`",
                 )
+            if request.trunk:
+                raise VmInvalidError(
+                    what,
+                    why="the user network has no VLANs",
+                    remedy="put the trunk on a lan from `novacron network list`",
+                )
             # One QEMU serves all user NICs of a VM, so they share the setting.
             return Nic(
                 mac=mac, slot=slot, model=model, host_loopback=not loopback_guard.is_wanted(vm)
@@ -260,7 +268,7 @@ class NicReservations:
                     remedy = "omit --ip to use the LAN's DHCP, or create the network with --subnet"
                 raise VmInvalidError(what, why=why, remedy=remedy)
             await self._check_address_free(vm, network, address)
-        return Nic(
+        nic = Nic(
             kind=network.kind,
             network=network.name,
             mac=mac,
@@ -272,7 +280,10 @@ class NicReservations:
             queues=self._queues(vm, network) if model == "virtio" else 1,
             anti_spoofing=request.anti_spoofing,
             limit_bits_per_second=request.limit_bits_per_second,
+            trunk=parse_trunk(request.trunk),
         )
+        check_trunk(nic, network, what)
+        return nic
 
     async def _check_address_free(self, vm: Vm, network: GuestNetwork, address: str) -> None:
         """Raise TakenError early. The replica may be behind, so it only tells whom to look up."""
@@ -401,6 +412,7 @@ class NicReservations:
     ) -> Nic:
         """Fit a NIC to *network*. Nothing may be awaited between this and :meth:`_commit`."""
         nic = draft.nic
+        check_trunk(nic, network, f"cannot connect {vm.name} to network {network.name}")
         if (why := why_misfit(nic, network)) and draft.fixed_addresses:
             raise VmConflictError(
                 f"cannot connect {vm.name} to network {network.name}",

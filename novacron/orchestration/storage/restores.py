@@ -320,7 +320,7 @@ def _with_current_settings(nic: Nic, current: Nic | None) -> Nic:
     if current is None:
         # Its ports were released with it, and may be published on another NIC by now.
         return nic.model_copy(update={"publish": ()})
-    kept = ("publish", "anti_spoofing", "limit_bits_per_second", "host_loopback")
+    kept = ("publish", "anti_spoofing", "limit_bits_per_second", "host_loopback", "trunk")
     return nic.model_copy(update={name: getattr(current, name) for name in kept})
 
 

@@ -9,6 +9,7 @@ from novacron.component import JsonObject
 from novacron.orchestration.host.hooks import LiveRestores
 from novacron.orchestration.host.power import VmPower
 from novacron.vm.devices.boot_order import boot_name
+from novacron.vm.networks.trunks import format_trunk
 from novacron.vm.qemu import loopback_guard
 from novacron.vm.qemu.command_line import CONSOLE_LOG, OPERATORS_MONITOR, SCREEN
 from novacron.vm.qemu.guest import Guest
@@ -137,6 +138,7 @@ def nic_view(nic: Nic) -> JsonObject:
         "queues": nic.queues,
         "anti_spoofing": nic.network is not None and nic.anti_spoofing,
         "limit_bits_per_second": nic.limit_bits_per_second,
+        "trunk": format_trunk(nic.trunk) or None,
         "host_loopback": nic.kind == "user" and nic.host_loopback,
     }
 

@@ -46,6 +46,7 @@ InterfaceName = Annotated[str, Field(pattern=r"^[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}
 NetworkId = Annotated[int, Field(ge=1, lt=2**24)]
 """Unique in the cluster; also a private network's VXLAN network identifier."""
 PortNumber = Annotated[int, Field(ge=1, le=65535)]
+VlanId = Annotated[int, Field(ge=1, le=4094)]
 Policy = Literal["allow", "deny"]
 
 
@@ -82,7 +83,7 @@ class Lan(Strict):
     id: NetworkId
     name: HostName
     bridge: InterfaceName
-    vlan: Annotated[int, Field(ge=1, le=4094)] | None = None
+    vlan: VlanId | None = None
 
 
 class Host(Strict):
@@ -164,6 +165,8 @@ class Port(Strict):
     """False if an earlier NIC of the VM provides the default route."""
     anti_spoofing: bool = True
     limit_bits_per_second: Annotated[int, Field(ge=0, lt=2**53)] = 0
+    trunk: tuple[tuple[VlanId, VlanId], ...] = ()
+    """The ranges of VLANs whose tagged frames pass, on a lan that is no VLAN itself."""
     inbound: Policy = "allow"
     outbound: Policy = "allow"
     rules: tuple[Rule, ...] = ()

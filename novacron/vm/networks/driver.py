@@ -17,6 +17,10 @@ class PortOpener(Protocol):
         """Create the tap of a NIC in a lan or private network, filter included. Raises VmError."""
         ...
 
+    async def announce_trunks(self, vm: Vm) -> None:
+        """Tell the switches in the tagged VLANs that *vm* now runs here. Logs a failure."""
+        ...
+
 
 class TapSources(Record):
     """Where a host gets its taps."""

@@ -20,6 +20,7 @@ from novacron.vm.networks.kernel.commands import find_program
 from novacron.vm.networks.kernel.interfaces import Interfaces
 from novacron.vm.networks.kernel.lans import check_vlan, plan_lan
 from novacron.vm.networks.kernel.reconciler import Reconciler
+from novacron.vm.networks.kernel.tagged_vlans import announce_trunk
 from novacron.vm.networks.messages import UNIT, Request, Status
 
 PROGRAMS: Final = ("ip", "bridge", "tc", "nft", "dnsmasq")
@@ -73,6 +74,10 @@ def _result(
                 allowed = reconciler.allowed_bridges
             problems = reconciler.apply(encoded, allowed)
             return {"problems": {id: messages.encode_error(one) for id, one in problems.items()}}
+        case messages.AnnounceTrunk(mac=mac):
+            for port in reconciler.ports:
+                if port.mac == mac:
+                    announce_trunk(port)
         case messages.RenewGateways(deadlines=deadlines):
             reconciler.renew(_parse_deadlines(deadlines))
         case messages.EntrustGateways(deputies=deputies):

@@ -83,6 +83,10 @@ class NetworkService:
             )
         return PortDescriptors(tuple(descriptors[:queues]), tuple(descriptors[queues:]))
 
+    async def announce_trunk(self, mac: str) -> None:
+        """Tell the switches in the VLANs of a described port that it is now on this host."""
+        await self._request(messages.AnnounceTrunk(mac.lower()))
+
     async def renew_gateways(self, deadlines: Mapping[int, float]) -> None:
         """Let the described gateways work until their *deadlines* (CLOCK_BOOTTIME seconds)."""
         by_id = {str(id): float(deadline) for id, deadline in deadlines.items()}

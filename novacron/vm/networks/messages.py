@@ -72,6 +72,13 @@ class OpenPort(Record):
     queues: int
 
 
+class AnnounceTrunk(Record):
+    """A request to tell the switches in a trunk's VLANs that its port is now on this host."""
+
+    kind: ClassVar[str] = "announce_trunk"
+    mac: str
+
+
 class RenewGateways(Record):
     kind: ClassVar[str] = "renew_gateways"
     deadlines: dict[str, float]  # CLOCK_BOOTTIME seconds by network id
@@ -108,6 +115,7 @@ Request = (
     | CheckLan
     | Apply
     | OpenPort
+    | AnnounceTrunk
     | RenewGateways
     | EntrustGateways
     | ReadSilence

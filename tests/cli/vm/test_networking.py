@@ -55,6 +55,10 @@ def vm(run: Run, node: DataDirectory, rest: Answers) -> Run:
             "--rate-limit 100Mbit --network a --no-anti-spoofing",
             [{"network": "a", "limit_bits_per_second": 10**8, "anti_spoofing": False}],
         ),
+        (
+            "--network a --trunk 20-29,10 --trunk 5 --network b",
+            [{"network": "a", "trunk": "10,20-29,5"}, {"network": "b"}],
+        ),
         ("--ip 10.20.0.9", [{"network": "backend", "ips": ["10.20.0.9"]}]),
     ],
 )
@@ -75,6 +79,7 @@ def test_nic_options_belong_to_the_preceding_only_or_default_network(
         ("--rate-limit 1Gbit --bridge br0", "--bridge"),
         ("--ip 10.0.0.5", "none is the default"),
         ("--network a --mac 52:54:00", "invalid MAC"),
+        ("--network a --trunk 4095", "1 to 4094"),
     ],
 )
 def test_unclear_nic_options_create_nothing(
@@ -139,6 +144,17 @@ def test_a_nic_need_not_be_named_if_there_is_one_candidate(vm: Run, rest: Answer
     rest.by_path[WEB] = (200, vm_view(nics=[PRIVATE]))
     ends(rest, path)
     assert (vm("nic remove web")[0], rest.deleted) == (0, [path])
+
+
+def test_a_trunk_is_shown_replaced_and_removed(vm: Run, rest: Answers) -> None:
+    assert "TRUNK" not in vm("nic list web")[1]
+    rest.by_path[WEB] = (200, vm_view(nics=[PRIVATE | {"kind": "lan", "trunk": "10,20-29"}, USER]))
+    assert "10,20-29" in vm("nic list web")[1]
+    assert "10,20-29" in vm("show web")[1]
+    rest.by_path[f"{WEB}/nics/backend"] = (200, vm_view())
+    for typed in "7,5-6", "none":
+        assert vm(f"nic edit web backend --trunk {typed}")[0] == 0
+    assert [body for _, body in rest.patched] == [{"trunk": "5-7"}, {"trunk": ""}]
 
 
 @pytest.mark.parametrize("network", ["", "backend", "--network backend"])

@@ -19,6 +19,7 @@ from novacron.orchestration.networks.requests import (
 from novacron.orchestration.requests import EditVm, OfVm
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError, VmUnavailableError
 from novacron.vm.live import nic_hot_plug
+from novacron.vm.versions import check_receiver
 from tests.lab.privilege import needs_lab
 from tests.orchestration.networks.reserving import add_network, add_vm, nodes, until_reserved
 from tests.orchestration.qemu_host import (
@@ -112,6 +113,38 @@ async def test_nics_of_a_stopped_vm(new_data_directory, tmp_path):
         for reference in nic["mac"].upper().replace(":", "-"), "other", "office":
             await remove(parts, reference)
         await until_reserved(a, {})
+
+
+async def test_a_trunk_needs_an_untagged_lan_and_no_anti_spoofing(new_data_directory, tmp_path):
+    async with nodes("a", new_data_directory, tmp_path) as [a]:
+        parts = a.parts
+
+        async def edit(**changes):
+            return (await parts.nics.edit(EditNic(vm="web", nic="office", **changes)))["nics"][0]
+
+        await add_network(a)
+        await add_lan(a)
+        await add_lan(a, "dmz", "10.8.0.0/24", vlan=20)
+        await create(parts, "web", start=False)
+        await remove(parts, "user")
+        for network in "user", "backend", "dmz":
+            with pytest.raises(VmInvalidError):
+                await add(parts, network, trunk="10", anti_spoofing=network == "user")
+        with pytest.raises(VmInvalidError):
+            await add(parts, "office", trunk="10")
+        added = await add(parts, "office", trunk="21, 10, 20", anti_spoofing=False)
+        assert added["nic"]["trunk"] == "10,20-21"
+        with pytest.raises(VmUnavailableError, match="VLAN trunk"):
+            check_receiver(parts.inventory.find_vm("web"), 5, "cannot migrate web", "b")
+
+        await take(parts, "before")
+        with pytest.raises(VmInvalidError):
+            await edit(anti_spoofing=True)
+        assert (await edit(limit_bits_per_second=10**6))["trunk"] == "10,20-21"
+        assert (await edit(trunk="none", anti_spoofing=True))["trunk"] is None
+        assert (await edit(trunk="30", anti_spoofing=False))["trunk"] == "30"
+        await restore(parts, "before")
+        assert parts.inventory.find_vm("web").nics[0].trunk == ((30, 30),)
 
 
 async def test_a_failed_hot_plug_leaves_nothing(new_data_directory, tmp_path):

@@ -160,6 +160,9 @@ class NicView(Response):
         False, description="Whether frames from other MAC and IP addresses are dropped."
     )
     limit_bits_per_second: int = Field(0, description="Rate limit in each direction; 0: no limit.")
+    trunk: str | None = Field(
+        None, description="The VLANs whose tagged frames pass, such as 10,20-29; null for none."
+    )
     host_loopback: bool = Field(
         True, description="For a user NIC: whether the guest may reach the host's loopback."
     )

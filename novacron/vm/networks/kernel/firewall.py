@@ -101,7 +101,7 @@ def _match_flow(name: str, protocol: str, icmp_type: str) -> str:
 
 def _before_rules(direction: Direction) -> Iterator[str]:
     yield "tcp flags & (syn | ack) != syn accept"
-    yield "ether type { arp, 0x8035 } accept"
+    yield "meta protocol { arp, 0x8035 } accept"  # unlike "ether type", also behind a VLAN tag
     yield "meta protocol { ip, ip6 } jump whole_headers"
     # Only the first fragment has the ports, and the others are useless without it.
     yield "ip frag-off & 0x1fff != 0 accept"

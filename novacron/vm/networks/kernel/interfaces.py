@@ -70,6 +70,15 @@ class Interfaces:
         ranges = self._vlans.get(port, [])
         return any(one["vlan"] <= vlan <= one.get("vlanEnd", one["vlan"]) for one in ranges)
 
+    def vlans(self, port: str) -> tuple[set[int], set[int]]:
+        """Return the tagged and the untagged VLANs of a port of a VLAN-filtering bridge."""
+        tagged: set[int] = set()
+        untagged: set[int] = set()
+        for one in self._vlans.get(port, []):
+            ids = untagged if "Egress Untagged" in one.get("flags", ()) else tagged
+            ids.update(range(one["vlan"], one.get("vlanEnd", one["vlan"]) + 1))
+        return tagged, untagged
+
     def is_access_port(self, port: str, vlan: int) -> bool:
         """Return whether *vlan* is the only VLAN of a port, and untagged."""
         found = [(one["vlan"], set(one.get("flags", ()))) for one in self._vlans.get(port, [])]

@@ -27,6 +27,7 @@ from novacron.vm.networks.kernel.interfaces import (
     stop_ipv6_autoconfiguration,
 )
 from novacron.vm.networks.kernel.lans import BRIDGE_SETTINGS, Attachment, check_vlan, plan_lan
+from novacron.vm.networks.kernel.tagged_vlans import sync_tagged_vlans
 from novacron.vm.networks.kernel.tunnels import Tunnels
 from novacron.vm.networks.kernel.wireguard import WireGuard
 
@@ -131,6 +132,8 @@ def _check_taps(description: HostDescription, interfaces: Interfaces, layout: La
             if attachment is not None and _is_attached(found, attachment, interfaces):
                 if found.mtu != attachment.mtu:
                     ip(f"link set {found.name} mtu {attachment.mtu}")
+                if port is not None and attachment.vlan is None:
+                    sync_tagged_vlans(port, interfaces)
                 continue
             if found.up or found.master:
                 ip(f"link set {found.name} down", f"link set {found.name} nomaster")
@@ -172,4 +175,6 @@ def attach_port(port: Port, attachment: Attachment) -> None:
                 *(f"vlan del dev {name} vid {vlan}" for vlan in default),
                 f"vlan add dev {name} vid {attachment.vlan} pvid untagged",
             )
+        elif port.trunk:
+            sync_tagged_vlans(port, Interfaces())
         tap.set_up(name)

@@ -19,17 +19,14 @@ from novacron.vm.networks.description import (
     gateway_mac,
     port_name,
 )
-from novacron.vm.networks.kernel import beacons
 from novacron.vm.networks.kernel.firewall import firewall_text
 from novacron.vm.networks.kernel.nftables import Table, chain_text, set_text
 from novacron.vm.networks.kernel.rate_limits import RateLimits
+from novacron.vm.networks.kernel.tagged_vlans import tag_filter_text
 
 TABLE: Final = "novacron"
 
 _TAPS: Final = f'"{PORT_PREFIX}*"'
-_DROP_TAGS_AND_BEACONS: Final = (
-    f"ether type {{ 0x8100, 0x88a8, 0x9100, {beacons.ETHER_TYPE:#x} }} drop"
-)
 _DROP_BRIDGE_CONTROL: Final = "ether daddr 01:80:c2:00:00:00/44 drop"  # STP, LACP, LLDP
 # nft 1.0.6 has no names for these fields.
 _TARGET: Final = "@th,64,128"  # of a neighbour solicitation or advertisement
@@ -141,7 +138,7 @@ _CHAINS: Final = {
             f"ether type {ip} {_ESTABLISHED} iifname . ether saddr . {ip} saddr @senders_{ip} accept"
             for ip in _IP.values()
         ),
-        _DROP_TAGS_AND_BEACONS,
+        "jump tags_from_guest",
         "jump check_source",
         "tcp flags & syn == syn iifname vmap @clamps",
         "iifname @firewalled goto firewall_out",
@@ -149,7 +146,7 @@ _CHAINS: Final = {
     "to_guest": [
         "oifname != @known drop",
         *(f"ether type {ip} {_ESTABLISHED} accept" for ip in _IP.values()),
-        _DROP_TAGS_AND_BEACONS,
+        "jump tags_to_guest",
         "tcp flags & syn == syn oifname vmap @clamps",
         "oifname @firewalled goto firewall_in",
     ],
@@ -207,6 +204,7 @@ def _table_text(description: HostDescription) -> Iterator[str]:
         tap = f'"{port_name(port.mac)}"'
         for name, rest in _elements(port, private.get(port.network)):
             elements[name].append(tap + rest)
+    yield from tag_filter_text(description)
     yield set_text("icmp_protocols", "type inet_proto", ("icmp", "ipv6-icmp"))
     yield set_text("port_protocols", "type inet_proto", ("tcp", "udp"))
     yield set_text("known", "type ifname", elements["known"])

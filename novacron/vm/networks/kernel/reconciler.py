@@ -17,7 +17,13 @@ from typing import Any, Final
 from novacron.durable import write_atomically
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
 from novacron.vm.networks import tap
-from novacron.vm.networks.description import MAX_QUEUES, HostDescription, PrivateNetwork, port_name
+from novacron.vm.networks.description import (
+    MAX_QUEUES,
+    HostDescription,
+    Port,
+    PrivateNetwork,
+    port_name,
+)
 from novacron.vm.networks.kernel import netlink
 from novacron.vm.networks.kernel.beacons import Beacons
 from novacron.vm.networks.kernel.gateway import Gateways
@@ -291,6 +297,10 @@ class Reconciler:
             log.warning("cannot save %s, so a restart needs the node: %s", path, exc)
             with contextlib.suppress(OSError):
                 os.truncate(path, 0)
+
+    @property
+    def ports(self) -> tuple[Port, ...]:
+        return self._description.ports
 
     def private_network(self, id: int) -> PrivateNetwork:
         """Return the described private network with this id. Raises VmInvalidError."""

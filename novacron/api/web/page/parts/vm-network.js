@@ -22,6 +22,12 @@ const filterFields = (nic) => [
     placeholder: "None",
     hint: "In each direction, for example 100 Mbit/s",
   }),
+  field("VLAN trunk", "trunk", {
+    value: nic.trunk ?? "",
+    blank: nic.trunk ? "none" : undefined,
+    placeholder: "None",
+    hint: "Tagged VLANs, for example 10,20-29. Needs a lan, and anti-spoofing off",
+  }),
   checkbox("Anti-spoofing: drop frames from other addresses", "anti_spoofing", nic.anti_spoofing),
 ];
 
@@ -44,7 +50,7 @@ function nicTable(vm) {
   const remark = (nic) =>
     nic.network ? !nic.anti_spoofing && "No anti-spoofing" : nic.kind === "user" && nic.host_loopback !== false && "Reaches the host's loopback";
   const columns = [
-    { title: "Network", cell: (nic) => [nic.network ? link(nic.network, "networks", nic.network) : nicNetwork(nic), note(remark(nic))] },
+    { title: "Network", cell: (nic) => [nic.network ? link(nic.network, "networks", nic.network) : nicNetwork(nic), note(remark(nic)), note(nic.trunk && `Trunk: VLANs ${nic.trunk}`)] },
     { title: "Addresses", wraps: true, cell: (nic) => list(nic.addresses ?? []) },
     { title: "MAC address", minor: true, value: (nic) => nic.mac },
     { title: "Device", minor: true, cell: (nic) => [nic.name, note(nic.model)] },
