@@ -182,6 +182,12 @@ NIC: Keys = {
     **_field(NewNic, "mac", one(arguments.parse_mac), same=_same_text),
     **_field(
         NewNic,
+        "trunk",
+        lambda given: arguments.parse_trunk(",".join(map(values.as_text, values.as_list(given)))),
+        same=lambda wanted, current: wanted == (current or ""),
+    ),
+    **_field(
+        NewNic,
         "limit_bits_per_second",
         one(arguments.parse_bits_per_second),
         "rate_limit",

@@ -50,6 +50,7 @@ class NicChecks:
             with self._site.checking(nic.line):
                 if nic.get("network", USER_NETWORK) == USER_NETWORK and nic.keys() & _FILTER_FIELDS:
                     raise ValueError("ips, anti_spoofing and rate_limit need a guest network")
+                self._check_trunk(nic, current)
                 if attachment(nic) in existing:
                     existing.remove(attachment(nic))
                 else:
@@ -78,6 +79,19 @@ class NicChecks:
         with self._site.checking(vm.line_of("firewall"), "firewall: "):
             self._check_firewall(vm.get("firewall", {}), joined)
         return len(places)
+
+    def _check_trunk(self, nic: Entry, current: View) -> None:
+        same = (one for one in current.get("nics", ()) if attachment(one) == attachment(nic))
+        wanted = {"anti_spoofing": True, **next(same, {}), **nic}
+        if not wanted.get("trunk"):
+            return
+        if nic.get("network", USER_NETWORK) == USER_NETWORK:
+            raise ValueError("trunk needs a lan")
+        network = self._network(nic["network"])
+        if network.kind != "lan" or network.vlan is not None:
+            raise ValueError("trunk needs a lan without a vlan")
+        if wanted["anti_spoofing"]:
+            raise ValueError("trunk needs anti_spoofing: false")
 
     def _claim_ports(self, vm: Entry, current: View, *, on_gateway: bool) -> None:
         node = None if on_gateway else current.get("node") or vm.get("node")
