@@ -209,8 +209,8 @@ class Cluster:
         self.lab, self.root = lab, root
         self.vm_events = root / "vm-events"
         """If recorded: lines of STOP or RESUME and QEMU's time, for all VMs."""
-        self._switch = lab.namespace("switch")
-        self._switch.configure("link add switch up type bridge")
+        self.switch = lab.namespace("switch")
+        self.switch.configure("link add switch up type bridge")
         self.outside = self._plug_in("outside")
         self.outside.configure(
             "link set eth0 up",
@@ -273,7 +273,7 @@ class Cluster:
     def _plug_in(self, label: str) -> Namespace:
         namespace = self.lab.namespace(label)
         namespace.sysctl(_IPV6_ON)
-        self._switch.configure(
+        self.switch.configure(
             f"link add to-{label} up master switch type veth peer name eth0 netns {namespace.name}"
         )
         return namespace
