@@ -5,6 +5,7 @@ An invalid record costs only what depends on it: a NIC whose firewall cannot be 
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from ipaddress import ip_address, ip_interface, ip_network
@@ -37,6 +38,7 @@ from novacron.vm.networks.description import (
     Peer,
     Port,
     PrivateNetwork,
+    Zone,
 )
 from novacron.vm.spec import Firewall, Nic
 
@@ -126,6 +128,10 @@ class _Builder:
         self._reservations = directory.reservations
         networks = directory.networks.values()
         self._outside = {one for network in networks for one in network.outside_addresses}
+        self._private_by_vm: dict[str, set[str]] = defaultdict(set)
+        for network in (one for one in networks if one.kind == "private"):
+            for _, record in self._by_network[network.name]:
+                self._private_by_vm[record.vm_id].add(network.name)
 
     @contextmanager
     def skipping(self, subject: str) -> Iterator[None]:
@@ -160,6 +166,9 @@ class _Builder:
                     mac=mac,
                     addresses=tuple(map(ip_address, record.addresses)),
                     default_route=record.default_route,
+                    other_networks=tuple(
+                        sorted(self._private_by_vm[record.vm_id] - {network.name})
+                    ),
                 )
                 hosts.append(host)
                 for port in record.publish:
@@ -180,7 +189,18 @@ class _Builder:
             dns=tuple(map(ip_address, network.dns)),
             hosts=tuple(hosts),
             forwards=tuple(forwards.values()),
+            other_zones=tuple(
+                map(self._zone, sorted({name for host in hosts for name in host.other_networks}))
+            ),
         )
+
+    def _zone(self, network: str) -> Zone:
+        hosts = []
+        for mac, record in self._by_network[network]:
+            with self.skipping(f"the reservation of NIC {mac}"):
+                addresses = tuple(map(ip_address, record.addresses))
+                hosts.append(Host(name=record.vm_name, mac=mac, addresses=addresses))
+        return Zone(network=network, hosts=tuple(hosts))
 
     def peer(self, node: NodeRecord, gateways: Iterable[str]) -> Peer:
         published = []
@@ -216,6 +236,7 @@ class _Builder:
             default_route=reservation is None or reservation.default_route,
             anti_spoofing=nic.anti_spoofing,
             limit_bits_per_second=nic.limit_bits_per_second,
+            trunk=nic.trunk,
             inbound=firewall.inbound,
             outbound=firewall.outbound,
             rules=rules,

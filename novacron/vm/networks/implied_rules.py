@@ -8,6 +8,7 @@ from typing import Final, Literal
 
 from novacron.record import Record
 from novacron.vm.networks.description import Address, Policy, Port, PrivateNetwork, gateway_mac
+from novacron.vm.networks.trunks import format_trunk
 
 Direction = Literal["in", "out"]
 
@@ -72,7 +73,7 @@ FIREWALL_RULES: Final = (
         "discovery",
         "ARP, IPv6 neighbour and router discovery, IGMP, MLD",
         _both(
-            "meta protocol { arp, 0x8035 } accept",
+            "meta protocol { arp, 0x8035 } accept",  # unlike "ether type", also behind a VLAN tag
             f"icmpv6 type {{ {_DISCOVERY} }} accept",
             "ip protocol igmp ip ttl 1 accept",
         ),
@@ -138,7 +139,8 @@ def dropped_frames(
     port: Port, network: PrivateNetwork | None
 ) -> Iterator[tuple[Literal["out", "both"], str, str]]:
     """Yield the direction, name and description of what kernel/port_filter.py drops at *port*."""
-    yield "both", "vlan", "VLAN-tagged frames"
+    but = f", except single tags of the trunk's VLANs {format_trunk(port.trunk)}"
+    yield "both", "vlan", f"VLAN-tagged frames{but if port.trunk else ''}"
     yield "out", "stp", "STP, LACP and LLDP"
     gateways = gateway_addresses(network) if network else []
     if not port.anti_spoofing:
