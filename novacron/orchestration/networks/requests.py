@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from novacron.orchestration.requests import Name, NewNic, OfVm, Request
+from novacron.orchestration.requests import Name, NewNic, OfVm, Request, TrunkText
 
 Address = Annotated[str, Field(max_length=64)]
 Policy = Literal["allow", "deny"]
@@ -86,6 +86,9 @@ class EditNic(OfNic):
     limit_bits_per_second: int | None = Field(
         None, ge=0, lt=2**53, description="Rate limit in each direction; 0: no limit."
     )
+    trunk: TrunkText | None = Field(
+        None, description="The VLANs whose tagged frames pass, such as 10,20-29; or all, or none."
+    )
 
 
 class NewFirewallRule(Request):
@@ -115,7 +118,11 @@ class AddFirewallRule(NewFirewallRule, OfVm):
 
 
 class RemoveFirewallRule(OfVm):
-    rule: int = Field(ge=1, le=1000, description="The rule's number, counted from 1.")
+    rule: int = Field(
+        ge=1,
+        le=2000,
+        description="The rule's number, counted from 1. The rules of published ports follow the others.",
+    )
 
 
 class EditFirewall(OfVm):

@@ -46,6 +46,7 @@ InterfaceName = Annotated[str, Field(pattern=r"^[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}
 NetworkId = Annotated[int, Field(ge=1, lt=2**24)]
 """Unique in the cluster; also a private network's VXLAN network identifier."""
 PortNumber = Annotated[int, Field(ge=1, le=65535)]
+VlanId = Annotated[int, Field(ge=1, le=4094)]
 Policy = Literal["allow", "deny"]
 
 
@@ -82,7 +83,7 @@ class Lan(Strict):
     id: NetworkId
     name: HostName
     bridge: InterfaceName
-    vlan: Annotated[int, Field(ge=1, le=4094)] | None = None
+    vlan: VlanId | None = None
 
 
 class Host(Strict):
@@ -93,6 +94,15 @@ class Host(Strict):
     addresses: tuple[Address, ...]
     default_route: bool = True
     """False if an earlier NIC of the VM provides the default route."""
+    other_networks: tuple[HostName, ...] = ()
+    """The VM's other private networks, whose names it may resolve here too."""
+
+
+class Zone(Strict):
+    """The names of another private network."""
+
+    network: HostName
+    hosts: tuple[Host, ...]
 
 
 class Forward(Strict):
@@ -115,6 +125,8 @@ class Gateway(Strict):
     """Upstream servers; empty for the host's."""
     hosts: tuple[Host, ...] = ()
     forwards: tuple[Forward, ...] = ()
+    other_zones: tuple[Zone, ...] = ()
+    """Those of the hosts' other networks."""
 
 
 class PrivateNetwork(Strict):
@@ -139,7 +151,21 @@ class Rule(Strict):
     protocol: Literal["tcp", "udp", "icmp", "any"]
     ports: tuple[PortNumber, PortNumber] | None = None
     peers: tuple[Subnet, ...] | None = None
-    """None matches any peer, and an empty tuple none."""
+    """None matches any peer, and an empty tuple none but those below."""
+    macs: tuple[Mac, ...] = ()
+    """NICs that match whichever IP address they use."""
+    link_local_macs: tuple[Mac, ...] = ()
+    """NICs that match at their IPv6 link-local addresses."""
+
+
+class Checkpoint(Strict):
+    """Inbound rules that a gateway applies to the connections that it forwards to a VM."""
+
+    addresses: tuple[Address, ...]
+    port: tuple[Literal["tcp", "udp"], PortNumber] | None = None
+    """None for all traffic to these addresses."""
+    rules: tuple[Rule, ...] = ()
+    policy: Policy = "allow"
 
 
 class Port(Strict):
@@ -153,6 +179,8 @@ class Port(Strict):
     """False if an earlier NIC of the VM provides the default route."""
     anti_spoofing: bool = True
     limit_bits_per_second: Annotated[int, Field(ge=0, lt=2**53)] = 0
+    trunk: tuple[tuple[VlanId, VlanId], ...] = ()
+    """The ranges of VLANs whose tagged frames pass, on a lan that is no VLAN itself."""
     inbound: Policy = "allow"
     outbound: Policy = "allow"
     rules: tuple[Rule, ...] = ()
@@ -166,6 +194,7 @@ class HostDescription(Strict):
     peers: tuple[Peer, ...] = ()
     networks: tuple[Annotated[Lan | PrivateNetwork, Field(discriminator="kind")], ...] = ()
     ports: tuple[Port, ...] = ()
+    checkpoints: tuple[Checkpoint, ...] = ()
 
     def private_networks(self) -> list[PrivateNetwork]:
         return [network for network in self.networks if isinstance(network, PrivateNetwork)]

@@ -55,6 +55,10 @@ def vm(run: Run, node: DataDirectory, rest: Answers) -> Run:
             "--rate-limit 100Mbit --network a --no-anti-spoofing",
             [{"network": "a", "limit_bits_per_second": 10**8, "anti_spoofing": False}],
         ),
+        (
+            "--network a --trunk 20-29,10 --trunk 5 --network b",
+            [{"network": "a", "trunk": "10,20-29,5"}, {"network": "b"}],
+        ),
         ("--ip 10.20.0.9", [{"network": "backend", "ips": ["10.20.0.9"]}]),
     ],
 )
@@ -75,6 +79,7 @@ def test_nic_options_belong_to_the_preceding_only_or_default_network(
         ("--rate-limit 1Gbit --bridge br0", "--bridge"),
         ("--ip 10.0.0.5", "none is the default"),
         ("--network a --mac 52:54:00", "invalid MAC"),
+        ("--network a --trunk 4095", "1 to 4094"),
     ],
 )
 def test_unclear_nic_options_create_nothing(
@@ -141,6 +146,17 @@ def test_a_nic_need_not_be_named_if_there_is_one_candidate(vm: Run, rest: Answer
     assert (vm("nic remove web")[0], rest.deleted) == (0, [path])
 
 
+def test_a_trunk_is_shown_replaced_and_removed(vm: Run, rest: Answers) -> None:
+    assert "TRUNK" not in vm("nic list web")[1]
+    rest.by_path[WEB] = (200, vm_view(nics=[PRIVATE | {"kind": "lan", "trunk": "10,20-29"}, USER]))
+    assert "10,20-29" in vm("nic list web")[1]
+    assert "10,20-29" in vm("show web")[1]
+    rest.by_path[f"{WEB}/nics/backend"] = (200, vm_view())
+    for typed in "7,5-6", "none":
+        assert vm(f"nic edit web backend --trunk {typed}")[0] == 0
+    assert [body for _, body in rest.patched] == [{"trunk": "5-7"}, {"trunk": ""}]
+
+
 @pytest.mark.parametrize("network", ["", "backend", "--network backend"])
 def test_a_nic_is_added_to_the_named_or_default_network(
     vm: Run, rest: Answers, network: str
@@ -171,6 +187,22 @@ def test_firewall_rules(
 def test_the_firewall_says_when_a_rule_changed_its_policy(vm: Run, rest: Answers) -> None:
     rest.by_path[f"{WEB}/firewall"] = (200, firewall_view(inbound="allow", rules=[]))
     assert "inbound connections are now denied" in vm("firewall web allow tcp:22")[1]
+
+
+def test_the_firewall_says_what_becomes_of_a_published_port(vm: Run, rest: Answers) -> None:
+    opening = firewall_view()["rules"][0] | {"number": 2, "traffic": "tcp:80", "peer": None}
+    with_open_port = firewall_view(effective=[opening | {"origin": "published"}], notes=[])
+    rest.by_path[f"{WEB}/firewall"] = (200, firewall_view(inbound="allow", rules=[]))
+    rest.by_path[f"{WEB}/firewall/rules"] = (200, with_open_port)
+    assert "tcp:80 stays open to everyone" in vm("firewall web allow tcp:22")[1]
+    rest.by_path[f"{WEB}/firewall"] = rest.by_path[f"{API}/vms/{VM}/firewall"] = 200, with_open_port
+    assert "allow tcp:80 from any (published)" in " ".join(vm("show web")[1].split())
+    rest.by_path[f"{WEB}/firewall/rules"] = (200, firewall_view(effective=[], notes=[]))
+    assert "tcp:80 now admits only" in vm("firewall web allow tcp:80 --from db")[1]
+
+
+def test_the_firewall_says_that_an_older_node_lists_no_implied_rules(vm: Run) -> None:
+    assert "older release" in vm("firewall web")[1]
 
 
 def test_the_firewall_names_the_nics_that_bypass_it(vm: Run, rest: Answers) -> None:

@@ -22,6 +22,8 @@ from novacron.vm.networks.description import (
     gateway_mac,
     port_name,
 )
+from novacron.vm.networks.kernel.checkpoints import checkpoints_text
+from novacron.vm.networks.kernel.dns_views import redirection_text
 from novacron.vm.networks.kernel.gateway_plan import DNS_PORT, GatewayPlan
 from novacron.vm.networks.kernel.nat import ANY_BRIDGE, IP, TCP_OR_UDP
 from novacron.vm.networks.kernel.nftables import chain_text, set_text
@@ -60,6 +62,7 @@ def inet_text(
     arriving, local, forwarded = [], [], ["iifname . oifname @same_bridge accept"]
     if plans:
         parts += [*_gateway_sets(description, plans), *_gateway_chains(plans, interface_names)]
+        parts += checkpoints_text(description.checkpoints)
         arriving.append(f"iifname {ANY_BRIDGE} goto guest_to_host")
         local.append("ip6 saddr @outside6 ip6 saddr != @leased_addresses drop")
         if (uid := _uid(QEMU_USER)) is not None:
@@ -82,6 +85,7 @@ def inet_text(
     tunnels_in, tunnels_out = _tunnel_rules(description)
     return [
         *parts,
+        *redirection_text(plans),
         _hook("prerouting", [untracked], priority=-300),
         _hook("input", [*arriving, *tunnels_in]),
         _hook("forward", [*forwarded, *transit_rules]),
