@@ -322,6 +322,24 @@ groups:
           description: Its guests have no DHCP, DNS, NAT or published ports. `novacron doctor` shows the cause.
           runbook: docs/runbook/alerts.md#a-network-has-no-gateway
 
+      - alert: NovaCronGuestsCutOff
+        expr: novacron_guest_network_obstacle{code=~"path.*|bridge.*|network.tunnel|network.unavailable"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.subject }} on {{ $labels.instance }}: {{ $labels.cause }}"
+          description: "Guests are cut off. To repair it, {{ $labels.remedy }}."
+          runbook: docs/runbook/host-network.md#guests-are-cut-off
+
+      - alert: NovaCronNetworkConflict
+        expr: novacron_guest_network_obstacle{code=~"network.port_in_use|network.address_in_use|network.overlap"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.subject }} on {{ $labels.instance }}: {{ $labels.cause }}"
+          description: "To end the conflict, {{ $labels.remedy }}."
+          runbook: docs/runbook/host-network.md#the-host-collides-with-a-network
+
       - alert: NovaCronDatabaseAway
         expr: novacron_database_away == 1
         for: 2m

@@ -1,13 +1,10 @@
-"""Checks that VMs can be attached to the bridges in ``vm.bridges``."""
+"""Checks that VMs can be attached to the bridges in ``vm.bridges``, and that packets cross them."""
 
 from __future__ import annotations
 
-import fcntl
 import os
 import shlex
 import socket
-import struct
-from typing import Final
 
 from novacron import __version__
 from novacron.orchestration.doctor.findings import (
@@ -21,9 +18,8 @@ from novacron.orchestration.doctor.findings import (
 from novacron.vm.errors import VmError
 from novacron.vm.networks.bridges import Bridges
 from novacron.vm.networks.client import NetworkServiceClient
-
-_SIOCGIFFLAGS: Final = 0x8913
-_IFF_UP: Final = 0x1
+from novacron.vm.networks.host_service import NetworkService
+from novacron.vm.networks.messages import PathReport
 
 
 async def check_network_service(service: NetworkServiceClient) -> Finding:
@@ -46,7 +42,7 @@ def outdated_service(version: str) -> Finding:
     )
 
 
-async def check_bridge_usable(bridges: Bridges, name: str) -> Finding:
+async def check_bridge_usable(bridges: Bridges, service: NetworkService, name: str) -> Finding:
     quoted = shlex.quote(name)
     try:
         socket.if_nametoindex(name)
@@ -67,17 +63,28 @@ async def check_bridge_usable(bridges: Bridges, name: str) -> Finding:
             "read the log of the service that creates tap devices",
             f"journalctl -u {NETWORK_UNIT} -n 20",
         )
-    if not _is_interface_up(name):
+    try:
+        path = await service.probe_bridge(name)
+    except VmError as exc:
+        return probe_failure(exc)
+    if path.obstacle is not None:
         return failed(
-            "bridge.down",
-            f"{name} is down, so its VMs have no network",
-            "bring the bridge up",
-            f"ip link set {quoted} up",
+            path.obstacle.code, path.obstacle.cause, path.obstacle.remedy, *path.obstacle.commands
         )
-    return ok("is up, and a tap device could be attached")
+    return ok(f"is up, and a tap device could be attached; {describe_path(path)}")
 
 
-def _is_interface_up(name: str) -> bool:
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
-        ifreq = fcntl.ioctl(control, _SIOCGIFFLAGS, struct.pack("16s24x", os.fsencode(name)))
-    return bool(struct.unpack_from("H", ifreq, 16)[0] & _IFF_UP)
+def describe_path(path: PathReport) -> str:
+    passed = f"a probe passed: {', '.join(path.passed)}" if path.passed else ""
+    return "; ".join(filter(None, (passed, path.untested)))
+
+
+def probe_failure(error: VmError) -> Finding:
+    """Build the finding for a probe that could not be sent, which says nothing about the guests."""
+    finding = from_error(
+        "path.not_probed",
+        error,
+        "read the log of the network service",
+        f"journalctl -u {NETWORK_UNIT} -n 20",
+    )
+    return finding._replace(status="warning")

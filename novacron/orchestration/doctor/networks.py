@@ -1,11 +1,12 @@
-"""Checks this node's guest networks: the service, each network, its gateway and its tunnels."""
+"""Checks this node's guest networks: the service, each network, a guest's path and the tunnels."""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from novacron import __version__
-from novacron.orchestration.doctor.bridges import outdated_service
+from novacron.orchestration.doctor.bridges import describe_path, outdated_service, probe_failure
 from novacron.orchestration.doctor.findings import (
     NETWORK_UNIT,
     Finding,
@@ -19,10 +20,12 @@ from novacron.orchestration.doctor.runner import Check
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.gateways import GatewayOwnership
 from novacron.orchestration.networks.host import HostNetworks
+from novacron.orchestration.networks.host_watch import HostWatch
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.networks.survey import require_features
 from novacron.orchestration.networks.tunnel_probe import TunnelProbe
 from novacron.vm.errors import VmError
+from novacron.vm.networks.messages import Obstacle
 
 
 class GuestNetworkChecks:
@@ -32,11 +35,13 @@ class GuestNetworkChecks:
         host: HostNetworks,
         gateways: GatewayOwnership,
         probe: TunnelProbe,
+        watch: HostWatch,
     ) -> None:
         self._catalog = catalog
         self._host = host
         self._gateways = gateways
         self._probe = probe
+        self._watch = watch
 
     def applicable(self) -> dict[str, Check]:
         """Return the checks by name; none without a guest network."""
@@ -75,12 +80,16 @@ class GuestNetworkChecks:
             # Not every host has to be on every lan.
             report = warning if network.kind == "lan" else failed
             return report("network.unavailable", why, "fix this host; the node retries", show)
-        if network.kind == "lan":
-            return ok(f"on {network.bridge}")
         if why := self._gateways.missing.get(name):
             return failed("network.no_gateway", why, "check the nodes of the network", show)
-        if failures := await self._probe.failing_peers(network):
-            return _tunnel_failure(network, failures)
+        try:
+            path, obstacles = await self._watch.examine(network)
+        except VmError as exc:
+            return probe_failure(exc)
+        if path.obstacle is not None:
+            return _from_obstacles(failed, obstacles)
+        if network.kind == "private" and (tunnel := await self._probe.obstacle(network)):
+            return _from_obstacles(failed, [tunnel])
         if why := self._host.gateway_problems.get(name):
             return warning(
                 "network.unfit_gateway",
@@ -88,17 +97,41 @@ class GuestNetworkChecks:
                 "fix this host, then try it again as the gateway",
                 f"novacron network edit {name} --gateway-node {self._host.own.name}",
             )
-        gateway = self._catalog.gateways.get(name)
+        if obstacles:
+            return _from_obstacles(warning, obstacles)
+        return self._check_other_nodes(network) or ok(
+            f"{self._describe(network)}; {describe_path(path)}"
+        )
+
+    def _check_other_nodes(self, network: GuestNetwork) -> Finding | None:
+        """Report what the other nodes have found, such as the firewall of the gateway's host."""
+        records = self._host.peer_records()
+        found = {
+            name: why
+            for id, name in self._probe.peers_of(network).items()
+            if (why := records[id].obstacles.get(network.name))
+        }
+        if not found:
+            return None
+        return warning(
+            "network.other_node",
+            "; ".join(f"on {name}: {why}" for name, why in sorted(found.items())),
+            "fix that host, and check it again",
+            *(f"novacron doctor --node {name}" for name in sorted(found)),
+        )
+
+    def _describe(self, network: GuestNetwork) -> str:
+        if network.kind == "lan":
+            return f"on {network.bridge}"
+        gateway = self._catalog.gateways.get(network.name)
         where = f"gateway on {gateway.node_name}" if gateway else "choosing a gateway"
-        return ok(f"{where}; frames of {network.mtu} bytes reach all connected nodes that have it")
+        return f"{where}; frames of {network.mtu} bytes reach all connected nodes that have it"
 
 
-def _tunnel_failure(network: GuestNetwork, failures: dict[str, str]) -> Finding:
-    from novacron.vm.networks.description import VXLAN_PORT, WIREGUARD_PORT
-
-    port = WIREGUARD_PORT if network.encrypted else VXLAN_PORT
-    return failed(
-        "network.tunnel",
-        "; ".join(f"tunnel to {node}: {why}" for node, why in sorted(failures.items())),
-        f"allow UDP port {port} between the hosts, and check the MTU of the path",
+def _from_obstacles(report: Callable[..., Finding], obstacles: Sequence[Obstacle]) -> Finding:
+    return report(
+        obstacles[0].code,
+        "; ".join(one.cause for one in obstacles),
+        "; ".join(one.remedy for one in obstacles),
+        *(command for one in obstacles for command in one.commands),
     )

@@ -36,6 +36,7 @@ from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.networks.bridges import Bridges
 from novacron.vm.networks.client import NetworkServiceClient
+from novacron.vm.networks.host_service import NetworkService
 from novacron.vm.qemu.launcher import Launcher
 from novacron.vm.storage.pools import Pools
 
@@ -126,8 +127,11 @@ class Doctor:
         if settings.bridges and settings.network_service:
             service = NetworkServiceClient(Path(settings.network_service))
             checks["network-service"] = partial(bridges.check_network_service, service)
+        prober = NetworkService(settings, self._data)
         for name in settings.bridges:
-            checks[f"bridge {name}"] = partial(bridges.check_bridge_usable, Bridges(settings), name)
+            checks[f"bridge {name}"] = partial(
+                bridges.check_bridge_usable, Bridges(settings), prober, name
+            )
         for name in settings.pci_devices:
             checks[f"pci {name}"] = partial(
                 pci.check_devices, self._hypervisor.pci, self._launcher, name

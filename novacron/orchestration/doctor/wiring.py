@@ -67,5 +67,9 @@ class DoctorServices(FeatureServices):
         if self._networks is None or (networks := self._networks.loaded) is None:
             return {}
         return GuestNetworkChecks(
-            networks.catalog, networks.host_networks, networks.gateways, networks.tunnel_probe
+            networks.catalog,
+            networks.host_networks,
+            networks.gateways,
+            networks.tunnel_probe,
+            networks.host_watch,
         ).applicable()

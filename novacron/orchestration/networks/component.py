@@ -22,6 +22,7 @@ class GuestNetworks(Feature["NetworkServices"]):
         "gateway.hand_over",
         "network.survey",
         "network.echo",
+        "network.listeners",
     )
 
     def __init__(self, orchestration: Orchestration, vms: Vms) -> None:

@@ -36,7 +36,8 @@ def lease_seconds(*, can_fail_over: bool, is_stopping: bool) -> float:
 
 def is_willing(node: NodeRecord, network: GuestNetwork) -> bool:
     """Return whether nothing speaks against *node* as the gateway of *network*."""
-    return not (node.cordoned or node.shuts_down or network.name in node.gateway_problems)
+    is_unfit = network.name in node.gateway_problems or network.name in node.obstacles
+    return not (node.cordoned or node.shuts_down or is_unfit)
 
 
 def rank_candidates(
@@ -52,6 +53,7 @@ def rank_candidates(
         key=lambda id: (
             network.name in nodes[id].gateway_problems,
             nodes[id].cordoned,
+            network.name in nodes[id].obstacles,
             load[id],
             zlib.crc32(f"{network.name} {id}".encode()),
         ),

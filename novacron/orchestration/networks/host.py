@@ -87,7 +87,8 @@ class HostNetworks:
         self._applied: HostDescription | None = None
         self._status: Status | None = None
         self._underlay: Underlay | None = None
-        self._networks_in_use: set[str | None] = set()
+        self.networks_in_use: set[str | None] = set()
+        self._obstacles: dict[str, str] = {}
         self._faults: set[str] = set()
         self._has_tried = False
         self._published: NodeRecord | None = None
@@ -253,10 +254,16 @@ class HostNetworks:
             self._availability = availability
             self._publish_node_record()
 
+    def set_obstacles(self, obstacles: dict[str, str]) -> None:
+        """Tell the other nodes what is in the way of each network on this host."""
+        if obstacles != self._obstacles:
+            self._obstacles = obstacles
+            self._publish_node_record()
+
     @property
     def health_problem(self) -> str:
         """The problem of a network that a running VM of this node uses, or an empty string."""
-        names = sorted(name for name in self.problems if name in self._networks_in_use)
+        names = sorted(name for name in self.problems if name in self.networks_in_use)
         return f"network {names[0]} is unavailable: {self.problems[names[0]]}" if names else ""
 
     @property
@@ -304,10 +311,10 @@ class HostNetworks:
     def _require_records(self, nics: Collection[LocalNic]) -> None:
         """Refuse to mistake a replica that is missing or behind for deleted networks."""
         state, networks = self._state, self._catalog.networks
-        self._networks_in_use = {one.nic.network for one in nics if one.in_use}
+        self.networks_in_use = {one.nic.network for one in nics if one.in_use}
         if state is None or not (
             state.collections.synchronized.is_set()
-            or (networks and self._networks_in_use <= networks.keys())
+            or (networks and self.networks_in_use <= networks.keys())
         ):
             raise _records_missing_error()
 
@@ -425,6 +432,7 @@ class HostNetworks:
                 ready=tuple(sorted(networks[name].id for name in self.ready if name in networks)),
                 problems=self.problems,
                 gateway_problems=self.gateway_problems,
+                obstacles=self._obstacles,
                 cordoned=self._availability["cordoned"],
                 shuts_down=self._availability["shuts_down"],
             )

@@ -40,6 +40,7 @@ def fitted(
                     why=f"the subnet overlaps {one.overlap} on {one.node.name}",
                     remedy="choose a subnet that the hosts do not use; `ip route` lists theirs",
                 )
+        check_addresses_free(surveys, what)
         network = _with_encryption(network, request, able, what)
     limit, node = min((_largest_mtu(network, one), one.node.name) for one in able)
     if (request.mtu or MTUS[0]) > limit:
@@ -51,6 +52,17 @@ def fitted(
     network = network.model_copy(update={"mtu": request.mtu or min(limit, MTUS[-1])})
     check_ipv6_mtu(network, what)
     return network
+
+
+def check_addresses_free(surveys: Iterable[NodeSurvey], what: str) -> None:
+    """Raise VmConflictError if a host has one of the outside addresses for which it was asked."""
+    for one in surveys:
+        if one.own_addresses:
+            raise VmConflictError(
+                what,
+                why=f"the outside address {min(one.own_addresses)} is in use by node {one.node.name}",
+                remedy="choose a free address on the hosts' LAN",
+            )
 
 
 def _problems_by_node(surveys: Iterable[NodeSurvey]) -> str:

@@ -2,40 +2,41 @@
 
 from __future__ import annotations
 
-import contextlib
-import sys
 from collections.abc import Collection
 from ipaddress import ip_address
-from pathlib import Path
 from typing import Final
-
-import trio
 
 from novacron.address import join_address
 from novacron.orchestration.networks.addresses import parse_address
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import WILDCARDS, listen_addresses_overlap, port_key
+from novacron.orchestration.networks.listeners import HostPort, Listeners
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Nic, Publish, Vm
 
 NODE_PORTS: Final = range(7400, 7405)
-"""The defaults. Configured ports are found among those in use on this host."""
+"""The defaults. Configured ports are found among those in use on the hosts."""
 SSH_PORT: Final = 22
 _DHCP_PORTS: Final = (67, 547)
-_LISTENING_STATE: Final = {"tcp": "0A", "udp": "07"}
 
 
 async def checked_ports(
-    vm: Vm, nic: Nic, network: GuestNetwork, catalog: NetworkCatalog, held: Collection[Publish] = ()
+    vm: Vm,
+    nic: Nic,
+    network: GuestNetwork,
+    catalog: NetworkCatalog,
+    listeners: Listeners,
+    held: Collection[Publish] = (),
 ) -> tuple[Publish, ...]:
     """Return the ports of a private NIC, normalised; *held* ones were checked earlier.
 
     Raises VmInvalidError or VmConflictError. The ledger finds the ports of other private NICs.
     """
     found: list[Publish] = []
+    on_hosts: dict[HostPort, Publish] = {}
     for given in nic.publish:
-        what = f"cannot publish {join_address(given.host_address, given.host_port)} for {vm.name}"
+        what = _what(given, vm)
         text = "127.0.0.1" if given.host_address.lower() == "localhost" else given.host_address
         port = given.model_copy(update={"host_address": str(parse_address(text, what))})
         if any(_ports_overlap(port, other) for other in found):
@@ -48,12 +49,25 @@ async def checked_ports(
         check_listen_address(port, network, what)
         if any(port == one.model_copy(update={"guest_port": port.guest_port}) for one in held):
             continue
-        if user := await _user_of_port(port, vm, catalog):
-            remedy = "choose another port"
-            if port.host_address in WILDCARDS:
-                remedy += f", or publish it on an outside address of network {network.name}"
-            raise VmConflictError(what, why=f"the port is in use by {user}", remedy=remedy)
+        if user := _user_of_port(port, vm, catalog):
+            raise _in_use_error(port, vm, network, user)
+        if port.host_address in WILDCARDS and not _is_forwarded_by_own_qemu(port, vm, catalog):
+            on_hosts[port.protocol, port.host_port] = port
+    if used := await listeners.nodes_using(on_hosts):
+        first, nodes = min(used.items())
+        raise _in_use_error(on_hosts[first], vm, network, f"a process on {', '.join(nodes)}")
     return tuple(found)
+
+
+def _what(port: Publish, vm: Vm) -> str:
+    return f"cannot publish {join_address(port.host_address, port.host_port)} for {vm.name}"
+
+
+def _in_use_error(port: Publish, vm: Vm, network: GuestNetwork, user: str) -> VmConflictError:
+    remedy = "choose another port"
+    if port.host_address in WILDCARDS:
+        remedy += f", or publish it on an outside address of network {network.name}"
+    return VmConflictError(_what(port, vm), why=f"the port is in use by {user}", remedy=remedy)
 
 
 def _ports_overlap(one: Publish, other: Publish) -> bool:
@@ -78,8 +92,8 @@ def check_listen_address(port: Publish, network: GuestNetwork, what: str) -> Non
     raise VmInvalidError(what, why=why, remedy=f"use --publish {' or '.join(examples)}")
 
 
-async def _user_of_port(port: Publish, vm: Vm, catalog: NetworkCatalog) -> str:
-    """Return what publishing *port* would cut off from its clients, or an empty string."""
+def _user_of_port(port: Publish, vm: Vm, catalog: NetworkCatalog) -> str:
+    """Return what, by the records, publishing *port* would cut off from its clients, if anything."""
     from novacron.vm.networks.description import VXLAN_PORT, WIREGUARD_PORT
 
     tunnels = (VXLAN_PORT, WIREGUARD_PORT, *_DHCP_PORTS) if port.protocol == "udp" else ()
@@ -95,25 +109,12 @@ async def _user_of_port(port: Publish, vm: Vm, catalog: NetworkCatalog) -> str:
                 forwarded = nic["kind"] == "user" and not theirs.host_address.startswith("127.")
                 if forwarded and _ports_overlap(port, theirs):
                     return f"{record.name} on {record.node_name}"
-    # The VM's own QEMU forwards these until its next start.
+    return ""
+
+
+def _is_forwarded_by_own_qemu(port: Publish, vm: Vm, catalog: NetworkCatalog) -> bool:
+    """It does so until the VM's next start."""
     stored = catalog.vms.get(vm.id)
-    own = stored.vm().published_ports() if stored else []
-    if any(_ports_overlap(port, one) for one in own):
-        return ""
-    return "a process on this host" if await trio.to_thread.run_sync(_is_listening, port) else ""
-
-
-def _is_listening(port: Publish) -> bool:
-    """Return whether this host serves *port* to others. A trial bind would need privileges."""
-    for table in (port.protocol, f"{port.protocol}6"):
-        with contextlib.suppress(FileNotFoundError):  # a kernel without IPv6
-            for line in Path("/proc/thread-self/net", table).read_text().splitlines()[1:]:
-                _, local, _, state, *_ = line.split()
-                digits, _, number = local.partition(":")
-                if state != _LISTENING_STATE[port.protocol] or int(number, 16) != port.host_port:
-                    continue
-                words = (int(digits[at : at + 8], 16) for at in range(0, len(digits), 8))
-                packed = b"".join(word.to_bytes(4, sys.byteorder) for word in words)
-                if not ip_address(packed).is_loopback:
-                    return True
-    return False
+    return stored is not None and any(
+        _ports_overlap(port, one) for one in stored.vm().published_ports()
+    )

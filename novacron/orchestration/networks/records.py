@@ -74,6 +74,8 @@ class NodeRecord(SharedRecord):
     """Why it lacks a network, by the network's name."""
     gateway_problems: dict[str, str] = Field(default_factory=dict)
     """Why it fails, or last failed, as the gateway of a network that it has."""
+    obstacles: dict[str, str] = Field(default_factory=dict)
+    """What on its host cuts off the guests of a network that it has, or collides with that."""
     other_addresses: tuple[str, ...] = ()
     """The host's remaining addresses, which guests must not reach either."""
     cordoned: bool = False

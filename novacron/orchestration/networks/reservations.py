@@ -37,6 +37,7 @@ from novacron.orchestration.networks.ledger import (
     port_label,
     taken_error,
 )
+from novacron.orchestration.networks.listeners import Listeners
 from novacron.orchestration.networks.nic_publisher import NicPublisher
 from novacron.orchestration.networks.published_ports import checked_ports
 from novacron.orchestration.networks.records import NETWORKS, NICS, GuestNetwork, NicRecord
@@ -70,8 +71,11 @@ class _Draft(Record):
 class NicReservations:
     """The NIC reservations of this node's VMs."""
 
-    def __init__(self, catalog: NetworkCatalog, inventory: Inventory, tasks: Tasks) -> None:
+    def __init__(
+        self, catalog: NetworkCatalog, inventory: Inventory, tasks: Tasks, listeners: Listeners
+    ) -> None:
         self._catalog = catalog
+        self.listeners = listeners
         self._inventory = inventory
         self.ledger = NicLedger(catalog)
         self.publisher = NicPublisher(catalog, self.ledger, inventory, tasks)
@@ -121,7 +125,8 @@ class NicReservations:
         vm = vm.model_copy(update={"nics": with_published_ports(vm.nics, ports)})
         for nic in vm.nics:
             if nic.kind == "private":
-                await checked_ports(vm, nic, self._catalog.find(nic.network or ""), self._catalog)
+                network = self._catalog.find(nic.network or "")
+                await checked_ports(vm, nic, network, self._catalog, self.listeners)
         return vm
 
     @contextlib.asynccontextmanager
@@ -354,12 +359,14 @@ class NicReservations:
     ) -> tuple[Publish, ...]:
         """Return the ports to reserve. An imported VM loses those that it cannot have here."""
         if draft.fixed_addresses:
-            return await checked_ports(vm, draft.nic, network, self._catalog)
+            return await checked_ports(vm, draft.nic, network, self._catalog, self.listeners)
         found: list[Publish] = []
         for port in draft.nic.publish if network.kind == "private" else ():
             with contextlib.suppress(VmConflictError, VmInvalidError):
                 trial = draft.nic.model_copy(update={"publish": (*found, port)})
-                checked = await checked_ports(vm, trial, network, self._catalog, found)
+                checked = await checked_ports(
+                    vm, trial, network, self._catalog, self.listeners, found
+                )
                 if port_label(checked[-1]) not in lost:
                     found.append(checked[-1])
         return tuple(found)
@@ -470,7 +477,7 @@ class NicReservations:
         """Reserve the ports of *nic* in addition to those that it has in *vm*."""
         held = next(one for one in vm.nics if one.id == nic.id).publish
         network, revision = await self._read_network(vm, nic.network or "")
-        ports = await checked_ports(vm, nic, network, self._catalog, held)
+        ports = await checked_ports(vm, nic, network, self._catalog, self.listeners, held)
 
         def with_both(old: NicRecord | None) -> NicRecord:
             if old is not None and old.vm_id != vm.id:

@@ -18,6 +18,7 @@ from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks import definition, host_fit
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import address_key
+from novacron.orchestration.networks.listeners import published_everywhere
 from novacron.orchestration.networks.network_store import change_network
 from novacron.orchestration.networks.records import NETWORKS, GuestNetwork, NicRecord
 from novacron.orchestration.networks.reservations import NicReservations
@@ -95,7 +96,12 @@ class NetworkAdministration:
         definition.check_outside_addresses(after, _others(self._catalog.networks, name), what)
         added = [one for one in after.outside_addresses if one not in before.outside_addresses]
         await self._check_outside_addresses(added, what)
+        if added:
+            candidate = after.model_copy(update={"outside_addresses": tuple(added)})
+            host_fit.check_addresses_free(await self._hosts.survey(candidate), what)
         node = self._gateway_candidate(before, request.gateway_node, what)
+        if node is not None:
+            await self._check_ports_free(name, node, what)
 
         def apply(networks: Mapping[str, GuestNetwork], nics: Sequence[NicRecord]) -> GuestNetwork:
             old = _existing(networks, name)
@@ -189,11 +195,13 @@ class NetworkAdministration:
     def _describe_node(self, network: GuestNetwork, node: Node) -> JsonObject:
         if why := self._why_lacking(network, node):
             return {"name": node.name, "ready": False, "why": why}
-        failure = self._catalog.nodes[node.id].gateway_problems.get(network.name, "")
+        record = self._catalog.nodes[node.id]
+        failure = record.gateway_problems.get(network.name, "")
+        why = failure and f"cannot be the gateway: {failure}"
         return {
             "name": node.name,
             "ready": True,
-            "why": failure and f"cannot be the gateway: {failure}",
+            "why": why or record.obstacles.get(network.name, ""),
         }
 
     def _nodes(self) -> Sequence[Node]:
@@ -228,6 +236,19 @@ class NetworkAdministration:
                 remedy=f"choose another node; `novacron network show {network.name}` lists them",
             )
         return found[0]
+
+    async def _check_ports_free(self, name: str, node: Node, what: str) -> None:
+        """Refuse a move that nothing forces, if it would take a port from a program on *node*."""
+        owner, ports = self._catalog.gateways.get(name), published_everywhere(name, self._catalog)
+        if owner is not None and owner.node == node.id:
+            return
+        if used := await self._reservations.listeners.used_on(node, ports):
+            protocol, number = used[0]
+            raise VmConflictError(
+                what,
+                why=f"{ports[used[0]]} publishes {protocol} port {number}, which is in use by a process on {node.name}",
+                remedy="stop that process, choose another node, or publish the port on an outside address",
+            )
 
     async def _current_networks(self) -> Collection[GuestNetwork]:
         """Return all networks without starting the cluster state, which a refusal must not do."""

@@ -37,6 +37,8 @@ class NodeSurvey(Record):
     vhost_net: bool = False
     overlap: str = ""
     """A route or address of the host that overlaps a private network's subnet."""
+    own_addresses: tuple[str, ...] = ()
+    """Those of a private network's outside addresses that the host has."""
 
 
 class _Findings(PeerMessage):
@@ -46,6 +48,7 @@ class _Findings(PeerMessage):
     wireguard: bool = False
     vhost_net: bool = False
     overlap: str = ""
+    own_addresses: tuple[str, ...] = ()
 
 
 SURVEY: Final = PeerCall("network.survey", GuestNetwork, _Findings)
@@ -99,6 +102,7 @@ class Surveyor:
     async def _examine_host(self, caller: str, candidate: GuestNetwork) -> _Findings:
         # Imported late: a node without guest networks does not need them.
         from novacron.orchestration.networks.host_description import describe_lan
+        from novacron.orchestration.networks.host_fit import host_addresses
         from novacron.orchestration.networks.underlay import find_overlap
 
         try:
@@ -110,6 +114,7 @@ class Surveyor:
                 return offers.model_copy(update={"mtu": mtu})
             underlay = await self._find_underlay()
             overlap = await trio.to_thread.run_sync(find_overlap, candidate.subnets)
+            own = {str(address) for address, _ in await trio.to_thread.run_sync(host_addresses)}
         except (NovaCronError, ValueError) as exc:
             return _Findings(problem=str(exc))
         return offers.model_copy(
@@ -118,6 +123,7 @@ class Surveyor:
                 "mtu": underlay.mtu,
                 "ipv6_underlay": underlay.is_ipv6,
                 "overlap": overlap,
+                "own_addresses": tuple(own.intersection(candidate.outside_addresses)),
             }
         )
 

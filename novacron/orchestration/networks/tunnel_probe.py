@@ -16,6 +16,7 @@ from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Peers
 from novacron.vm.errors import VmUnresponsiveError
+from novacron.vm.networks.messages import Obstacle
 from novacron.vm.spec import Nic, Vm
 
 ECHO_SECONDS: Final = 5.0
@@ -42,14 +43,31 @@ class TunnelProbe:
         self._peers = peers
         ECHO.serve(peers, self._call_until_answered)
 
-    async def failing_peers(self, network: GuestNetwork) -> dict[str, str]:
-        """Return, by node name, why frames do not pass to and from a connected node of *network*."""
+    def peers_of(self, network: GuestNetwork) -> dict[str, str]:
+        """Return the names of the connected nodes that have *network*, by id."""
         connected = self._peers.round_trips()
-        nodes = {
+        return {
             id: node.name
             for id, node in self._host.peer_records().items()
             if id in connected and network.id in node.ready
         }
+
+    async def obstacle(self, network: GuestNetwork) -> Obstacle | None:
+        """Return which tunnels lose frames, if any does."""
+        from novacron.vm.networks.description import VXLAN_PORT, WIREGUARD_PORT
+
+        if not (failures := await self.failing_peers(network)):
+            return None
+        port = WIREGUARD_PORT if network.encrypted else VXLAN_PORT
+        return Obstacle(
+            "network.tunnel",
+            "; ".join(f"tunnel to {node}: {why}" for node, why in sorted(failures.items())),
+            f"allow UDP port {port} between the hosts, and check the MTU of the path",
+        )
+
+    async def failing_peers(self, network: GuestNetwork) -> dict[str, str]:
+        """Return, by node name, why frames do not pass to and from a connected node of *network*."""
+        nodes = self.peers_of(network)
         failures: dict[str, str] = {}
 
         async def ask(id: str, request: _Echo) -> None:

@@ -16,6 +16,8 @@ from novacron.orchestration.networks.firewall import Firewalls
 from novacron.orchestration.networks.gateways import GatewayOwnership
 from novacron.orchestration.networks.guest_ports import GuestPorts
 from novacron.orchestration.networks.host import HostNetworks
+from novacron.orchestration.networks.host_watch import HostWatch
+from novacron.orchestration.networks.listeners import Listeners
 from novacron.orchestration.networks.local_nics import LocalNics
 from novacron.orchestration.networks.nics import Nics
 from novacron.orchestration.networks.port_settings import PortSettings
@@ -32,7 +34,7 @@ class NetworkServices(FeatureServices):
         inventory, own, peers = host.inventory, context.own, context.peers
         catalog = self.catalog = NetworkCatalog(context.cluster)
         self.availability = NetworkAvailability(catalog)
-        self.reservations = NicReservations(catalog, inventory, host.tasks)
+        self.reservations = NicReservations(catalog, inventory, host.tasks, Listeners(own, peers))
         self.saved_networks = SavedNetworks(catalog, inventory, host.records)
         service = NetworkService(context.vm_settings, context.data)
         local_nics = LocalNics(inventory, host.hypervisor, host.power)
@@ -46,6 +48,13 @@ class NetworkServices(FeatureServices):
             lambda: host.admission.view([])["cordoned"],
             why_no_failover,
         )
+        self.host_watch = HostWatch(
+            catalog,
+            self.host_networks,
+            self.tunnel_probe,
+            context.vm_settings.bridges,
+            self.gateways.serves,
+        )
         ports = PortSettings(host, Fence(context.hooks), self.host_networks.sync)
         self.firewalls = Firewalls(inventory, catalog, ports)
         self.nics = Nics(host, vms.overlays, catalog, self.reservations, ports, vms.vms.view)
@@ -57,6 +66,7 @@ class NetworkServices(FeatureServices):
         return (
             Loop("apply the guest networks", self.host_networks.run),
             Loop("hold gateways", self.gateways.run),
+            Loop("watch the host's network", self.host_watch.run),
             Loop("relay connections to guests", self._relay_to_guests),
             self.reservations.publisher.controller,
             self.saved_networks.controller,

@@ -259,6 +259,7 @@ RULES: dict[str, Rule] = {
     "image.release": Rule(None, node=True),
     "network.survey": Rule(None, node=True),
     "network.echo": Rule(None, node=True),
+    "network.listeners": Rule(None, node=True),
     "gateway.prepare": Rule(None, node=True),
     "gateway.import": Rule(None, node=True),
     "gateway.activate": Rule(None, node=True),

@@ -15,7 +15,7 @@ from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.networks import messages, tap
 from novacron.vm.networks.allowed_bridges import allowed_bridges
 from novacron.vm.networks.description import Address, Lan, NetworkId
-from novacron.vm.networks.kernel import conntrack, netlink, wireguard
+from novacron.vm.networks.kernel import bridge_taps, conntrack, netlink, wireguard
 from novacron.vm.networks.kernel.commands import find_program
 from novacron.vm.networks.kernel.interfaces import Interfaces
 from novacron.vm.networks.kernel.lans import check_vlan, plan_lan
@@ -64,14 +64,7 @@ def _result(
             reconciler.lock.check_available()
             return {"mtu": _check_lan(Lan.model_validate_json(encoded), node_arguments)}
         case messages.Apply(description=encoded):
-            try:
-                allowed = allowed_bridges(node_arguments)
-            except VmUnavailableError:
-                # A mistake in the configuration file must not stop the networks that are running.
-                if reconciler.seconds_to_repair() is None:
-                    raise
-                allowed = reconciler.allowed_bridges
-            problems = reconciler.apply(encoded, allowed)
+            problems = reconciler.apply(encoded, _allowed_now(reconciler, node_arguments))
             return {"problems": {id: messages.encode_error(one) for id, one in problems.items()}}
         case messages.RenewGateways(deadlines=deadlines):
             reconciler.renew(_parse_deadlines(deadlines))
@@ -86,7 +79,30 @@ def _result(
         case messages.ImportConnections(network=id, connections=fields):
             connections = [conntrack.Connection.model_validate(one) for one in fields]
             conntrack.import_connections(reconciler.private_network(id), connections)
+        case messages.InspectHost():
+            allowed = _allowed_now(reconciler, node_arguments)
+            report = bridge_taps.inspect_host(allowed)
+            bridges = {name: one._asdict() for name, one in report.bridges.items()}
+            return report._asdict() | {"bridges": bridges}
+        case messages.ProbeBridge(bridge=bridge):
+            return _encode_path(bridge_taps.probe(bridge, _allowed_now(reconciler, node_arguments)))
+        case messages.ProbeNetwork(network=id):
+            return _encode_path(reconciler.probe(id))
     return {}
+
+
+def _allowed_now(reconciler: Reconciler, node_arguments: Sequence[str]) -> list[str]:
+    try:
+        return allowed_bridges(node_arguments)
+    except VmUnavailableError:
+        # A mistake in the configuration file must not stop the networks that are running.
+        if reconciler.seconds_to_repair() is None:
+            raise
+        return reconciler.allowed_bridges
+
+
+def _encode_path(report: messages.PathReport) -> dict[str, Any]:
+    return report._asdict() | {"obstacle": report.obstacle and report.obstacle._asdict()}
 
 
 def _check_sandbox() -> None:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -14,7 +15,14 @@ from novacron.data_directory import DataDirectory
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError
 from novacron.vm.networks import messages
 from novacron.vm.networks.client import RETRY_SECONDS, NetworkServiceClient
-from novacron.vm.networks.messages import PortDescriptors, Request, Status
+from novacron.vm.networks.messages import (
+    HostReport,
+    Obstacle,
+    PathReport,
+    PortDescriptors,
+    Request,
+    Status,
+)
 from novacron.vm.networks.own_service import OwnService
 
 if TYPE_CHECKING:
@@ -22,6 +30,7 @@ if TYPE_CHECKING:
     from novacron.vm.networks.kernel.conntrack import Connection
 
 OLD_TAP_WAIT_SECONDS = 10.0  # for a QEMU that is exiting; it frees its RAM before its taps
+PROBE_ATTEMPTS = 4
 
 
 class NetworkService:
@@ -31,6 +40,8 @@ class NetworkService:
     """
 
     def __init__(self, settings: VmSettings, data: DataDirectory) -> None:
+        self._bridges = settings.bridges
+        self._probing = trio.Lock()
         self._own: OwnService | None = None
         if settings.network_service:
             self.socket = Path(settings.network_service)
@@ -118,6 +129,40 @@ class NetworkService:
         )
         await self._request(messages.ImportConnections(network, encoded))
 
+    async def inspect_host(self) -> HostReport:
+        """Attach the taps of ``--bridge`` NICs again, and report what else has changed the host."""
+        if self._needs_no_service():
+            from novacron.vm.networks.kernel import bridge_taps
+
+            return await trio.to_thread.run_sync(bridge_taps.inspect_host, self._bridges)
+        result, _ = await self._request(messages.InspectHost())
+        bridges = {name: Obstacle._read(one) for name, one in result["bridges"].items()}
+        return HostReport._read(result | {"bridges": bridges})
+
+    async def probe_bridge(self, bridge: str) -> PathReport:
+        """Send packets along the path of a ``--bridge`` NIC. None of them leaves the host."""
+        if self._needs_no_service():
+            from novacron.vm.networks.kernel import bridge_taps
+
+            probe = partial(trio.to_thread.run_sync, bridge_taps.probe, bridge, self._bridges)
+            return await _until_certain(probe)
+        return await _until_certain(partial(self._probe, messages.ProbeBridge(bridge)))
+
+    async def probe_network(self, network: int) -> PathReport:
+        """Likewise for a NIC in a network of the applied description."""
+        return await _until_certain(partial(self._probe, messages.ProbeNetwork(network)))
+
+    async def _probe(self, request: Request) -> PathReport:
+        # One at a time, or the renewal of a gateway would wait in the service behind them all.
+        async with self._probing:
+            result, _ = await self._request(request)
+        obstacle = result["obstacle"] and Obstacle._read(result["obstacle"])
+        return PathReport._read(result | {"obstacle": obstacle})
+
+    def _needs_no_service(self) -> bool:
+        """A root node that has only ``--bridge`` NICs does not start a service for them."""
+        return self._own is not None and not self.socket.with_name(messages.SAVED_STATE).exists()
+
     async def _request(self, request: Request) -> tuple[dict[str, Any], list[int]]:
         if self._own is not None:
             if os.geteuid() != 0:
@@ -130,3 +175,11 @@ class NetworkService:
                 )
             self._own.configure()
         return await self._client.request(request)
+
+
+async def _until_certain(probe: Callable[[], Awaitable[PathReport]]) -> PathReport:
+    # Each attempt is short, because the service renews no gateway meanwhile.
+    for _ in range(PROBE_ATTEMPTS - 1):
+        if (report := await probe()).is_certain:
+            return report
+    return await probe()

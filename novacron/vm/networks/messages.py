@@ -13,6 +13,7 @@ from __future__ import annotations
 import fcntl
 import json
 import os
+from collections.abc import Sequence
 from typing import Any, ClassVar, get_args, get_origin, get_type_hints
 
 from novacron.errors import NovaCronError
@@ -101,6 +102,26 @@ class ImportConnections(Record):
     connections: list[dict[str, Any]]
 
 
+class InspectHost(Record):
+    """A request to repair the taps of ``--bridge`` NICs, and for a :class:`HostReport`."""
+
+    kind: ClassVar[str] = "inspect_host"
+
+
+class ProbeBridge(Record):
+    """A request for the :class:`PathReport` of a bridge in ``vm.bridges``."""
+
+    kind: ClassVar[str] = "probe_bridge"
+    bridge: str
+
+
+class ProbeNetwork(Record):
+    """A request for the :class:`PathReport` of a described network."""
+
+    kind: ClassVar[str] = "probe_network"
+    network: int
+
+
 Request = (
     Ping
     | OpenTap
@@ -113,6 +134,9 @@ Request = (
     | ReadSilence
     | ExportConnections
     | ImportConnections
+    | InspectHost
+    | ProbeBridge
+    | ProbeNetwork
 )
 
 
@@ -134,6 +158,43 @@ class PortDescriptors(Record):
 
     taps: tuple[int, ...]  # one per queue
     vhosts: tuple[int, ...] = ()  # one per queue, or none without vhost-net
+
+
+class Obstacle(Record):
+    """Something on the host that is in the guests' way, and that only an operator may change."""
+
+    code: str
+    cause: str
+    remedy: str
+    commands: Sequence[str] = ()
+
+    def __str__(self) -> str:
+        return f"{self.cause}; {self.advice}"
+
+    @property
+    def advice(self) -> str:
+        return f"{self.remedy}: `{'; '.join(self.commands)}`" if self.commands else self.remedy
+
+
+class HostReport(Record):
+    firewall: str
+    """Changes with the rules of other programs; empty if there are none."""
+    filters_bridges: bool
+    """Whether those rules also judge the frames that a bridge passes on."""
+    bridges: dict[str, Obstacle]
+    """Why the ``--bridge`` NICs of running VMs are cut off, by bridge."""
+
+
+class PathReport(Record):
+    """What became of the packets that a temporary port sent, as a guest would."""
+
+    passed: Sequence[str] = ()
+    """What works, such as "DHCP"."""
+    untested: str = ""
+    """What could not be tested, and why."""
+    obstacle: Obstacle | None = None
+    is_certain: bool = True
+    """False if a packet just vanished, which a busy host can cause too."""
 
 
 def pack(message: bytes) -> tuple[bytes, list[int]]:

@@ -11,12 +11,15 @@ import struct
 
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
 
+BRIDGE_TAP_PREFIX = "nctap"
+"""Of the taps of ``--bridge`` NICs, which no description lists and no filter matches."""
+
 _TUN_DEVICE = "/dev/net/tun"
 _VHOST_DEVICE = "/dev/vhost-net"
 _TUNSETIFF, _TUNSETOWNER = 0x400454CA, 0x400454CC
 _IFF_MULTI_QUEUE, _IFF_TUN_EXCL = 0x0100, 0x8000
 _IFF_TAP, _IFF_NO_PI, _IFF_VNET_HDR = 0x0002, 0x1000, 0x4000
-_SIOCSIFFLAGS, _IFF_UP, _IFF_MULTICAST = 0x8914, 0x1, 0x1000
+_SIOCGIFFLAGS, _SIOCSIFFLAGS, _IFF_UP, _IFF_MULTICAST = 0x8913, 0x8914, 0x1, 0x1000
 _SIOCGIFMTU, _SIOCSIFMTU = 0x8921, 0x8922
 _SIOCGIFHWADDR, _SIOCSIFHWADDR, _ARPHRD_ETHER = 0x8927, 0x8924, 1
 _SIOCBRADDIF = 0x89A2
@@ -39,6 +42,14 @@ def exists(interface: str) -> bool:
     return True
 
 
+def is_up(interface: str) -> bool:
+    """Return whether *interface* exists and is up."""
+    with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as control:
+        found = fcntl.ioctl(control, _SIOCGIFFLAGS, _FLAGS.pack(os.fsencode(interface), 0))
+        return bool(_FLAGS.unpack(found)[1] & _IFF_UP)
+    return False
+
+
 def check_exists(bridge: str) -> None:
     """Raise VmInvalidError unless this host has an interface named *bridge*."""
     if not exists(bridge):
@@ -59,15 +70,26 @@ def open_tap(bridge: str) -> int:
       VmInvalidError: *bridge* is not a Linux bridge.
       VmUnavailableError: permission was denied, or the kernel failed.
     """
+    return open_named_tap(bridge)[0]
+
+
+def open_named_tap(bridge: str) -> tuple[int, str]:
+    """Like :func:`open_tap`, but return the tap's name too."""
+    from novacron.vm.networks.kernel import netlink
+
     check_exists(bridge)
-    descriptor, name = _open_queue("nctap%d", 0)
+    descriptor, name = _open_queue(f"{BRIDGE_TAP_PREFIX}%d", 0)
     try:
         attach(name, bridge)
         set_up(name)
     except VmError:
         os.close(descriptor)
         raise
-    return descriptor
+    # The alias tells where the tap belongs once its bridge has been deleted. The service's unit of
+    # older releases forbids netlink.
+    with contextlib.suppress(OSError):
+        netlink.set_alias(name, bridge)
+    return descriptor, name
 
 
 def create_queues(name: str, queues: int) -> tuple[int, ...]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import socket
 
+import pytest
 import trio
 
 from novacron import __version__
@@ -14,8 +15,14 @@ from novacron.orchestration.networks.tunnel_probe import TunnelProbe
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.networks.messages import PortDescriptors, Status
 from tests.orchestration.networks.simulation import private_network, simulate
+from tests.orchestration.networks.watching import BLOCKED, watch_of, without_conflicts
 
 HEALTHY = Status(__version__, [], vxlan=True)
+
+
+@pytest.fixture(autouse=True)
+def no_conflicts(monkeypatch):
+    without_conflicts(monkeypatch)
 
 
 class Doctors:
@@ -24,12 +31,14 @@ class Doctors:
     def __init__(self, world):
         self._world, self._ports = world, {}
         self.narrow, self.status = set(), HEALTHY
-        self.checks = {}
+        self.checks, self.watches = {}, {}
         for node in world.nodes:
             node.service.open_port = lambda mac, queues, node=node: self._open_port(node)
             node.service.status = self._read_status
+            tunnels = TunnelProbe(node.catalog, node.host, node)
+            self.watches[node] = watch_of(node, tunnels)
             self.checks[node] = GuestNetworkChecks(
-                node.catalog, node.host, node.gateways, TunnelProbe(node.catalog, node.host, node)
+                node.catalog, node.host, node.gateways, tunnels, self.watches[node]
             )
 
     async def _read_status(self):
@@ -87,6 +96,23 @@ def test_a_tunnel_that_loses_large_frames_is_named():
         finding = (await doctors.findings(world.nodes[0]))["network net1"]
         assert finding.code == "network.tunnel"
         assert ("n2" in finding.summary, "n3" in finding.summary) == (False, True)
+
+
+def test_a_blocked_path_fails_on_its_node_and_is_named_on_the_others():
+    @simulate
+    async def story(world):
+        doctors = Doctors(world)
+        owner = await world.create()
+        owner.service.path = BLOCKED
+        finding = (await doctors.findings(owner))["network net1"]
+        assert finding[:2] == ("failed", "path.blocked")
+        assert list(finding.commands) == BLOCKED.obstacle.commands
+        await doctors.watches[owner].inspect()
+        await trio.sleep(1)
+        other = next(one for one in world.nodes if one is not owner)
+        finding = (await doctors.findings(other))["network net1"]
+        assert finding[:2] == ("warning", "network.other_node")
+        assert f"on {owner.id}: ufw" in finding.summary
 
 
 def test_a_failing_gateway_is_reported_and_remembered():

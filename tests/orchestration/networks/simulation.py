@@ -27,7 +27,7 @@ from novacron.tasks.events import Events
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.networks.description import HostDescription
 from novacron.vm.networks.kernel import beacons
-from novacron.vm.networks.messages import PortDescriptors, Status
+from novacron.vm.networks.messages import HostReport, PathReport, PortDescriptors, Status
 from tests.orchestration.fence.simulation import Memory
 
 
@@ -124,6 +124,7 @@ class Service:
     def __init__(self, node):
         self._node = node
         self.gateway_failure, self.is_down, self.is_cut = "", False, False
+        self.host_report, self.path, self.probes = HostReport("", False, {}), PathReport(), 0
         self.power_off()
 
     def power_off(self):
@@ -193,6 +194,13 @@ class Service:
         if mac not in [port.mac for port in self.description.ports]:
             raise VmUnavailableError("the port is not described")
         return PortDescriptors(())
+
+    async def inspect_host(self):
+        return self.host_report
+
+    async def probe_network(self, id):
+        self.probes += 1
+        return self.path
 
     async def export_connections(self, id):
         await self._node.step()

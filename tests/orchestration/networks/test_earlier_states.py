@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from novacron.orchestration.cluster_records import ClusterRecords
-from novacron.orchestration.networks import availability, published_ports
+from novacron.orchestration.networks import availability, listeners
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.host import HostNetworks
 from novacron.orchestration.networks.records import NICS
@@ -35,7 +35,7 @@ def no_host(monkeypatch):
         pass
 
     monkeypatch.setattr(HostNetworks, "sync", sync)
-    monkeypatch.setattr(published_ports, "_is_listening", lambda port: False)
+    monkeypatch.setattr(listeners, "_served_ports", set)
 
 
 @pytest.mark.slow

@@ -11,12 +11,12 @@ from novacron.cluster.state.store import Delete
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.host.admission import Purpose
 from novacron.orchestration.migration.requests import MigrateVm
-from novacron.orchestration.networks import nic_publisher, published_ports, reservations
+from novacron.orchestration.networks import listeners, nic_publisher, reservations
 from novacron.orchestration.networks.records import NICS
 from novacron.orchestration.requests import CreateVm, EditVm, NewNic
 from novacron.orchestration.storage.requests import CloneVm, RestoreTrashEntry
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmError
-from novacron.vm.spec import Nic, Publish, Vm
+from novacron.vm.spec import Nic, Vm
 from tests.orchestration.networks.reserving import (
     add_network,
     add_vm,
@@ -42,7 +42,7 @@ def port(number, address="0.0.0.0"):
 @pytest.fixture
 def no_listeners(monkeypatch):
     """Other tests listen on any port of this host."""
-    monkeypatch.setattr(published_ports, "_is_listening", lambda port: False)
+    monkeypatch.setattr(listeners, "_served_ports", set)
 
 
 async def test_simultaneous_nics_fill_a_subnet_exactly(new_data_directory, tmp_path):
@@ -123,9 +123,8 @@ def test_a_port_that_this_host_serves_is_found():
         socket.socket(type=socket.SOCK_DGRAM) as public,
     ):
         public.bind(("0.0.0.0", 0))
-        tcp, udp = (Publish(**port(one.getsockname()[1])) for one in (private, public))
-        assert not published_ports._is_listening(tcp)
-        assert published_ports._is_listening(udp.model_copy(update={"protocol": "udp"}))
+        tcp, udp = ("tcp", private.getsockname()[1]), ("udp", public.getsockname()[1])
+        assert listeners.ports_in_use([tcp, udp]) == [udp]
 
 
 @pytest.mark.slow

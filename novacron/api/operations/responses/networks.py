@@ -23,7 +23,8 @@ class NetworkNode(Response):
     name: str
     ready: bool = Field(description="Whether the node can run VMs on the network.")
     why: str = Field(
-        description="Why the node lacks the network or fails as its gateway; otherwise empty."
+        description="Why the node lacks the network or fails as its gateway, or what on its host "
+        "is in the network's way; otherwise empty."
     )
 
 

@@ -25,6 +25,7 @@ from novacron.vm.networks.description import DNS_SUFFIX, Gateway, PrivateNetwork
 from novacron.vm.networks.kernel.commands import TIMEOUT_SECONDS, require_program
 from novacron.vm.networks.kernel.gateway_plan import DNS_PORT
 from novacron.vm.networks.kernel.isolation import ROUTER_LIFETIME_SECONDS
+from novacron.vm.networks.kernel.probe_packets import PROBE_MAC
 
 _LEASE: Final = "7d"
 _RENEWAL_SECONDS: Final = 3600  # so that changed options reach the guests
@@ -76,6 +77,7 @@ def configuration(network: PrivateNetwork, gateway: Gateway) -> dict[str, str]:
         "leasefile-ro",
         "dhcp-authoritative",
         "dhcp-ignore=tag:!known",
+        f"dhcp-host={PROBE_MAC}",  # known, so that it is answered, but without an address
         "dhcp-ignore-names",
         "dhcp-ignore-clid",
         "dhcp-lease-max=1000000",

@@ -82,7 +82,7 @@ class Gateways:
         for ended in _gateway_ids(before) - _gateway_ids(description):
             self._deadlines.pop(ended, None)  # a later term needs a lease of its own
         if _has_bridges(before) != _has_bridges(description):
-            self._docker_checked_at = -math.inf
+            self.recheck()
         self._description = description
         problems: dict[int, VmError] = {}
         with _os_errors():
@@ -114,6 +114,13 @@ class Gateways:
                 return
         self._leases_written_at = -math.inf
         self.sync(self._description)
+
+    def active_plan(self, network: int) -> GatewayPlan | None:
+        return self._active.get(network)
+
+    def recheck(self) -> None:
+        """Make the next :meth:`sync` examine the host's forward chain."""
+        self._docker_checked_at = -math.inf
 
     def isolates(self) -> bool:
         """Return whether the rules that keep guests from the host are loaded."""

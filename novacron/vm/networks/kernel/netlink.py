@@ -18,7 +18,7 @@ DUMP: Final = 0x300
 NESTED: Final = 0x8000
 _REQUEST, _ACK, _CREATE_EXCLUSIVELY = 0x1, 0x4, 0x600
 _ERROR, _DONE, _NEW_LINK, _NEW_NEIGHBOUR, _DELETE_NEIGHBOUR, _GET_NEIGHBOUR = 2, 3, 16, 28, 29, 30
-_LINK_INFO, _INFO_KIND, _TX_QUEUES, _NEIGHBOUR_MAC = 18, 1, 31, 2
+_LINK_INFO, _INFO_KIND, _ALIAS, _TX_QUEUES, _NEIGHBOUR_MAC = 18, 1, 20, 31, 2
 _LINK_NEIGHBOUR_AND_ADDRESS_GROUPS = 0x1 | 0x4 | 0x10 | 0x100
 _NFTABLES_GROUP = 0x40
 # From linux/netfilter/nf_tables.h: a table was changed, or a table, chain or rule deleted.
@@ -39,6 +39,10 @@ def attributes(data: bytes) -> Iterator[tuple[int, bytes]]:
         length, kind = _ATTRIBUTE.unpack_from(data, offset)
         yield kind & 0x3FFF, data[offset + 4 : offset + length]
         offset += length + -length % 4
+
+
+def text(value: bytes) -> str:
+    return value.rstrip(b"\0").decode(errors="replace")
 
 
 def _messages(data: bytes) -> Iterator[tuple[int, bytes]]:
@@ -80,6 +84,12 @@ def supports_link_kind(kind: str) -> bool:
             raise
         return exc.errno == errno.EINVAL
     return True
+
+
+def set_alias(interface: str, alias: str) -> None:
+    """Raises OSError."""
+    link = struct.pack("=4xi8x", socket.if_nametoindex(interface))
+    exchange(socket.NETLINK_ROUTE, _NEW_LINK, link + attribute(_ALIAS, alias.encode()))
 
 
 class Changes:

@@ -17,8 +17,14 @@ from typing import Any, Final
 from novacron.durable import write_atomically
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
 from novacron.vm.networks import tap
-from novacron.vm.networks.description import MAX_QUEUES, HostDescription, PrivateNetwork, port_name
-from novacron.vm.networks.kernel import netlink
+from novacron.vm.networks.description import (
+    MAX_QUEUES,
+    HostDescription,
+    Lan,
+    PrivateNetwork,
+    port_name,
+)
+from novacron.vm.networks.kernel import docker, netlink, path_probe
 from novacron.vm.networks.kernel.beacons import Beacons
 from novacron.vm.networks.kernel.gateway import Gateways
 from novacron.vm.networks.kernel.interfaces import check_prefixes_free
@@ -26,13 +32,14 @@ from novacron.vm.networks.kernel.links import Layout, attach_port, recording, sy
 from novacron.vm.networks.kernel.namespace_lock import NamespaceLock
 from novacron.vm.networks.kernel.port_filter import PortFilter
 from novacron.vm.networks.kernel.wireguard import WireGuard
-from novacron.vm.networks.messages import SAVED_STATE, PortDescriptors
+from novacron.vm.networks.messages import SAVED_STATE, PathReport, PortDescriptors
 
 log = logging.getLogger("novacron.network-service")
 
 REPAIR_INTERVAL_SECONDS: Final = 2.0
 LINK_CHECK_INTERVAL_SECONDS: Final = 30.0
 """For the few changes that the kernel does not announce, such as those to WireGuard's peers."""
+FORWARD_CHECK_INTERVAL_SECONDS: Final = 10.0
 MIN_PAUSE_SECONDS: Final = 0.05
 FIRST_ECHO_SECONDS: Final = 2.0
 _HOST: Final = 0  # in place of a network id, for a failure while no network is described
@@ -67,7 +74,8 @@ class Reconciler:
         self._rule_losses: netlink.Changes | None = None
         self._unfiltered: set[int] = set()  # networks that are cut off until their rules are back
         self._layout: Layout | None = None  # None if the links must be checked
-        self._links_due = 0.0
+        self._links_due = self._tap_rules_due = 0.0
+        self._wants_tap_rules: bool | None = None
         self._unsafe: dict[int, VmError] = {}  # networks whose taps must not be attached
         self._problems: dict[int, VmError] = {}
         self._next_repair: float | None = None
@@ -223,6 +231,7 @@ class Reconciler:
             others |= self._gateways.sync(description)
         with recording(unsafe, *everything):
             self._cut_off_unfiltered()
+        self._sync_tap_rules()
         if description.private_networks():
             with recording(others, *private):
                 self._beacons = self._beacons or Beacons(now)
@@ -238,6 +247,30 @@ class Reconciler:
             self._schedule(now() + REPAIR_INTERVAL_SECONDS)
         else:
             self._retire()
+
+    def _sync_tap_rules(self) -> None:
+        networks = self._description.networks
+        wanted = bool(self.allowed_bridges) or any(isinstance(one, Lan) for one in networks)
+        if wanted != self._wants_tap_rules or (wanted and now() >= self._tap_rules_due):
+            self._wants_tap_rules = wanted
+            self._tap_rules_due = now() + FORWARD_CHECK_INTERVAL_SECONDS
+            try:
+                docker.sync_tap_rules(wanted=wanted)
+            except VmError as exc:
+                # No reason to refuse VMs; the node's probe reports if they are cut off.
+                log.warning("%r", str(exc))
+
+    def probe(self, id: int) -> PathReport:
+        """Repair the host, then send packets along the path of a guest in the network *id*."""
+        if all(one.id != id for one in self._description.networks):
+            raise VmInvalidError(f"this host has no guest network with the id {id}")
+        self._gateways.recheck()
+        self._tap_rules_due = 0.0
+        self.repair()
+        if self._layout is None or id not in self._layout.attachments:
+            raise self._problems[id]
+        bridge = self._layout.attachments[id].bridge
+        return path_probe.probe(bridge, self._gateways.active_plan(id))
 
     def _cut_off_unfiltered(self) -> None:
         """Disconnect the networks whose rules are gone and cannot be loaded, or reconnect them."""
