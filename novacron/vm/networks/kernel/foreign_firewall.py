@@ -139,13 +139,12 @@ def _ufw_commands(passage: Passage, bridge: str) -> list[str]:
 
 def _firewalld_commands(passage: Passage, bridge: str) -> list[str]:
     # NovaCron's own table keeps guests from the host on its bridges, but not on the host's.
-    change = f"--zone=trusted --add-interface={_OWN}"
+    changes = [f"--zone=trusted --add-interface={_OWN}"]
     if passage == "bridged" and not bridge.startswith(BRIDGE_PREFIX):
-        zone = (
-            f"$(firewall-cmd --get-zone-of-interface={bridge} || firewall-cmd --get-default-zone)"
-        )
-        change = f'--zone="{zone}" --add-interface={bridge} --add-forward'
-    return [f"firewall-cmd --permanent {change}", "firewall-cmd --reload"]
+        # For an interface without a zone, the empty name means the default one.
+        zone = f'--zone="$(firewall-cmd --get-zone-of-interface={bridge})"'
+        changes = [f"{zone} --add-interface={bridge}", f"{zone} --add-forward"]
+    return [*(f"firewall-cmd --permanent {one}" for one in changes), "firewall-cmd --reload"]
 
 
 def _iptables_commands(passage: Passage, bridge: str, insert: str) -> list[str]:
