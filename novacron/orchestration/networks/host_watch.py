@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 INTERVAL_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 30.0
-"""For a failure that can end while the host's firewall stays the same."""
+"""For what can change while the host's firewall stays the same."""
 REPEAT_SECONDS: Final = 600.0
 """Probes add ports to a bridge, so they are rare; but a change of a firewall's sets goes unseen."""
 _UNFILTERED: Final = HostReport("", False, {})
@@ -70,6 +70,9 @@ class HostWatch:
         self._bridges = bridges
         self._is_gateway = is_gateway
         self._results: dict[tuple[str, str], _Result] = {}
+        self._conflicts: dict[
+            int, tuple[list[Obstacle], float]
+        ] = {}  # by network id, and until when
         self.obstacles: dict[str, list[Obstacle]] = {}
 
     async def run(self) -> None:
@@ -91,6 +94,8 @@ class HostWatch:
         for name, network in self._catalog.networks.items():
             subjects[f"network {name}"] = partial(self._of_network, network, report)
         self._results = {key: one for key, one in self._results.items() if key[0] in subjects}
+        ids = {network.id for network in self._catalog.networks.values()}
+        self._conflicts = {id: one for id, one in self._conflicts.items() if id in ids}
         found = {subject: self.obstacles.get(subject, []) for subject in subjects}
         for subject, find in subjects.items():
             with contained(f"examine {subject} on this host"):
@@ -104,7 +109,7 @@ class HostWatch:
         known = self._results.get((f"network {network.name}", "path"))
         if path.obstacle != (known and known.obstacle):
             self._results[f"network {network.name}", "path"] = _Result(None, path.obstacle, 0)
-        return path, [*blocked, *await self._conflicts(network)]
+        return path, [*blocked, *await self._find_conflicts(network)]
 
     async def _of_bridge(self, name: str, report: HostReport) -> list[Obstacle]:
         if name in report.bridges:
@@ -138,11 +143,16 @@ class HostWatch:
             probe = partial(self._tunnels.obstacle, network)
             found += await self._unless_known((subject, "tunnels"), peers, probe)
         found = [one for one in found if is_used or one.code != "bridge.down"]
-        return [*found, *await self._conflicts(network)]
+        conflicts, valid_until = self._conflicts.get(network.id, ([], 0.0))
+        if trio.current_time() >= valid_until:
+            conflicts = await self._find_conflicts(network)
+        return [*found, *conflicts]
 
-    async def _conflicts(self, network: GuestNetwork) -> list[Obstacle]:
+    async def _find_conflicts(self, network: GuestNetwork) -> list[Obstacle]:
         is_gateway = self._is_gateway(network.name)
-        return await find_conflicts(network, self._catalog, is_gateway=is_gateway)
+        found = await find_conflicts(network, self._catalog, is_gateway=is_gateway)
+        self._conflicts[network.id] = found, trio.current_time() + RETRY_SECONDS
+        return found
 
     async def _unless_known(
         self,

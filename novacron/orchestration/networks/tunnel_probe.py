@@ -54,15 +54,16 @@ class TunnelProbe:
 
     async def obstacle(self, network: GuestNetwork) -> Obstacle | None:
         """Return which tunnels lose frames, if any does."""
-        from novacron.vm.networks.description import VXLAN_PORT, WIREGUARD_PORT
+        from novacron.vm.networks.description import VXLAN_PORT, WIREGUARD_DEVICE, WIREGUARD_PORT
 
         if not (failures := await self.failing_peers(network)):
             return None
         port = WIREGUARD_PORT if network.encrypted else VXLAN_PORT
+        inner = f" and port {VXLAN_PORT} on {WIREGUARD_DEVICE}" if network.encrypted else ""
         return Obstacle(
             "network.tunnel",
             "; ".join(f"tunnel to {node}: {why}" for node, why in sorted(failures.items())),
-            f"allow UDP port {port} between the hosts, and check the MTU of the path",
+            f"allow UDP port {port} between the hosts{inner}, and check the MTU of the path",
         )
 
     async def failing_peers(self, network: GuestNetwork) -> dict[str, str]:

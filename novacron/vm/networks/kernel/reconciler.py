@@ -17,19 +17,15 @@ from typing import Any, Final
 from novacron.durable import write_atomically
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
 from novacron.vm.networks import tap
-from novacron.vm.networks.description import (
-    MAX_QUEUES,
-    HostDescription,
-    Lan,
-    PrivateNetwork,
-    port_name,
-)
-from novacron.vm.networks.kernel import docker, netlink, path_probe
+from novacron.vm.networks.description import MAX_QUEUES, HostDescription, PrivateNetwork, port_name
+from novacron.vm.networks.kernel import netlink
 from novacron.vm.networks.kernel.beacons import Beacons
+from novacron.vm.networks.kernel.docker import sync_tap_rules
 from novacron.vm.networks.kernel.gateway import Gateways
 from novacron.vm.networks.kernel.interfaces import check_prefixes_free
 from novacron.vm.networks.kernel.links import Layout, attach_port, recording, sync_links
 from novacron.vm.networks.kernel.namespace_lock import NamespaceLock
+from novacron.vm.networks.kernel.path_probe import probe
 from novacron.vm.networks.kernel.port_filter import PortFilter
 from novacron.vm.networks.kernel.wireguard import WireGuard
 from novacron.vm.networks.messages import SAVED_STATE, PathReport, PortDescriptors
@@ -250,12 +246,12 @@ class Reconciler:
 
     def _sync_tap_rules(self) -> None:
         networks = self._description.networks
-        wanted = bool(self.allowed_bridges) or any(isinstance(one, Lan) for one in networks)
+        wanted = bool(self.allowed_bridges) or any(one.kind == "lan" for one in networks)
         if wanted != self._wants_tap_rules or (wanted and now() >= self._tap_rules_due):
             self._wants_tap_rules = wanted
             self._tap_rules_due = now() + FORWARD_CHECK_INTERVAL_SECONDS
             try:
-                docker.sync_tap_rules(wanted=wanted)
+                sync_tap_rules(wanted=wanted)
             except VmError as exc:
                 # No reason to refuse VMs; the node's probe reports if they are cut off.
                 log.warning("%r", str(exc))
@@ -270,7 +266,7 @@ class Reconciler:
         if self._layout is None or id not in self._layout.attachments:
             raise self._problems[id]
         bridge = self._layout.attachments[id].bridge
-        return path_probe.probe(bridge, self._gateways.active_plan(id))
+        return probe(bridge, self._gateways.active_plan(id))
 
     def _cut_off_unfiltered(self) -> None:
         """Disconnect the networks whose rules are gone and cannot be loaded, or reconnect them."""
