@@ -102,7 +102,6 @@ class Surveyor:
     async def _examine_host(self, caller: str, candidate: GuestNetwork) -> _Findings:
         # Imported late: a node without guest networks does not need them.
         from novacron.orchestration.networks.host_description import describe_lan
-        from novacron.orchestration.networks.host_fit import host_addresses
         from novacron.orchestration.networks.underlay import find_overlap
 
         try:
@@ -114,7 +113,6 @@ class Surveyor:
                 return offers.model_copy(update={"mtu": mtu})
             underlay = await self._find_underlay()
             overlap = await trio.to_thread.run_sync(find_overlap, candidate.subnets)
-            own = {str(address) for address, _ in await trio.to_thread.run_sync(host_addresses)}
         except (NovaCronError, ValueError) as exc:
             return _Findings(problem=str(exc))
         return offers.model_copy(
@@ -123,7 +121,7 @@ class Surveyor:
                 "mtu": underlay.mtu,
                 "ipv6_underlay": underlay.is_ipv6,
                 "overlap": overlap,
-                "own_addresses": tuple(own.intersection(candidate.outside_addresses)),
+                "own_addresses": tuple({*underlay.host_addresses} & {*candidate.outside_addresses}),
             }
         )
 
