@@ -37,6 +37,8 @@ class NodeSurvey(Record):
     vhost_net: bool = False
     overlap: str = ""
     """A route or address of the host that overlaps a private network's subnet."""
+    own_addresses: tuple[str, ...] = ()
+    """Those of a private network's outside addresses that the host has."""
 
 
 class _Findings(PeerMessage):
@@ -46,6 +48,7 @@ class _Findings(PeerMessage):
     wireguard: bool = False
     vhost_net: bool = False
     overlap: str = ""
+    own_addresses: tuple[str, ...] = ()
 
 
 SURVEY: Final = PeerCall("network.survey", GuestNetwork, _Findings)
@@ -118,6 +121,7 @@ class Surveyor:
                 "mtu": underlay.mtu,
                 "ipv6_underlay": underlay.is_ipv6,
                 "overlap": overlap,
+                "own_addresses": tuple({*underlay.host_addresses} & {*candidate.outside_addresses}),
             }
         )
 

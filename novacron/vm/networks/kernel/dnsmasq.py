@@ -32,6 +32,7 @@ from novacron.vm.networks.kernel.commands import TIMEOUT_SECONDS, require_progra
 from novacron.vm.networks.kernel.dns_views import View, plan_views
 from novacron.vm.networks.kernel.gateway_plan import DNS_PORT, GatewayPlan
 from novacron.vm.networks.kernel.isolation import ROUTER_LIFETIME_SECONDS
+from novacron.vm.networks.kernel.probe_packets import PROBE_MAC
 
 _Files = dict[str, list[str]]
 """The lines of each file. All but the options are named after their option, and can be reloaded."""
@@ -114,6 +115,7 @@ def _with_dhcp(files: _Files, network: PrivateNetwork, gateway: Gateway) -> _Fil
         "leasefile-ro",
         "dhcp-authoritative",
         "dhcp-ignore=tag:!known",
+        f"dhcp-host={PROBE_MAC}",  # known, so that it is answered, but without an address
         "dhcp-ignore-names",
         "dhcp-ignore-clid",
         "dhcp-lease-max=1000000",
