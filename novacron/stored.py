@@ -1,8 +1,12 @@
 """The base of the records that a node stores as JSON."""
 
+import operator
 import uuid
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, Field
+
+OMITTED_IF_EMPTY = Field(exclude_if=operator.not_)
+"""Annotates a later field, so that a record which does not use it is stored as before."""
 
 
 def new_id() -> str:

@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, Self, get_args
 from pydantic import BaseModel, ConfigDict, Field, create_model, model_validator
 
 from novacron.orchestration.hardware_requests import ChangedHardware, NewHardware, implied_fields
+from novacron.stored import OMITTED_IF_EMPTY
 from novacron.vm.settings import (
     NAME_PATTERN,
     REFERENCE_LIMITS,
     SETTINGS,
+    TAG_PATTERN,
     Declaration,
     HardwareSettings,
     NicModel,
@@ -36,6 +38,14 @@ DiskImageReference = Annotated[
         max_length=400,
         pattern=rf"^[A-Za-z0-9._-]+(@[A-Za-z0-9._-]+)?$|^{CATALOG_NAME}$",
     ),
+]
+ManagedBy = Annotated[
+    str | None,
+    Field(
+        pattern=TAG_PATTERN,
+        description="The `name` of the apply file that creates this; its `--prune` may delete it.",
+    ),
+    OMITTED_IF_EMPTY,
 ]
 
 
@@ -185,6 +195,7 @@ class CreateVm(NewHardware, _NewSettings):
         False, description="Let a guest on the user network reach the host's loopback."
     )
     start: bool = Field(True, description="Start the VM immediately.")
+    managed_by: ManagedBy = None
 
     @model_validator(mode="after")
     def _unset_new_defaults(self) -> Self:
@@ -215,6 +226,7 @@ class EditVm(ChangedHardware, _ChangedSettings):
 
 class DeleteVm(OfVm):
     force: bool = Field(False, description="Delete the VM even if it is running.")
+    trash: bool = Field(False, description="Keep its disks and snapshots in the trash.")
 
 
 class RestartVm(OfVm):

@@ -26,6 +26,7 @@ MAX_REPLICATION_INTERVAL_SECONDS: Final = 7 * 86400
 MAX_CPU_MODEL_CHARACTERS: Final = 200
 TAG_PATTERN: Final = r"^[a-z0-9][a-z0-9._-]{0,62}$"
 MAX_PCI_DEVICES: Final = 8
+MANAGED_BY_VERSION: Final = 6  # the spec version of ``Vm.managed_by``
 
 DiskBus = Literal["virtio", "sata", "scsi"]
 NicModel = Literal["virtio", "e1000e"]
@@ -484,4 +485,5 @@ def version_of_settings(values: Mapping[str, Any]) -> int:
     used = [
         one for name, one in SETTINGS.items() if values.get(name) not in (None, [], one.default)
     ]
-    return max((one.spec_version for one in used), default=FIRST_SPEC_VERSION)
+    least = MANAGED_BY_VERSION if values.get("managed_by") else FIRST_SPEC_VERSION
+    return max([least, *(one.spec_version for one in used)])

@@ -9,7 +9,7 @@ from typing import Annotated, Literal, Self
 
 from pydantic import Field, field_serializer, field_validator
 
-from novacron.stored import Stored, new_id
+from novacron.stored import OMITTED_IF_EMPTY, Stored, new_id
 from novacron.vm.settings import NAME_PATTERN as NAME_PATTERN
 from novacron.vm.settings import DiskBus, HardwareSettings, NicModel, PolicySettings
 from novacron.vm.versions import FIRST_SPEC_VERSION, SPEC_VERSION, Since, required_version
@@ -277,6 +277,19 @@ class Vm(VmSpec):
     ancestors: Annotated[dict[str, float], Since(FIRST_SPEC_VERSION)] = {}  # noqa: RUF012
     """The ids of the VMs that it was restored or imported from, each with the time up to which
     that VM's backups are also its own. An ancestor may live on, as production does in a drill."""
+    managed_by: Annotated[dict[str, str], Since(6, "a named apply file"), OMITTED_IF_EMPTY] = {}  # noqa: RUF012
+    """By the id of the VM, a disk or a NIC: the name of the apply file that created it, and may
+    prune it. No part of the spec, so that no clone or import has it."""
+
+    def with_manager(self, name: str | None, *ids: str) -> Self:
+        """Return the VM with *ids* marked as created by the apply file *name*, if one is given."""
+        if not name:
+            return self
+        hardware = [self, *(one.hardware for one in self.snapshots if one.hardware)]
+        known = {self.id, *(disk.id for one in hardware for disk in one.disks)}
+        known |= {nic.id for one in hardware for nic in one.nics}
+        kept = {id: file for id, file in self.managed_by.items() if id in known}
+        return self.model_copy(update={"managed_by": kept | dict.fromkeys(ids, name)})
 
     def ancestors_of_copy(self, until: float) -> dict[str, float]:
         """Return the :attr:`ancestors` of a VM that is restored from this one."""

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pydantic import BaseModel
 
 FIRST_SPEC_VERSION: Final = 1  # of releases that neither state nor check a version
-SPEC_VERSION: Final = 5  # the newest supported; the first release that adds a field raises it
+SPEC_VERSION: Final = 6  # the newest supported; the first release that adds a field raises it
 
 
 class Since:

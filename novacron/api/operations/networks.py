@@ -40,6 +40,17 @@ class Networks(Group):
         network with DHCP, DNS and NAT. The response's `nodes` shows which nodes lack it."""
         return await (await self._use(GuestNetworks)).networks.create(request)
 
+    @operation(
+        "network.create.plan",
+        "POST /networks/{name}/plan",
+        action="network.create",
+        answer="GuestNetwork",
+        dry_run="always",
+    )
+    async def plan(self, caller: Caller, request: requests.CreateNetwork) -> JsonObject:
+        """Check with all nodes whether a guest network can be created. Creates nothing."""
+        return await (await self._use(GuestNetworks)).networks.plan(request)
+
     @operation("network.edit", "PATCH /networks/{network}", answer="GuestNetwork")
     async def edit(self, caller: Caller, request: requests.EditNetwork) -> JsonObject:
         """Update the given settings of a guest network, or hand its gateway over to another node."""
@@ -63,7 +74,8 @@ class Nics(Group):
 
     @operation("vm.nic.edit", "PATCH /vms/{vm}/nics/{nic}", answer="Vm")
     async def edit(self, caller: Caller, request: requests.EditNic) -> JsonObject:
-        """Change a NIC's anti-spoofing or rate limit, with immediate effect."""
+        """Change a NIC's anti-spoofing or rate limit, with immediate effect, or the addresses of a
+        stopped VM's NIC."""
         return await (await self._use(GuestNetworks)).nics.edit(request)
 
     @operation("vm.nic.remove", "DELETE /vms/{vm}/nics/{nic}")

@@ -14,10 +14,11 @@ def register(subparsers: Subparsers) -> None:
         "apply",
         _run,
         "Create and change VMs, networks and schedules from a file",
-        "Check a YAML file, show how the cluster differs, and make the changes. What the file omits stays\nas it is, but its VMs are started unless they have `state: stopped`. No VM, disk, NIC, network or\nschedule is deleted, and no VM restarted. `novacron vm show NAME --yaml` prints such a file.",
+        "Check a YAML file, show how the cluster differs, and make the changes. What the file omits stays\nas it is, but its VMs are started unless they have `state: stopped`. No VM is restarted, and nothing\nis deleted without --prune. `novacron vm show NAME --yaml` prints such a file.",
         [
             ("novacron apply site.yaml --dry-run", "only show the difference"),
             ("novacron apply site.yaml", ""),
+            ("novacron apply site.yaml --prune", "also delete what the file no longer lists"),
         ],
         {"1": "the file is invalid, a change failed, or something cannot be changed"},
     )
@@ -27,6 +28,12 @@ def register(subparsers: Subparsers) -> None:
         help="YAML of up to 4 MiB, 50000 values and 32 levels; - for standard input",
     )
     parser.add_argument("--dry-run", action="store_true", help="change nothing")
+    parser.add_argument(
+        "--prune",
+        action="store_true",
+        help="delete what was created under the file's `name` and is no longer listed; disks go to the trash",
+    )
+    parser.add_argument("--yes", action="store_true", help="skip the confirmation of --prune")
     add_quiet_option(parser)
     add_client_options(parser, forwardable=False)
 

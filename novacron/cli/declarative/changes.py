@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from novacron.cli.declarative.keys import Keys
 from novacron.cli.output.tables import cell
 from novacron.record import Record
+
+_SIGNS = {"create": "+", "update": "~", "delete": "-"}
 
 
 class Call(Record):
@@ -27,6 +29,13 @@ class Change:
     refused: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     calls: list[Call] = field(default_factory=list)
+    releases: list[Call] = field(default_factory=list)
+    """Sent before all :attr:`calls` of the file: they free what other changes may need."""
+    is_deleted: bool = False
+    deletions: list[str] = field(default_factory=list)
+    """What the user must confirm."""
+    remarks: list[str] = field(default_factory=list)
+    """What the nodes said when it was made."""
     done: bool = False
 
     @property
@@ -35,7 +44,14 @@ class Change:
 
     @property
     def action(self) -> str:
-        return "create" if self.is_new else "update" if self.calls else "none"
+        if self.is_new or self.is_deleted:
+            return "create" if self.is_new else "delete"
+        return "update" if self.calls or self.releases else "none"
+
+    def note_kept(self, values: Sequence[str]) -> None:
+        """Show what a cluster without this one's past would not have."""
+        if values:
+            self.notes.append(f"not in the file, and kept: {'; '.join(values)}")
 
     def as_text(self) -> str:
         lines = [
@@ -43,14 +59,17 @@ class Change:
             *(f"! {text}" for text in self.refused),
             *(f"({text})" for text in self.notes),
         ]
-        if not lines:
+        if not lines and not self.is_deleted:
             return ""
-        sign = {"create": "+", "update": "~", "none": "!" if self.refused else "="}[self.action]
+        sign = _SIGNS.get(self.action, "!" if self.refused else "=")
         return "\n    ".join([f"{sign} {self.title}", *map(cell, lines)])
 
     def as_json(self) -> dict[str, Any]:
         shown = ("kind", "name", "action", "differences", "refused", "notes", "done")
         return {name: getattr(self, name) for name in shown}
+
+
+Step = tuple[Change, Call]
 
 
 class Comparison:
@@ -95,6 +114,24 @@ class Comparison:
             "(not shown)" if key.hidden else " -> ".join(inline(key.write(one)) for one in values)
         )
         return f"{self._prefix}{key.name}: {shown}"
+
+
+def kept_values(
+    keys: Keys, wanted: Mapping[str, Any], current: Mapping[str, Any], initial: Mapping[str, Any]
+) -> list[str]:
+    """Describe the values that the file omits, where they are not the *initial* ones."""
+    return [
+        f"{key.name}: {'(not shown)' if key.hidden else inline(key.write(current[name]))}"
+        for name, key in keys.items()
+        if name in initial and name not in wanted and current.get(name) is not None
+        if _as_lists(initial[name]) != current[name]
+        # Only `same` knows what auto and a rounded size equal; to it, any list has an empty one.
+        if not initial[name] or not key.same(initial[name], current[name])
+    ]
+
+
+def _as_lists(value: Any) -> Any:
+    return [*value] if isinstance(value, tuple) else value
 
 
 def inline(value: Any) -> str:

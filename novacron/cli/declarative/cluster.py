@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from functools import cached_property, partial
 from typing import Any
 
-from novacron.cli.client_errors import NodeBusyError, ResourceMissingError
+from novacron.cli.client_errors import NodeBusyError, NodeRefusedError, ResourceMissingError
 from novacron.cli.declarative.changes import Call
 from novacron.cli.task_progress import TaskRunner, task_error
 from novacron.vm.storage.images.names import stored_name
@@ -21,6 +21,9 @@ MAX_RETRIES = 40
 class Cluster:
     def __init__(self, runner: TaskRunner) -> None:
         self.runner = runner
+        self._views: dict[str, View] = {}
+        self.has_released = False
+        """Whether this run has freed ports or addresses, which not every node may know yet."""
 
     def get(self, path: str) -> Any:
         return _retry_if_refused(partial(self.runner.client.get, path, ""))
@@ -32,7 +35,9 @@ class Cluster:
         """
         method = getattr(self.runner.client, call.method.lower())
         body = () if call.method == "DELETE" else (call.body,)
-        response = _retry_if_refused(partial(method, call.path, *body), names_new)
+        response = _retry_if_refused(
+            partial(method, call.path, *body), names_new, self.has_released
+        )
         if "task" not in response:
             return response
         task = self.runner.wait_for(response["task"])
@@ -48,6 +53,12 @@ class Cluster:
     def has_several_nodes(self) -> bool:
         return bool(self._listing["nodes"])
 
+    @property
+    def only_node(self) -> str | None:
+        """The node of every VM, if there is but one node and it has a VM."""
+        vms = [] if self.has_several_nodes else self._listing["vms"]
+        return next((vm["node"] for vm in vms), None)
+
     @cached_property
     def vms(self) -> dict[str, list[View]]:
         """By name in lower case, which two VMs may share after a partition."""
@@ -56,9 +67,19 @@ class Cluster:
             found.setdefault(vm["name"].lower(), []).append(vm)
         return found
 
+    def planned_view(self, vm_id: str) -> View:
+        """Return a VM as it was before the first change."""
+        if vm_id not in self._views:
+            self._views[vm_id] = self.get(f"vms/{vm_id}")
+        return self._views[vm_id]
+
     @cached_property
     def networks(self) -> dict[str, View]:
         return {one["name"]: one for one in self.get("networks")["networks"]}
+
+    @cached_property
+    def schedules(self) -> dict[str, View]:
+        return {one["name"]: one for one in self.get("backup-schedules")["schedules"]}
 
     @cached_property
     def pools(self) -> set[str]:
@@ -92,7 +113,13 @@ class Cluster:
         return None
 
 
-def _retry_if_refused(call: Callable[[], Any], if_missing: bool = False) -> Any:
+def is_reachable(vm: View) -> bool:
+    return vm["state"] != "unknown" and not vm.get("stranded")
+
+
+def _retry_if_refused(
+    call: Callable[[], Any], if_missing: bool = False, if_in_use: bool = False
+) -> Any:
     """Repeat only a call that had no effect: a long file exceeds the API's rate limit."""
     for _ in range(MAX_RETRIES):
         try:
@@ -102,6 +129,9 @@ def _retry_if_refused(call: Callable[[], Any], if_missing: bool = False) -> Any:
                 raise
         except ResourceMissingError:
             if not if_missing:
+                raise
+        except NodeRefusedError as error:
+            if not (if_in_use and "in use by" in error.why):
                 raise
         time.sleep(RETRY_INTERVAL_SECONDS)
     return call()

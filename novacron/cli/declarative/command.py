@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import argparse
+import sys
 
 from novacron.cli.cluster_wide import warn
-from novacron.cli.declarative.changes import Change
+from novacron.cli.declarative.addresses import Addresses
+from novacron.cli.declarative.changes import Change, Step
 from novacron.cli.declarative.cluster import Cluster
 from novacron.cli.declarative.networks import plan_networks
+from novacron.cli.declarative.pruning import Pruning
 from novacron.cli.declarative.rollout import Rollout
 from novacron.cli.declarative.schedules import plan_schedules
-from novacron.cli.declarative.site import read_site
+from novacron.cli.declarative.site import Site, read_site
 from novacron.cli.declarative.vm_plan import plan_vms
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import ArgumentError
 from novacron.cli.task_progress import TaskRunner
 from novacron.errors import NovaCronError
+from novacron.vm.errors import VmConflictError
 
 
 def apply_file(args: argparse.Namespace) -> int:
@@ -24,28 +28,34 @@ def apply_file(args: argparse.Namespace) -> int:
             print(text, flush=True)
 
     site = read_site(args.file)
+    site.prunes = args.prune
+    if site.prunes and not site.mark:
+        raise ArgumentError(
+            f"cannot prune with {site.name}",
+            why="the file has no name, by which to tell what it has created",
+            remedy="add a line like `name: shop`; only what the file creates from then on can be pruned",
+        )
     with TaskRunner(args) as runner:
         cluster = Cluster(runner)
-        changes, networks = plan_networks(site, cluster)
-        changes += plan_vms(site, cluster, networks) + plan_schedules(site, cluster)
-        site.raise_problems()
+        changes, moves = _plan(site, cluster)
         for change in changes:
             say(change.as_text())
         due = [one for one in changes if one.action != "none"]
-        rollout = Rollout(site, cluster, due)
+        if not (args.dry_run or args.yes):
+            _confirm(args, site, [text for one in due for text in one.deletions])
+        rollout = Rollout(site, cluster)
         try:
-            for change in () if args.dry_run else due:
-                try:
-                    notes = rollout.carry_out(change)
-                except (NovaCronError, KeyboardInterrupt):
-                    runner.progress.close()
-                    warn(
-                        f"novacron: stopped at {change.title}; earlier changes stay, and applying the file again continues"
-                    )
-                    raise
+            for change in () if args.dry_run else rollout.run(due, moves):
                 change.done = True
-                change.notes += notes
-                say(cell("; ".join([f"{change.action}d {change.title}", *notes])))
+                change.notes += (remarks := [*dict.fromkeys(change.remarks)])
+                say(cell("; ".join([f"{change.action}d {change.title}", *remarks])))
+        except (NovaCronError, KeyboardInterrupt):
+            runner.progress.close()
+            title = (rollout.current or due[0]).title
+            warn(
+                f"novacron: stopped at {title}; earlier changes stay, and applying the file again continues"
+            )
+            raise
         finally:
             if args.json:
                 print(as_json({"changed": bool(due), "items": [one.as_json() for one in changes]}))
@@ -55,6 +65,35 @@ def apply_file(args: argparse.Namespace) -> int:
     elif args.dry_run:
         say(f"dry run: {len(due)} of {len(changes)} would change")
     return 0
+
+
+def _plan(site: Site, cluster: Cluster) -> tuple[list[Change], list[Step]]:
+    """Return the changes in their order, and the calls that move addresses. Raises ArgumentError."""
+    pruning = Pruning(site, cluster)
+    unlisted = pruning.plan()
+    changes, networks = plan_networks(site, cluster, pruning.networks)
+    addresses = Addresses(site, cluster, networks)
+    addresses.release(pruning.nics)
+    changes += plan_vms(site, cluster, networks, addresses) + plan_schedules(site, cluster)
+    site.raise_problems()
+    pruning.release_rules(changes)
+    moves = addresses.ordered_moves()
+    site.raise_problems()
+    return unlisted + changes, moves
+
+
+def _confirm(args: argparse.Namespace, site: Site, deletions: list[str]) -> None:
+    if not deletions:
+        return
+    what = f"{site.name} was not applied; nothing was changed"
+    if args.json or not sys.stdin.isatty():
+        why = (
+            f"it would delete {cell(', '.join(deletions))}, and no confirmation prompt is possible"
+        )
+        raise VmConflictError(what, why=why, remedy="add --yes")
+    print(f"Delete {cell(', '.join(deletions))}? [y/N] ", end="", file=sys.stderr, flush=True)
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        raise VmConflictError(what, why="cancelled at the prompt")
 
 
 def _raise_refusals(file: str, changes: list[Change]) -> None:

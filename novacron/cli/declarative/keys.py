@@ -37,11 +37,16 @@ class Key(Record):
     """Whether a declared value is met by the current one."""
     hidden: bool = False
     """Whether differences leave the value out: they end up in logs."""
+    about: str = ""
+    """For the reference, like :attr:`kind`, the type of the API's value."""
+    kind: Any = str
+    default: Any = None
 
 
 Keys = Mapping[str, Key]
 """By the name of the field in the API."""
 
+_NO_KEYS = ("name", "vm", "managed_by")
 _WRITERS = {
     "bytes": values.write_size,
     "bps": values.write_bit_rate,
@@ -74,11 +79,14 @@ def _field(
                 ) from None
         return value
 
+    info = request.model_fields[field]
+    default = None if info.is_required() else info.default
+    more = {"about": info.description or "", "kind": info.annotation, "default": default} | more
     return {field: Key(name or field, read_checked, **more)}
 
 
 def _fields(request: type[BaseModel], *fields: str) -> dict[str, Key]:
-    chosen = fields or [name for name in request.model_fields if name not in ("name", "vm")]
+    chosen = fields or [name for name in request.model_fields if name not in _NO_KEYS]
     return {name: _field(request, name)[name] for name in chosen}
 
 
@@ -88,7 +96,8 @@ def _setting(setting: Declaration) -> Key:
     write = _WRITERS.get(name.rpartition("_")[2])
     if write and option and name in PARSERS:
         flag = option.flag.lstrip("-").replace("-", "_")
-        return _field(CreateVm, name, one(PARSERS[name]), flag, write=write)[name]
+        about = f"{option.help[0].upper()}{option.help[1:]}."
+        return _field(CreateVm, name, one(PARSERS[name]), flag, write=write, about=about)[name]
     read = one(PARSERS[name]) if name in PARSERS else None
     if read and get_origin(setting.type) is tuple:
         read = several(lambda text: [PARSERS[name](text)])
@@ -117,13 +126,25 @@ def _same_text(wanted: str, current: str | None) -> bool:
     return wanted.lower() == (current or "").lower()
 
 
+_STATES = Literal["running", "stopped"]
 RELATIONS = ("after", "near", "away_from")
 
 VM: dict[str, Key] = {
-    "state": Key("state", partial(read_typed, Literal["running", "stopped"])),
-    "node": Key("node", as_text),
+    "state": Key(
+        "state",
+        partial(read_typed, _STATES),
+        about="Omitted: running, also for an existing VM.",
+        kind=_STATES,
+    ),
+    "node": Key("node", as_text, about="The node of a new VM. Omitted: the best one."),
     **_fields(CreateVm, "image", "kernel", "initrd", "pool"),
-    "isos": Key("isos", _read_isos, lambda isos: [iso or "none" for iso in isos]),
+    "isos": Key(
+        "isos",
+        _read_isos,
+        lambda isos: [iso or "none" for iso in isos],
+        about="An ISO image for each CD-ROM drive; `none` leaves one empty.",
+        kind=tuple[str, ...],
+    ),
     **{name: _setting(setting) for name, setting in SETTINGS.items()},
     **_field(CreateVm, "tags", several(arguments.parse_tags), same=same_names),
     **_field(
@@ -132,11 +153,19 @@ VM: dict[str, Key] = {
         several(arguments.parse_ports),
         write=values.write_ports,
         same=_same_items,
+        about="Ports to forward, as `[ADDRESS:]HOST_PORT:GUEST_PORT[/udp]`.",
     ),
     **_fields(CreateVm, "host_loopback"),
-    **_field(CreateVm, "ssh_keys", several(str.splitlines), same=_same_items, hidden=True),
+    **_field(
+        CreateVm,
+        "ssh_keys",
+        several(str.splitlines),
+        same=_same_items,
+        hidden=True,
+        about="SSH public keys for cloud-init, or their files.",
+    ),
     **_field(CreateVm, "user_data", one(check_user_data), hidden=True),
-    "user_data_file": Key("user_data_file", as_text),
+    "user_data_file": Key("user_data_file", as_text, about="A file with the `user_data`."),
 }
 VM["cpu_model"] = VM["cpu_model"]._replace(same=values.same_cpu_model)
 VM["boot_order"] = VM["boot_order"]._replace(
@@ -157,6 +186,7 @@ DISK: Keys = {
         "size",
         write=values.write_size,
         same=lambda wanted, current: -wanted // MIB == -(current or 0) // MIB,
+        about="Such as 20G; it can only grow. Omitted for the disk `root`: the image's size.",
     ),
     **_fields(LimitDisk, "limit_iops"),
     **_field(
@@ -164,13 +194,18 @@ DISK: Keys = {
         "limit_bytes_per_second",
         one(parse_bandwidth),
         "limit_bandwidth",
+        about="Bytes per second, such as 100M; 0: no limit.",
         write=values.write_size,
     ),
 }
 
 NIC: Keys = {
     **_fields(NewNic),
-    **_fields(CreateVm, "bridge"),
+    **_field(
+        CreateVm,
+        "bridge",
+        about="A host bridge instead of a network, for the first NIC of a new VM.",
+    ),
     **_field(NewNic, "network", one(arguments.parse_network_name)),
     # A private network assigns the address of the other IP version.
     **_field(
@@ -185,19 +220,33 @@ NIC: Keys = {
         "limit_bits_per_second",
         one(arguments.parse_bits_per_second),
         "rate_limit",
+        about="In each direction, such as 100Mbit; 0: no limit.",
         write=values.write_bit_rate,
     ),
 }
 
+_POLICY = "For connections {} the VM that match no rule. Omitted: deny if the first such rule allows; otherwise a new VM gets allow, and an existing one keeps its policy."
 FIREWALL: Keys = {
-    **_fields(EditFirewall, "inbound", "outbound"),
+    **_field(EditFirewall, "inbound", about=_POLICY.format("to")),
+    **_field(EditFirewall, "outbound", about=_POLICY.format("from")),
     **_field(
         EditFirewall,
         "rules",
         several(lambda text: [values.read_rule(text)]),
         write=lambda rules: [*map(values.write_rule, rules)],
+        about="Such as `allow tcp:22 from 10.0.0.0/8` or `deny any to network:backend`. The first match decides.",
     ),
 }
+
+FILE: Keys = _field(
+    CreateVm,
+    "managed_by",
+    one(lambda text: text.strip().lower()),
+    "name",
+    about="Marks what the file creates, so that `--prune` finds it. Give each file its own.",
+)
+SECTIONS = ("vms", "networks", "backup_schedules")
+VM_SECTIONS = ("disks", "nics", "firewall")
 
 NETWORK: Keys = _fields(CreateNetwork)
 

@@ -2,24 +2,37 @@
 
 from __future__ import annotations
 
-from novacron.cli.declarative.changes import Call, Change, Comparison
+import contextlib
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from novacron.cli.client_errors import NodeBusyError, NodeDeniedError, ResourceMissingError
+from novacron.cli.declarative.changes import Call, Change, Comparison, kept_values
 from novacron.cli.declarative.cluster import Cluster
 from novacron.cli.declarative.keys import NETWORK
 from novacron.cli.declarative.site import Entry, Site
 from novacron.orchestration.networks import definition
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.networks.requests import CreateNetwork, EditNetwork
+from novacron.vm.errors import VmConflictError
 
 
-def plan_networks(site: Site, cluster: Cluster) -> tuple[list[Change], dict[str, GuestNetwork]]:
+def plan_networks(
+    site: Site, cluster: Cluster, pruned: Collection[str]
+) -> tuple[list[Change], dict[str, GuestNetwork]]:
     """Return the changes, and all networks as they will be afterwards."""
     defaults = [one for one in site.networks.values() if one.get("default")]
     for extra in defaults[1:]:
         site.report(extra.line_of("default"), "only one network can be the default")
-    known = {name: GuestNetwork.model_validate(one) for name, one in cluster.networks.items()}
-    changes = []
-    for name, wanted in site.networks.items():
-        changes.append(change := Change("network", name, is_new=name not in known))
+    before = {name: GuestNetwork.model_validate(one) for name, one in cluster.networks.items()}
+    known = {name: one for name, one in before.items() if name not in pruned}
+    for name in known if defaults else ():
+        if "default" not in site.networks.get(name, ()):  # The new default displaces it.
+            known[name] = known[name].model_copy(update={"default": False})
+    changes = [Change("network", name, is_new=name not in known) for name in site.networks]
+    # New networks are checked against what the others will be.
+    for change in sorted(changes, key=lambda one: one.is_new):
+        name, wanted = change.name, site.networks[change.name]
         with site.checking(wanted.line):
             if not change.is_new:
                 known[name] = _compare(change, wanted, known[name])
@@ -28,11 +41,30 @@ def plan_networks(site: Site, cluster: Cluster) -> tuple[list[Change], dict[str,
             definition.edited(network, _edit_request(name, wanted))  # As the next run will.
             definition.check_new(network, known.values(), f"cannot create network {name}")
             known[name] = network
+            _ask_nodes(cluster, before, network, wanted)
             Comparison(change, NETWORK, wanted, {}).take(*wanted)
-            change.calls.append(Call("POST", "networks", {"name": name, **wanted}))
-    for name in known.keys() - {one.name.lower() for one in defaults} if defaults else ():
-        known[name] = known[name].model_copy(update={"default": False})
+            change.calls.append(Call("POST", "networks", {"name": name, **wanted, **site.mark}))
+    for name in (one.name for one in changes if one.calls and not one.is_new):
+        with site.checking(site.networks[name].line_of("outside_addresses")):
+            others = [one for one in known.values() if one.name != name]
+            definition.check_outside_addresses(known[name], others, f"cannot change network {name}")
     return changes, known
+
+
+def _ask_nodes(
+    cluster: Cluster, existing: Mapping[str, GuestNetwork], network: GuestNetwork, wanted: Entry
+) -> None:
+    """Raise ValueError if the hosts lack what a new network needs, such as its bridge."""
+    try:
+        definition.check_new(network, existing.values(), "")
+    except VmConflictError:
+        return  # It takes over from another, of which the nodes would complain.
+    # A viewer may still see the difference, and an older node has no such check.
+    with contextlib.suppress(NodeDeniedError, ResourceMissingError):
+        try:
+            cluster.send(Call("POST", f"networks/{network.name}/plan", wanted))
+        except NodeBusyError as error:
+            raise ValueError(f"{error.what}: {error.why}") from error
 
 
 def _edit_request(network: str, wanted: Entry) -> EditNetwork:
@@ -57,4 +89,20 @@ def _compare(change: Change, wanted: Entry, network: GuestNetwork) -> GuestNetwo
     if body := comparison.take(*edit):
         change.calls.append(Call("PATCH", f"networks/{network.name}", body))
     comparison.refuse("fixed when the network is created")
+    staying = [one for one in network.outside_addresses if one in edited.outside_addresses]
+    if len(staying) < len(network.outside_addresses):
+        change.releases.append(
+            Call("PATCH", f"networks/{network.name}", {"outside_addresses": staying})
+        )
+    initial: dict[str, Any] = dict.fromkeys(("bridge", "vlan")) | {
+        "subnets": [],
+        "dns": [],
+        "outside_addresses": [],
+    }
+    initial |= {
+        "gateways": [*addressed.gateways],
+        "nat": network.kind == "private",
+        "default": False,
+    }
+    change.note_kept(kept_values(NETWORK, wanted, current, initial))
     return edited

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from novacron.cli.actions import quote_segment
-from novacron.cli.declarative.changes import Call, Change
+from novacron.cli.declarative.changes import Call, Change, Step
 from novacron.cli.declarative.cluster import Cluster, View
 from novacron.cli.declarative.site import Site
 from novacron.cli.declarative.vm_changes import compare_vm, restart_hint
@@ -15,27 +15,52 @@ from novacron.cli.declarative.vm_creation import (
     why_unplaced,
     without_vms,
 )
+from novacron.cli.task_progress import SHORT_ID_LENGTH
 from novacron.vm.errors import VmCapacityError
 
 
 class Rollout:
-    def __init__(self, site: Site, cluster: Cluster, changes: Sequence[Change]) -> None:
+    """Every step leaves a state from which planning the same file again finds the rest."""
+
+    def __init__(self, site: Site, cluster: Cluster) -> None:
         self._site = site
         self._cluster = cluster
-        self._absent = {
-            one.name.lower() for one in changes if one.kind == "VM" and self._arrives(one)
-        }
+        self._absent: set[str] = set()
         """VMs that others cannot refer to yet."""
         self._handled: dict[str, str] = {}  # VM ids by name
+        self.current: Change | None = None
+
+    def run(self, changes: Sequence[Change], moves: Sequence[Step]) -> Iterator[Change]:
+        """Make the *changes*, and yield each once it is complete. Raises NovaCronError."""
+        kept = [one for one in changes if not one.is_deleted]
+        self._release((one, call) for one in changes if one.kind == "VM" for call in one.releases)
+        for change in (one for one in changes if one.is_deleted):
+            self._release((change, call) for call in change.calls)
+            yield change
+        self._release((one, call) for one in kept if one.kind != "VM" for call in one.releases)
+        self._release(moves)
+        self._absent = {one.name.lower() for one in kept if one.kind == "VM" and self._arrives(one)}
+        for change in kept:
+            self.current = change
+            change.remarks += self._carry_out(change)
+            yield change
+
+    def _release(self, steps: Iterable[Step]) -> None:
+        for change, call in steps:
+            self.current = change
+            change.remarks += self._send([call])
+            self._cluster.has_released = True
 
     def _arrives(self, change: Change) -> bool:
         """Return whether the VM is created, or gets the first address for firewalls to match."""
         if change.is_new:
             return True
-        gets_nic = any(call.path.endswith("/nics") for call in change.calls)
-        return gets_nic and not self._cluster.vms[change.name.lower()][0].get("networks")
+        if not any(call.path.endswith("/nics") for call in change.calls):
+            return False
+        vm = self._cluster.get(f"vms/{self._cluster.vms[change.name.lower()][0]['id']}")
+        return not any(nic.get("addresses") for nic in vm["nics"])
 
-    def carry_out(self, change: Change) -> list[str]:
+    def _carry_out(self, change: Change) -> list[str]:
         """Make one change, and return the node's remarks. Raises NovaCronError."""
         if change.kind != "VM":
             return self._send(change.calls)
@@ -62,22 +87,27 @@ class Rollout:
 
     def _compare(self, name: str) -> Change:
         wanted = without_vms(self._site.vms[name], self._absent)
-        return compare_vm(self._cluster, self._handled[name], wanted)[0]
+        vm = self._cluster.get(f"vms/{self._handled[name]}")
+        return compare_vm(self._site, self._cluster, vm, wanted)[0]
 
     def _send(self, calls: Sequence[Call]) -> list[str]:
         notes = []
         for call in calls:
-            result = self._cluster.send(call, names_new=call.path.endswith("/firewall"))
+            result = self._cluster.send(call, names_new=call.path.endswith("/firewall")) or {}
             notes += [result.get("warning"), *result.get("problems", ())]
             notes += [
                 f"{one['name']}: {one['why']}" for one in result.get("nodes", ()) if one["why"]
+            ]
+            notes += [
+                f"undo with `novacron trash restore {entry['id'][:SHORT_ID_LENGTH]}`"
+                for entry in result.get("trash", ())
             ]
             if result.get("restart_needed"):
                 notes.append(restart_hint(result["name"]))
         return [*dict.fromkeys(filter(None, notes))]
 
     def _create(self, name: str, wanted: View) -> View:
-        request, node = create_request(name, wanted), wanted.get("node")
+        request, node = create_request(name, wanted) | self._site.mark, wanted.get("node")
         if not node and wanted["state"] == "running" and self._cluster.has_several_nodes:
             # A stopped VM would be placed as if it needed no memory.
             placement = self._cluster.send(Call("POST", "vms/plan", request | {"start": True}))

@@ -4,16 +4,23 @@ from __future__ import annotations
 
 import zoneinfo
 
-from novacron.cli.declarative.changes import Call, Change, Comparison
+from novacron.cli.declarative.changes import Call, Change, Comparison, kept_values
 from novacron.cli.declarative.cluster import Cluster
 from novacron.cli.declarative.keys import SCHEDULE
 from novacron.cli.declarative.site import Entry, Site
+from novacron.orchestration.backups.requests import SetBackupSchedule
+
+_INITIAL = {
+    name: field.default
+    for name, field in SetBackupSchedule.model_fields.items()
+    if not field.is_required() and name not in ("all", "vms", "tags", "time_zone")
+} | {"time_zone": "UTC"}
 
 
 def plan_schedules(site: Site, cluster: Cluster) -> list[Change]:
     if not site.schedules:
         return []
-    existing = {one["name"]: one for one in cluster.get("backup-schedules")["schedules"]}
+    existing = cluster.schedules
     targets = [one["name"] for one in cluster.get("backup-targets")["targets"]]
     changes = []
     for name, wanted in site.schedules.items():
@@ -35,7 +42,9 @@ def plan_schedules(site: Site, cluster: Cluster) -> list[Change]:
         if existing.get(name, {}).get("paused"):
             change.notes.append(f"stays paused until `novacron backup schedule resume {name}`")
         if Comparison(change, SCHEDULE, fields, current).take(*fields):
-            change.calls.append(Call("POST", "backup-schedules", {"name": name, **fields}))
+            mark = site.mark if change.is_new else {}
+            change.calls.append(Call("POST", "backup-schedules", {"name": name, **fields, **mark}))
+        change.note_kept(kept_values(SCHEDULE, wanted, current, _INITIAL))
     return changes
 
 

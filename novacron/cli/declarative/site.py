@@ -7,7 +7,7 @@ import contextlib
 import difflib
 import os
 import sys
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -51,10 +51,17 @@ class Site:
 
     def __init__(self, name: str) -> None:
         self.name = name
+        self.mark: dict[str, str] = {}
+        """The field that marks what a named file creates; empty without a name."""
+        self.prunes = False
         self.vms: dict[str, Entry] = {}
         self.networks: dict[str, Entry] = {}
         self.schedules: dict[str, Entry] = {}
         self.problems: set[tuple[int, str]] = set()
+
+    def has_created(self, view: Mapping[str, Any]) -> bool:
+        """Return whether a VM, disk, NIC, network or schedule was created under the file's name."""
+        return bool(self.mark) and view.get("managed_by") == self.mark["managed_by"]
 
     def report(self, line: int, text: str) -> None:
         self.problems.add((line, text[:_MAX_PROBLEM_CHARACTERS]))
@@ -112,7 +119,8 @@ class _Reader:
 
     def read(self, root: Node) -> None:
         site = self._site
-        sections = self._members(root, ("vms", "networks", "backup_schedules"))
+        sections = self._entry("", root, keys.FILE, keys.SECTIONS)
+        site.mark = {field: sections.pop(field) for field in keys.FILE if field in sections}
         if not sections and not site.problems:
             site.report(1, "the file has no vms, networks or backup_schedules")
         site.vms = {
@@ -193,7 +201,7 @@ class _Reader:
         return len(self._site.problems) == before
 
     def _vm(self, name: str, node: Node) -> Entry:
-        vm = self._entry(name, node, keys.VM, ("disks", "nics", "firewall"))
+        vm = self._entry(name, node, keys.VM, keys.VM_SECTIONS)
         # So that a VM whose creation was interrupted is started by the next run.
         vm.setdefault("state", "running")
         if "disks" in vm:

@@ -9,8 +9,16 @@ from typing import Any
 from novacron.cli.declarative import keys
 from novacron.cli.declarative.changes import Call, Change, Comparison, inline
 from novacron.cli.declarative.cluster import Cluster, View
+from novacron.cli.declarative.pruned_devices import prune_devices
+from novacron.cli.declarative.site import Site
 from novacron.cli.declarative.values import write_rule
-from novacron.cli.declarative.vm_state import ROOT_DISK, read_state
+from novacron.cli.declarative.vm_state import (
+    NEEDS_STOP,
+    ROOT_DISK,
+    attachment,
+    keeps_running,
+    read_state,
+)
 from novacron.orchestration.networks.requests import EditNic
 from novacron.orchestration.requests import EditVm
 from novacron.orchestration.storage.requests import AddDisk
@@ -18,13 +26,11 @@ from novacron.vm.devices.cdrom import DRIVE_SLOTS
 from novacron.vm.settings import SETTINGS
 
 IMAGE_KINDS = {"image": "disk", "kernel": "boot", "initrd": "boot"}
-_NEEDS_STOP = "needs the VM stopped; stop it and apply again"
 _LIMITS = ("limit_iops", "limit_bytes_per_second")
 
 
-def compare_vm(cluster: Cluster, vm_id: str, wanted: View) -> tuple[Change, View]:
-    """Return what would make the VM match *wanted*, and its current state."""
-    vm = cluster.get(f"vms/{vm_id}")
+def compare_vm(site: Site, cluster: Cluster, vm: View, wanted: View) -> tuple[Change, View]:
+    """Return what would make *vm* match *wanted*, and its state without the pruned devices."""
     current = read_state(cluster, vm, wanted)
     resolved = {name: cluster.image_name(wanted[name]) for name in IMAGE_KINDS if name in wanted}
     # The name may have been deleted since, or given to a newer image.
@@ -34,7 +40,9 @@ def compare_vm(cluster: Cluster, vm_id: str, wanted: View) -> tuple[Change, View
     if "isos" in wanted:
         fields["isos"] = [*map(cluster.image_name, wanted["isos"])]
     change = Change("VM", vm["name"])
-    _VmComparison(change, fields, current).run()
+    current = prune_devices(site, change, wanted, current)
+    # An older node would refuse the mark.
+    _VmComparison(change, fields, current, {} if current["is_older_release"] else site.mark).run()
     if vm["restart_needed"] and not change.calls:
         change.notes.append(restart_hint(vm["name"]))
     return change, current
@@ -44,13 +52,31 @@ def restart_hint(name: str) -> str:
     return f"some changes wait for `novacron vm restart {name}`"
 
 
-def attachment(nic: View) -> str:
-    return nic.get("network") or f"bridge {nic['bridge']}"
+def new_addresses(wanted: View, current: View) -> dict[str, Any]:
+    """Return the fields ``ips`` and ``mac`` of a declared NIC, if the *current* one has others."""
+    found = {
+        field: wanted[field]
+        for field in ("ips", "mac")
+        if field in wanted and not keys.NIC[field].same(wanted[field], current.get(field))
+    }
+    if current["kind"] == "lan" and set(wanted.get("ips", current["ips"])) != set(current["ips"]):
+        found["ips"] = wanted["ips"]  # Nothing assigns addresses here, so the list is complete.
+    return found
+
+
+def why_addresses_stay(wanted: View, current: View, nic: View) -> str:
+    """Return why a *nic* of the VM cannot get other addresses now, or an empty string."""
+    if nic["kind"] == "bridge":
+        return "fixed on a bridge; use a lan"
+    if current["is_older_release"]:
+        return f"needs a newer release on {current['node']}"
+    return NEEDS_STOP if keeps_running(wanted, current) else ""
 
 
 class _VmComparison:
-    def __init__(self, change: Change, wanted: View, current: View) -> None:
+    def __init__(self, change: Change, wanted: View, current: View, mark: View) -> None:
         self._change = change
+        self._mark = mark
         self._wanted = wanted
         self._current = current
         self._edit: dict[str, Any] = {}
@@ -66,7 +92,8 @@ class _VmComparison:
             )
         state = settings.take("state").get("state")
         if state == "stopped":
-            self._call("POST", "/stop", {})
+            stop = Call("POST", f"vms/{self._current['id']}/stop", {})
+            self._change.releases.insert(0, stop)
         self._compare_disks()
         if "isos" in self._wanted:
             self._compare_isos()
@@ -76,6 +103,8 @@ class _VmComparison:
             self._compare_firewall(self._wanted["firewall"], self._current["firewall"])
         edit = settings.take(*EditVm.model_fields)
         self._patch("", edit | self._edit)
+        for name in self._current["pruned_disks"]:  # Only now: the edit may end the protection.
+            self._call("DELETE", f"/disks/{name}")
         if self._keeps_running and (
             waiting := [
                 keys.VM[name].name
@@ -90,7 +119,7 @@ class _VmComparison:
 
     @property
     def _keeps_running(self) -> bool:
-        return "stopped" not in (self._current["state"], self._wanted.get("state"))
+        return keeps_running(self._wanted, self._current)
 
     def _call(self, method: str, path: str, body: View | None = None) -> None:
         self._change.calls.append(Call(method, f"vms/{self._current['id']}{path}", body))
@@ -105,16 +134,26 @@ class _VmComparison:
         for name, disk in existing.items():
             if name in declared or name == ROOT_DISK:
                 self._compare_disk(pool | declared.get(name, {}), disk)
-            elif "disks" in self._wanted:
-                self._change.notes.append(f"disk {name} is not in the file, and stays")
         for name, disk in declared.items():
             if name not in existing:
                 self._add_disk(disk.name, pool | disk)
 
     def _add_disk(self, name: str, disk: View) -> None:
-        self._change.differences.append(f"+ disk {name}: {inline(keys.written(keys.DISK, disk))}")
+        difference = f"+ disk {name}: {inline(keys.written(keys.DISK, disk))}"
         fields = {field: one for field, one in disk.items() if field in AddDisk.model_fields}
-        self._call("POST", "/disks", {"name": name, **fields})
+        # The bus of the first disk once this run has changed it, as on a new VM.
+        for first in [*self._current["disks"]][:1]:
+            now = self._current["disks"][first]["bus"]
+            declared = {} if self._keeps_running else self._wanted["disks"].get(first, {})
+            if (bus := declared.get("bus", now)) != now or bus != "virtio":
+                fields.setdefault("bus", bus)
+        if fields.get("bus") == "sata" and self._keeps_running:
+            self._change.refused.append(f"{difference}: a SATA disk {NEEDS_STOP}")
+            return
+        if "bus" not in disk and fields.get("bus", "virtio") != "virtio":
+            self._change.notes.append(f"disk {name}: bus: {fields['bus']}, like the first disk")
+        self._change.differences.append(difference)
+        self._call("POST", "/disks", {"name": name, **fields, **self._mark})
         self._patch(f"/disks/{name}/limits", {one: disk[one] for one in _LIMITS if disk.get(one)})
 
     def _compare_disk(self, wanted: View, current: View) -> None:
@@ -131,7 +170,7 @@ class _VmComparison:
 
     def _replace_device(self, device: Comparison, field: str, edit_field: str, name: str) -> None:
         if self._keeps_running:
-            device.refuse(_NEEDS_STOP, field)
+            device.refuse(NEEDS_STOP, field)
         elif taken := device.take(field):
             self._edit.setdefault(edit_field, {})[name] = taken[field]
 
@@ -142,7 +181,7 @@ class _VmComparison:
                 continue
             difference = f"{drive}: {drives.get(drive) or 'none'} -> {iso or 'none'}"
             if drive not in drives and self._keeps_running:
-                self._change.refused.append(f"{difference}: a new drive {_NEEDS_STOP}")
+                self._change.refused.append(f"{difference}: a new drive {NEEDS_STOP}")
             else:
                 self._change.differences.append(difference)
                 self._call("POST", f"/cdroms/{drive}", {"iso": iso})
@@ -155,6 +194,9 @@ class _VmComparison:
             if current is not None:
                 unmatched.remove(current)
                 nic = Comparison(self._change, keys.NIC, wanted, current, f"NIC on {place}: ")
+                nic.differing |= new_addresses(wanted, current)
+                if why := why_addresses_stay(self._wanted, self._current, current):
+                    nic.refuse(why, "ips", "mac")
                 self._patch(f"/nics/{current['mac']}", nic.take(*EditNic.model_fields))
                 self._replace_device(nic, "model", "nic_models", current["name"])
                 nic.refuse("fixed when the NIC is added")
@@ -162,10 +204,21 @@ class _VmComparison:
                 self._change.refused.append(f"NIC on {place}: only a new VM can get one; use a lan")
             else:
                 self._change.differences.append(f"+ NIC: {inline(keys.written(keys.NIC, wanted))}")
-                self._call("POST", "/nics", wanted)
-        self._change.notes += [
-            f"the NIC on {attachment(one)} is not in the file, and stays" for one in unmatched
-        ]
+                self._call(
+                    "POST", "/nics", {**self._inherited_model(wanted), **wanted, **self._mark}
+                )
+
+    def _inherited_model(self, nic: View) -> dict[str, str]:
+        """A new NIC is like the first, for which the guest has a driver."""
+        if "model" in nic or self._current["is_older_release"]:
+            return {}
+        usual = "e1000e" if self._current["os"] == "windows" else "virtio"
+        model = next((one["model"] for one in self._current["nics"]), usual)
+        if model != usual:
+            self._change.notes.append(
+                f"NIC on {attachment(nic)}: model: {model}, like the first NIC"
+            )
+        return {"model": model}
 
     def _compare_firewall(self, wanted: View, current: View) -> None:
         firewall = Comparison(self._change, keys.FIREWALL, wanted, current, "firewall: ")

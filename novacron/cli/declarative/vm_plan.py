@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from itertools import compress
 
 from novacron.cli.actions import quote_segment
 from novacron.cli.client_errors import NodeDeniedError
 from novacron.cli.declarative import keys
+from novacron.cli.declarative.addresses import Addresses
 from novacron.cli.declarative.changes import Call, Change, inline
-from novacron.cli.declarative.cluster import Cluster, View
+from novacron.cli.declarative.cluster import Cluster, View, is_reachable
+from novacron.cli.declarative.history import note_history, note_open_policies
 from novacron.cli.declarative.nic_checks import NicChecks
 from novacron.cli.declarative.site import Entry, Site
 from novacron.cli.declarative.values import write_size
@@ -30,19 +32,23 @@ from novacron.vm.devices.cdrom import DRIVE_SLOTS
 from novacron.vm.storage.images.names import is_catalog_name
 
 
-def plan_vms(site: Site, cluster: Cluster, networks: Mapping[str, GuestNetwork]) -> list[Change]:
+def plan_vms(
+    site: Site, cluster: Cluster, networks: Mapping[str, GuestNetwork], addresses: Addresses
+) -> list[Change]:
     """*networks* are those that the cluster will have by then."""
-    order = in_creation_order(site.vms)
+    # A VM that keeps its `after` is part of a cycle too.
+    kept = {name: {"after": found[0].get("after", ())} for name, found in cluster.vms.items()}
+    vms = {name: kept.get(name, {}) | site.vms.get(name, {}) for name in (*site.vms, *kept)}
+    order = [name for name in in_creation_order(vms) if name in site.vms]
     for name in site.vms.keys() - order:
         site.report(site.vms[name].line_of("after"), "after: these VMs wait for each other")
-    nic_checks = NicChecks(site, cluster, networks)
+    nic_checks = NicChecks(site, cluster, networks, addresses)
     planner = _Planner(site, cluster, nic_checks)
     changes = []
     for wanted in (site.vms[name] for name in order):
         with site.checking(wanted.line, f"{wanted.name}: "):
             changes.append(planner.plan(wanted))
-    nic_checks.check_peers()
-    nic_checks.avoid_fixed_addresses()
+    nic_checks.check_together()
     return changes
 
 
@@ -58,28 +64,33 @@ class _Planner:
             return self._plan_new(wanted)
         if len(found) > 1:
             raise ValueError(f"{len(found)} VMs have this name; rename one")
-        if found[0]["state"] == "unknown" or found[0].get("stranded"):
+        if not is_reachable(found[0]):
             raise ValueError(f"its node {found[0]['node']} is unreachable")
-        change, current = compare_vm(self._cluster, found[0]["id"], wanted)
-        self._check(wanted, current)
+        vm = self._cluster.planned_view(found[0]["id"])
+        change, current = compare_vm(self._site, self._cluster, vm, wanted)
+        nics = self._check(wanted, current, change)
+        note_history(self._cluster, change, wanted, current, nics, self._nic_checks.own_default)
         return change
 
     def _plan_new(self, wanted: Entry) -> Change:
         before = len(self._site.problems)
-        self._check(wanted, {})
+        change = Change("VM", wanted.name, is_new=True)
+        self._check(wanted, {}, change)
         self._check_boot_source(wanted)
         if len(self._site.problems) == before:
             check_hardware(create_request(wanted.name, wanted))
             with contextlib.suppress(NodeDeniedError):  # A viewer may still see the difference.
                 self._check_placement(wanted)
         hidden = {key.name for key in keys.VM.values() if key.hidden}
-        lines = [
+        change.differences = [
             f"{name}: {'(not shown)' if name in hidden else inline(value)}"
             for name, value in as_declaration(wanted).items()
         ]
-        return Change("VM", wanted.name, is_new=True, differences=lines)
+        note_open_policies(change, wanted, {})
+        return change
 
-    def _check(self, wanted: Entry, current: View) -> None:
+    def _check(self, wanted: Entry, current: View, change: Change) -> Sequence[View]:
+        """Report the problems of a VM, and return the NICs that it will have."""
         site, kept = self._site, referenced_vms(current)
         for name, field in referenced_vms(wanted).items():
             if not (name in site.vms or name in self._cluster.vms or name in kept):
@@ -100,18 +111,18 @@ class _Planner:
         for iso in filter(None, wanted.get("isos", ())):
             if iso not in current.get("isos", ()):
                 self._checked_image(wanted.line_of("isos"), iso, "iso")
-        nic_count = self._nic_checks.check(wanted, current)
-        self._check_boot_order(wanted, current, nic_count)
+        nics = self._nic_checks.check(wanted, current, change)
+        self._check_boot_order(wanted, current, nics)
+        return nics
 
-    def _check_boot_order(self, wanted: Entry, current: View, nic_count: int) -> None:
+    def _check_boot_order(self, wanted: Entry, current: View, nics: Sequence[View]) -> None:
         devices = {
             *wanted.get("disks", ()),
             *current.get("disks", [ROOT_DISK]),
             *current.get("drives", ()),
         }
         devices.update(compress(DRIVE_SLOTS, wanted.get("isos", ())))
-        devices.update(f"net{number}" for number in range(nic_count))
-        devices.update(nic["name"] for nic in current.get("nics", ()) if nic["name"])
+        devices.update(nic["name"] or f"net{number}" for number, nic in enumerate(nics))
         for name in wanted.get("boot_order", ()):
             if name.lower() not in devices:
                 self._site.report(
@@ -161,7 +172,8 @@ class _Planner:
         request = create_request(
             wanted.name, without_vms(wanted, self._site.vms.keys() - cluster.vms)
         )
-        if self._site.networks:
+        # Others may have yet to release its addresses and ports.
+        if self._site.networks or self._site.prunes or self._site.vms.keys() & cluster.vms:
             request |= {"nics": [], "publish": [], "host_loopback": False}
         node = f"nodes/{quote_segment(wanted['node'])}/" if "node" in wanted else ""
         placement = cluster.send(Call("POST", f"{node}vms/plan", request))

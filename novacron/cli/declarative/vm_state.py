@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Any
 
 import yaml
@@ -15,6 +15,7 @@ from novacron.vm.devices.cdrom import DRIVE_SLOTS
 from novacron.vm.settings import SETTINGS
 
 ROOT_DISK = "root"
+NEEDS_STOP = "needs the VM stopped; stop it and apply again"
 
 
 def read_state(cluster: Cluster, vm: View, fields: Collection[str]) -> dict[str, Any]:
@@ -35,6 +36,7 @@ def read_state(cluster: Cluster, vm: View, fields: Collection[str]) -> dict[str,
     devices = {one.get("name") for one in (*vm["disks"], *vm["nics"])}
     state |= {
         "id": vm["id"],
+        "is_older_release": "managed_by" not in vm,
         "node": vm["node"],
         "state": "stopped" if vm["state"] == "stopped" else "running",
         "image": _root_image(cluster, vm, disks),
@@ -50,7 +52,7 @@ def read_state(cluster: Cluster, vm: View, fields: Collection[str]) -> dict[str,
         "nics": [*map(_nic, vm["nics"])],
     }
     if "firewall" in fields:
-        state["firewall"] = _firewall(cluster.get(f"vms/{vm['id']}/firewall"))
+        state["firewall"] = read_firewall(cluster, vm["id"])
     if "ssh_keys" in fields or "user_data" in fields:
         state |= cluster.get(f"vms/{vm['id']}/cloud-init")
     return state
@@ -70,13 +72,15 @@ def _disk(disk: View) -> dict[str, Any]:
 
 
 def _nic(nic: View) -> dict[str, Any]:
-    common = {"name": nic.get("name"), "mac": nic["mac"], "model": nic.get("model", "virtio")}
+    common = {field: nic.get(field) for field in ("name", "kind", "mac", "publishes", "managed_by")}
+    common["model"] = nic.get("model", "virtio")
     if nic.get("network"):
         return {**nic, **common, "bridge": None, "ips": nic["addresses"]}
     return common | ({"network": "user"} if nic["kind"] == "user" else {"bridge": nic["bridge"]})
 
 
-def _firewall(firewall: View) -> dict[str, Any]:
+def read_firewall(cluster: Cluster, vm_id: str) -> dict[str, Any]:
+    firewall = cluster.get(f"vms/{vm_id}/firewall")
     rules = [
         {name: rule[name] for name in ("action", "direction", "traffic")}
         | {"peer": rule["peer"] and read_peer(rule["peer"])}
@@ -84,7 +88,28 @@ def _firewall(firewall: View) -> dict[str, Any]:
         # A rule for a deleted VM matches nothing, also not a new VM of that name.
         if not (rule["peer"] or "").endswith(" (gone)")
     ]
-    return {**firewall, "rules": rules}
+    return {**firewall, "rules": rules, "dead_rules": len(firewall["rules"]) - len(rules)}
+
+
+def attachment(nic: View) -> str:
+    return nic.get("network") or f"bridge {nic['bridge']}"
+
+
+def keeps_running(wanted: View, current: View) -> bool:
+    return "stopped" not in (current.get("state", "stopped"), wanted.get("state"))
+
+
+def port_nic(nics: Sequence[View]) -> View | None:
+    """Return the NIC to which a node leads the ports that a VM publishes from now on."""
+    return next((one for kind in ("private", "user") for one in nics if one["kind"] == kind), None)
+
+
+def publishing_nic(current: View) -> View | None:
+    """Return the NIC that has a VM's published ports. An older node does not say which."""
+    if not current.get("publish"):
+        return None
+    nics = current["nics"]
+    return next((one for one in nics if one["publishes"]), None) or port_nic(nics)
 
 
 def as_declaration(state: View) -> dict[str, Any]:

@@ -18,7 +18,7 @@ from novacron.cli.client import NodeClient, client_for
 from novacron.cli.output.tables import cell, print_result, table
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.cli.task_progress import Task, TaskRunner, with_notes
-from novacron.cli.vm.arguments import parse_bits_per_second, parse_network_name
+from novacron.cli.vm.arguments import parse_bits_per_second, parse_mac, parse_network_name
 from novacron.cli.vm.device_options import MODELS, add_choice
 from novacron.cli.vm.nic_options import (
     RATE_HELP,
@@ -66,8 +66,8 @@ def register(actions: Subparsers) -> None:
         nic,
         "edit",
         edit_nic,
-        "Change a NIC's rate limit or anti-spoofing",
-        "Change the rate limit or anti-spoofing of a NIC on a guest network, with immediate effect.",
+        "Change a NIC's rate limit, anti-spoofing or addresses",
+        "Change the rate limit or anti-spoofing of a NIC on a guest network, with immediate effect.\nIts IP and MAC addresses can change while the VM is stopped.",
         [
             ("novacron vm nic edit web --rate-limit 100Mbit", ""),
             ("novacron vm nic edit router backend --no-anti-spoofing", "let it route"),
@@ -112,6 +112,10 @@ def register(actions: Subparsers) -> None:
         help="drop frames from other MAC and IP addresses",
     )
     edit.add_argument("--rate-limit", type=parse_bits_per_second, metavar="RATE", help=RATE_HELP)
+    edit.add_argument(
+        "--ip", action="append", metavar="ADDRESS", help="new IPv4 or IPv6 address; repeatable"
+    )
+    edit.add_argument("--mac", type=parse_mac, help="new MAC address")
     add_quiet_option(edit)
     add_task_options(add)
     add_task_options(remove)
@@ -215,12 +219,13 @@ def _choose_nic(client: NodeClient, args: argparse.Namespace, *, guest_networks_
 
 def edit_nic(args: argparse.Namespace) -> int:
     given = {"anti_spoofing": args.anti_spoofing, "limit_bits_per_second": args.rate_limit}
+    given |= {"ips": args.ip, "mac": args.mac}
     body = {field: value for field, value in given.items() if value is not None}
     if not body:
         raise ArgumentError(
             f"cannot change a NIC of {args.name}",
             why="no changes were given",
-            remedy="give --rate-limit, --anti-spoofing or --no-anti-spoofing",
+            remedy="give --rate-limit, --ip, --mac, --anti-spoofing or --no-anti-spoofing",
         )
     client = client_for(args)
     nic = _choose_nic(client, args, guest_networks_only=True)

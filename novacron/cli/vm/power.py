@@ -58,6 +58,7 @@ def register(actions: Subparsers) -> None:
         "web",
     )
     delete.add_argument("-f", "--force", action="store_true", help="delete even a running VM")
+    delete.add_argument("--trash", action="store_true", help="keep the disks in the trash")
 
     for name, help, description in (
         ("pause", "Pause VMs", "Pause VMs. They keep their memory and use no CPU time."),
@@ -90,7 +91,8 @@ def _start_stop_restart_or_delete_vms(args: argparse.Namespace, *, done: str) ->
     def request_power_action(name: str, client: NodeClient) -> Any:
         path = f"vms/{quote_segment(name)}"
         if args.action == "delete":
-            return client.delete(f"{path}?force={'true' if args.force else 'false'}")
+            trash = "&trash=true" if args.trash else ""
+            return client.delete(f"{path}?force={'true' if args.force else 'false'}{trash}")
         body = {
             option: value
             for option in ("force", "timeout")

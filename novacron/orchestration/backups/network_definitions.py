@@ -18,7 +18,7 @@ from novacron.vm.errors import VmError
 def definition_of(network: GuestNetwork) -> JsonObject:
     """Return the request that creates *network*."""
     return (
-        network.model_dump(mode="json", include=set(CreateNetwork.model_fields))
+        network.model_dump(mode="json", include=CreateNetwork.model_fields.keys() - {"managed_by"})
         | {"nat": network.nat or network.kind == "lan"}
         | {"encryption": "on" if network.encrypted else "off"}
     )

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Final, Literal
+from typing import Annotated, Final, Literal
 
 from pydantic import Field
 
 from novacron.cluster.collections.collection import SECRET_SUFFIX, Collection, SharedRecord
 from novacron.cluster.state.store import Put
+from novacron.stored import OMITTED_IF_EMPTY
 from novacron.vm.backups.location import Location
 
 
@@ -42,6 +43,8 @@ class Schedule(SharedRecord):
     """It then neither backs up nor deletes anything, and raises no alert."""
     resumed_at: float = 0.0
     """A run that it missed while paused is overdue only from this time on."""
+    managed_by: Annotated[str | None, OMITTED_IF_EMPTY] = None
+    """The name of the apply file that created it."""
 
     def covers(self, vm_id: str, tags: Iterable[str]) -> bool:
         return self.vms is None or vm_id in self.vms or any(tag in self.tags for tag in tags)

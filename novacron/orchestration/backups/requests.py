@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from novacron.orchestration.requests import Name, OfVm, Reference, Request
+from novacron.orchestration.requests import ManagedBy, Name, OfVm, Reference, Request
 from novacron.vm.settings import TAG_PATTERN
 
 Weekday = Literal["mon", "tue", "wed", "thu", "fri", "sat", "sun"]
@@ -139,3 +139,4 @@ class SetBackupSchedule(OfBackupTarget):
         "never",
         description="How often to read back each VM's new backup. A failure raises an alert.",
     )
+    managed_by: ManagedBy = None

@@ -63,6 +63,7 @@ class BackupSchedules:
             since=time.time(),
             verify=request.verify,
             verify_since=time.time(),
+            managed_by=request.managed_by,
             **request.model_dump(include=_RETENTION),
         )
         collections = await self._catalog.cluster.start()
@@ -128,6 +129,7 @@ class BackupSchedules:
         shown = {"name", "target", "tags", "at", "days", "time_zone", "verify", "paused"}
         return schedule.model_dump(mode="json", include=shown | _RETENTION) | {
             "all": schedule.vms is None,
+            "managed_by": schedule.managed_by,
             "vms": sorted(names[id] for id in schedule.vms or () if id in names),
             "next_run_at": core.next_run(schedule, time.time()),
             "problems": [f"{name}: {error}" for name, error in sorted(errors.items()) if error]
@@ -153,7 +155,7 @@ def _replacing(new: Schedule, old: Schedule | None) -> Schedule:
     if old is None:
         return new
     same_times = (old.at, old.days, old.time_zone) == (new.at, new.days, new.time_zone)
-    kept = {"paused": old.paused, "resumed_at": old.resumed_at}
+    kept = {"paused": old.paused, "resumed_at": old.resumed_at, "managed_by": old.managed_by}
     kept |= {"since": old.since} if same_times else {}
     kept |= {"verify_since": old.verify_since} if old.verify == new.verify else {}
     return new.model_copy(update=kept)

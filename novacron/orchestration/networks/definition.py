@@ -89,6 +89,7 @@ def define(request: CreateNetwork) -> GuestNetwork:
         mtu=request.mtu or DEFAULT_MTU,
         nat=request.nat and not lan,
         default=request.default,
+        managed_by=request.managed_by,
     )
     check_ipv6_mtu(network, what)
     return network.model_copy(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
 import trio
 
@@ -21,6 +21,7 @@ from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.requests import NewNic
 from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.views import nic_view
+from novacron.stored import OMITTED_IF_EMPTY
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.cloud_init.network_config import network_config
@@ -40,6 +41,7 @@ class AddNicTask(TaskArguments):
     id: str
     nic: JsonObject
     """The fields of a NewNic."""
+    managed_by: Annotated[str | None, OMITTED_IF_EMPTY] = None
 
 
 class RemoveNicTask(TaskArguments):
@@ -77,6 +79,7 @@ class Nics:
         self._hypervisor = host.hypervisor
         self._admission = host.admission
         self._tasks = host.tasks
+        self._power = host.power
         self._overlays = overlays
         self._catalog = catalog
         self._reservations = reservations
@@ -91,23 +94,26 @@ class Nics:
         """Queue a task that adds a NIC, hot-plugged if the VM runs. Raises VmError."""
         vm = self._inventory.find_vm(request.vm)
         fields = request.model_dump(mode="json", include=set(NewNic.model_fields))
-        await self._check_new_nic(vm, request)
-        return await self._enqueue(AddNicTask(id=vm.id, nic=fields), vm, caller)
+        await self._check_new_nic(vm, request, request.managed_by)
+        arguments = AddNicTask(id=vm.id, nic=fields, managed_by=request.managed_by)
+        return await self._enqueue(arguments, vm, caller)
 
-    async def _check_new_nic(self, vm: Vm, request: NewNic) -> None:
+    async def _check_new_nic(self, vm: Vm, request: NewNic, managed_by: str | None) -> None:
         draft = await self._reservations.draft_nic(vm, request)
-        await self._admission.admit(_with_nics(vm, (*vm.nics, draft)), Purpose.EDIT, before=vm)
+        await self._admission.admit(_with_new_nic(vm, draft, managed_by), Purpose.EDIT, before=vm)
 
     async def _run_add_task(self, context: TaskContext, arguments: AddNicTask) -> None:
         guest = await self._overlays.reconciled_guest(arguments.id)
         before = self._inventory.find_vm(arguments.id)
         request = NewNic.model_validate(arguments.nic)
-        await self._check_new_nic(before, request)
+        await self._check_new_nic(before, request, arguments.managed_by)
         # Until the undo step is stored, the reservation is released by expiring.
         nic = await self._reservations.new_nic(before, request)
         await context.record_undo(UndoAddNic(id=before.id, nic=nic))
         # Saved first, because the host has ports only for the NICs of saved VMs.
-        vm = await self._inventory.modify(before.id, lambda now: _with_nics(now, (*now.nics, nic)))
+        vm = await self._inventory.modify(
+            before.id, lambda now: _with_new_nic(now, nic, arguments.managed_by)
+        )
         if nic.network:
             await self._settings.apply()
         await self._settings.share(vm)
@@ -221,7 +227,38 @@ class Nics:
             changed = nic.model_copy(update=changes)
             return _with_nics(vm, (changed if one is nic else one for one in vm.nics))
 
-        return await self._view((await self._settings.change(request.vm, with_changed_nic)).id)
+        if request.ips is None and request.mac is None:
+            return await self._view((await self._settings.change(request.vm, with_changed_nic)).id)
+        before = self._inventory.find_vm(request.vm)
+        old = find_nic(before, request.nic)
+        self._check_readdressable(before, old)
+        async with self._reservations.readdressing(before, old, request.ips, request.mac) as new:
+
+            def with_new_addresses(vm: Vm) -> Vm:
+                self._check_readdressable(vm, old)
+                vm = with_changed_nic(vm) if changes else vm
+                changed = new.model_copy(update=changes)
+                return _with_nics(vm, (changed if one.id == old.id else one for one in vm.nics))
+
+            await self._settings.change(before.id, with_new_addresses)
+        return await self._view(before.id)
+
+    def _check_readdressable(self, vm: Vm, nic: Nic) -> None:
+        what = f"cannot change the addresses of the NIC {nic.mac} of {vm.name}"
+        if nic.kind == "bridge":
+            raise VmInvalidError(
+                what,
+                why=f"it is on the bridge {nic.bridge}, not in a guest network",
+                remedy="create a lan on that bridge, and add a NIC in it",
+            )
+        if vm.id in self._power.guests:
+            raise VmConflictError(
+                what,
+                why="the VM is running, and its guest would go on using the old ones",
+                remedy=f"novacron vm stop {vm.name}",
+            )
+        if nic not in vm.nics or self._tasks.busy(vm.id):
+            raise VmConflictError(what, why="the VM is being changed", remedy="try again")
 
     async def _enqueue(self, arguments: TaskArguments, vm: Vm, caller: str) -> Task:
         return await self._tasks.enqueue(
@@ -254,6 +291,10 @@ def find_nic(vm: Vm, reference: str) -> Nic:
 
 def _with_nics(vm: Vm, nics: Iterable[Nic]) -> Vm:
     return vm.model_copy(update={"nics": tuple(nics)})
+
+
+def _with_new_nic(vm: Vm, nic: Nic, managed_by: str | None) -> Vm:
+    return _with_nics(vm, (*vm.nics, nic)).with_manager(managed_by, nic.id)
 
 
 def _result(vm: Vm, nic: Nic, warning: str) -> JsonObject:

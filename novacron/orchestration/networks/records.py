@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal
+from typing import Annotated, Final, Literal
 
 from pydantic import Field
 
 from novacron.cluster.collections.collection import Collection, SharedRecord
+from novacron.stored import OMITTED_IF_EMPTY
 from novacron.vm.spec import Publish
 
 
@@ -31,6 +32,8 @@ class GuestNetwork(SharedRecord):
     encryption_why: str = ""
     """Why a private network is not encrypted."""
     default: bool = False
+    managed_by: Annotated[str | None, OMITTED_IF_EMPTY] = None
+    """The name of the apply file that created it."""
 
 
 class NicRecord(SharedRecord):

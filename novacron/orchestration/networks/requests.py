@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from novacron.orchestration.requests import Name, NewNic, OfVm, Request
+from novacron.orchestration.requests import ManagedBy, Name, NewNic, OfVm, Request
 
 Address = Annotated[str, Field(max_length=64)]
 Policy = Literal["allow", "deny"]
@@ -49,6 +49,7 @@ class CreateNetwork(Request):
         "auto", description="Use WireGuard between nodes. auto: if all nodes have it."
     )
     default: bool = Field(False, description="Attach VMs that are created without a network.")
+    managed_by: ManagedBy = None
 
 
 class EditNetwork(OfNetwork):
@@ -70,6 +71,8 @@ class EditNetwork(OfNetwork):
 class AddNic(NewNic, OfVm):
     """Add a NIC to a running or stopped VM."""
 
+    managed_by: ManagedBy = None
+
 
 class OfNic(OfVm):
     nic: str = Field(
@@ -80,6 +83,12 @@ class OfNic(OfVm):
 class EditNic(OfNic):
     """The NIC settings to change, with immediate effect; null leaves a setting unchanged."""
 
+    ips: tuple[Address, ...] | None = Field(
+        None,
+        max_length=2,
+        description="For a stopped VM: new addresses. A private network keeps that of an omitted IP version.",
+    )
+    mac: str | None = Field(None, max_length=32, description="For a stopped VM: a new MAC address.")
     anti_spoofing: bool | None = Field(
         None, description="Drop frames from other MAC and IP addresses."
     )

@@ -147,6 +147,33 @@ class NicReservations:
             self.publisher.promise(reserved.nics[-1].mac, PROMISE_SECONDS)
             return reserved.nics[-1]
 
+    @contextlib.asynccontextmanager
+    async def readdressing(
+        self, vm: Vm, old: Nic, ips: Sequence[str] | None, mac: str | None
+    ) -> AsyncIterator[Nic]:
+        """Reserve other addresses for a NIC while the block saves it; then release the old ones."""
+        had = addresses_of(old)
+        others = vm.model_copy(update={"nics": tuple(one for one in vm.nics if one.id != old.id)})
+        wanted = NewNic(
+            network=old.network or old.kind,
+            mac=mac or old.mac,
+            ips=tuple(had if ips is None else ips),
+        )
+        checked = await self.draft_nic(others, wanted)
+        changes: dict[str, object] = {"mac": checked.mac}
+        for field in ("ipv4", "ipv6"):
+            if getattr(checked, field) or old.kind != "private":
+                changes[field] = getattr(checked, field)
+        new = old.model_copy(update=changes)
+        drafts = [_Draft(new, fixed_mac=True, fixed_addresses=True)] if new.network else []
+        try:
+            async with self._reserving(_with_nic(vm, old, new), drafts) as reserved:
+                yield next(one for one in reserved.nics if one.id == old.id)
+            if new.mac != old.mac.lower():
+                await self.release(old)
+        finally:
+            await self.publisher.settle([old.mac.lower(), new.mac] if new.network else [])
+
     async def adopt(self, vm: Vm, *, exactly: bool = False) -> Vm:
         """Reserve those NICs of *vm* that it does not have on this node yet. Call it in a task.
 
@@ -383,16 +410,21 @@ class NicReservations:
 
     def _with_free_mac(self, vm: Vm, draft: _Draft, lost: set[str]) -> Nic:
         mac = draft.nic.mac.lower()
-        while mac in lost or (holder := self._holder_of_mac(mac, vm)):
+        while mac in lost or (holder := self._holder_of_mac(mac, vm, draft.nic)):
             if draft.fixed_mac:
                 raise taken_error(vm.name, mac, "MAC address", holder)
             mac = new_mac()
         return draft.nic.model_copy(update={"mac": mac})
 
-    def _holder_of_mac(self, mac: str, vm: Vm) -> str:
-        """Return the name of the VM that is known to have *mac*, or an empty string."""
+    def _holder_of_mac(self, mac: str, vm: Vm, nic: Nic) -> str:
+        """Return the name of the VM that is known to have *mac* on another NIC, or nothing."""
         for id in self.publisher.local.get(mac, ()):
-            return self._inventory.vms[id].name
+            holder = self._inventory.vms[id]
+            own = id == vm.id and (nic.id, mac) in (
+                (one.id, one.mac.lower()) for one in holder.nics
+            )
+            if not own:
+                return holder.name
         record = self._catalog.nics.get(mac)
         return record.vm_name if record and record.vm_id != vm.id else ""
 

@@ -78,6 +78,9 @@ class NetworkAdministration:
         await self._hosts.wait_applied(network.name)
         return await self.view(network.name)
 
+    async def plan(self, request: CreateNetwork) -> JsonObject:
+        return self._describe(await self.check_new(request), 0) | {"nodes": []}
+
     async def check_new(self, request: CreateNetwork) -> GuestNetwork:
         """Return the network that :meth:`create` would make, or raise its refusal."""
         draft = definition.define(request)
@@ -181,6 +184,7 @@ class NetworkAdministration:
             "encryption_why": network.encryption_why
             if private
             else "a lan's traffic crosses the LAN as it is",
+            "managed_by": network.managed_by,
             "nic_count": nic_count,
             "nics": [],
             "nodes": [self._describe_node(network, node) for node in nodes],

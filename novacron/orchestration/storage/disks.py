@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from functools import partial
+from typing import Annotated
 
 import trio
 
@@ -22,7 +23,7 @@ from novacron.orchestration.vms.trash.entries import (
     without_snapshot,
 )
 from novacron.orchestration.vms.trash.store import TrashStore, log_new_trash_entry
-from novacron.stored import new_id
+from novacron.stored import OMITTED_IF_EMPTY, new_id
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import find
@@ -50,6 +51,7 @@ class AddDiskTask(TaskArguments):
     size: int
     """In bytes."""
     bus: DiskBus = "virtio"
+    managed_by: Annotated[str | None, OMITTED_IF_EMPTY] = None
 
 
 class ResizeDiskTask(TaskArguments):
@@ -112,7 +114,14 @@ class Disks:
         pool = self._pools.get(request.pool or vm.pool)
         disks = writable_disks(vm)
         bus = request.bus or (disks[0].bus if disks else "virtio")
-        arguments = AddDiskTask(id=vm.id, name=request.name, pool=pool.name, size=size, bus=bus)
+        arguments = AddDiskTask(
+            id=vm.id,
+            name=request.name,
+            pool=pool.name,
+            size=size,
+            bus=bus,
+            managed_by=request.managed_by,
+        )
         await self._build_disk_record(vm, arguments)
         return await self._enqueue_disk_task(arguments, vm, caller)
 
@@ -130,7 +139,8 @@ class Disks:
             slot=free_disk_slot(vm),
             bus=arguments.bus,
         )
-        await self._admission.admit(_with_disk_added(vm, disk), Purpose.EDIT, before=vm)
+        after = _with_disk_added(vm, disk).with_manager(arguments.managed_by, disk.id)
+        await self._admission.admit(after, Purpose.EDIT, before=vm)
         return disk
 
     async def _run_add_disk_task(self, context: TaskContext, arguments: AddDiskTask) -> None:
@@ -140,7 +150,11 @@ class Disks:
         await context.record_undo(UndoAddDisk(id=vm.id, disk=disk))
         await driver_for(self._pools, disk.pool).create(disk.file, disk.size_bytes)
         await self._attach_disk_to_vm(
-            context, vm, guest, disk, lambda now: _with_disk_added(now, disk)
+            context,
+            vm,
+            guest,
+            disk,
+            lambda now: _with_disk_added(now, disk).with_manager(arguments.managed_by, disk.id),
         )
 
     async def check_reattach(self, entry: TrashEntry, name: str | None) -> Disk:

@@ -4,7 +4,7 @@ from typing import Annotated
 
 from pydantic import Field
 
-from novacron.orchestration.requests import Bytes, Name, OfVm, Reference, Request
+from novacron.orchestration.requests import Bytes, ManagedBy, Name, OfVm, Reference, Request
 from novacron.vm.settings import DiskBus
 
 Limit = Annotated[int, Field(ge=0, le=10**12)]
@@ -45,6 +45,7 @@ class AddDisk(OfVm):
     size_bytes: Bytes = Field(description="The disk's size, in bytes.")
     pool: Reference | None = Field(None, description="Storage pool. Null: the VM's pool.")
     bus: DiskBus | None = Field(None, description="The disk's bus. Null: that of the first disk.")
+    managed_by: ManagedBy = None
 
 
 class ResizeDisk(OfVm):

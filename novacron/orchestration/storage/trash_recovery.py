@@ -152,6 +152,7 @@ def _as_new_vm(old: Vm, vm_id: str, name: str) -> Vm:
         "taken": None,
         "earlier_takeover": None,
         "move": None,
+        "managed_by": {},
     }
     return _hardware_for_new_vm(old, vm_id, macs).model_copy(update=changes)
 

@@ -6,6 +6,7 @@ import contextlib
 import shutil
 from collections.abc import Collection
 from functools import partial
+from typing import Annotated
 
 import trio
 
@@ -15,9 +16,10 @@ from novacron.orchestration.host.guest_networks import Reservations
 from novacron.orchestration.vms.lifetimes import lifetime_record
 from novacron.orchestration.vms.nic_warnings import as_warning
 from novacron.orchestration.vms.protection import check_unprotected
-from novacron.orchestration.vms.trash.entries import trash_entries_of_vm
+from novacron.orchestration.vms.trash.entries import DELETED, trash_entries_of_vm
 from novacron.orchestration.vms.trash.store import TrashStore, pools_of_vm
 from novacron.orchestration.vms.views import summary
+from novacron.stored import OMITTED_IF_EMPTY
 from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.rollback import Trashed
@@ -41,6 +43,7 @@ class DeleteTask(TaskArguments):
     KIND = "vm.delete"
     id: str
     force: bool = True
+    trash: Annotated[bool, OMITTED_IF_EMPTY] = False
 
 
 class UndoCreate(UndoStep):
@@ -73,10 +76,14 @@ class VmProvisioner:
             deadline_seconds=scaled_seconds(CREATE_DEADLINE_SECONDS, vm.memory_bytes),
         )
 
-    async def delete(self, vm: Vm, *, caller: str, force: bool = True) -> Task:
+    async def delete(self, vm: Vm, *, caller: str, force: bool = True, trash: bool = False) -> Task:
         """Queue a task that deletes *vm*; with *force*, even if it is running by then."""
         return await self._tasks.enqueue(
-            DeleteTask(id=vm.id, force=force), vm.name, caller=caller, holds=[vm.id], resumes=True
+            DeleteTask(id=vm.id, force=force, trash=trash),
+            vm.name,
+            caller=caller,
+            holds=[vm.id],
+            resumes=True,
         )
 
     async def _run_create_task(self, context: TaskContext, arguments: CreateTask) -> None:
@@ -154,7 +161,10 @@ class VmProvisioner:
         await self._power.stop(vm, force=True, timeout_seconds=0)
         # Too late to cancel: the VM would stay on record without its disks.
         with trio.CancelScope(shield=True):
-            trashed = await self._trash.add_entries_of(vm) if trash_entries_of_vm(vm) else []
+            if arguments.trash:
+                trashed = await self._trash.add_vm(vm, DELETED)
+            else:
+                trashed = await self._trash.add_entries_of(vm) if trash_entries_of_vm(vm) else []
             await self.remove_files(vm)
             await self._inventory.drop(vm.id)
             await self._reservations.release_deleted(vm)

@@ -152,6 +152,8 @@ class VmService:
         request = await self._reservations.with_default_network(request)
         vm = build_vm(request, self._inventory, machine_type or facts.qemu.machine_type)
         vm = with_checked_boot_order(await self._reservations.plan(vm, request))
+        devices = [one.id for one in vm.nics]
+        vm = vm.with_manager(request.managed_by, vm.id, *devices)
         check_boot_disk(vm)
         await self._admission.admit(vm, Purpose.CREATE, runs=request.start)
         async with self._reservations.creating(vm, request) as vm:
@@ -183,7 +185,9 @@ class VmService:
                 f"{vm.name} is running",
                 remedy=f"stop the VM first, or force the deletion: novacron vm delete --force {vm.name}",
             )
-        return await self._provisioner.delete(vm, caller=caller, force=request.force)
+        return await self._provisioner.delete(
+            vm, caller=caller, force=request.force, trash=request.trash
+        )
 
     async def edit(self, request: EditVm) -> JsonObject:
         """Change a VM's spec and return its details. Raises VmError, with nothing changed."""

@@ -61,6 +61,7 @@ def summary(vm: Vm, power: VmPower, busy: str, accelerator: str) -> JsonObject:
         "taken_at": taken.at if taken else None,
         "taken_replica_at": taken.replica_at if taken else None,
         "created_at": vm.created_at,
+        "managed_by": vm.managed_by.get(vm.id),
         "restarts": power.restarts.get(vm.id, 0),
         "last_exit": power.last_exit.get(vm.id),
     }
@@ -81,10 +82,15 @@ def details(vm: Vm, guest: Guest | None, used: dict[str, int], directory: str) -
                 "image": disk.image,
                 "limit_iops": disk.limit_iops or None,
                 "limit_bytes_per_second": disk.limit_bytes_per_second or None,
+                "managed_by": vm.managed_by.get(disk.id),
             }
             for disk in vm.disks
         ],
-        "nics": [nic_view(nic) for nic in vm.nics],
+        "nics": [
+            nic_view(nic)
+            | {"publishes": bool(nic.publish), "managed_by": vm.managed_by.get(nic.id)}
+            for nic in vm.nics
+        ],
         "snapshots": [
             {
                 "name": snapshot.name,

@@ -13,8 +13,9 @@ from tests.api.nodes import Node, Pair
 from tests.api.routes import OPERATIONS
 from tests.api.vm_layer import SMALL_VM, Vm
 
-PLANS = [row for row in OPERATIONS if row.dry_run == "always" and row.action != "cluster.shutdown"]
-"""Without the one for administrators, whose role is not forwarded to another node."""
+FOR_ADMINS = ("cluster.shutdown", "network.create")
+PLANS = [row for row in OPERATIONS if row.dry_run == "always" and row.action not in FOR_ADMINS]
+"""Without those for administrators, whose role is not forwarded to another node."""
 BODIES: dict[str, dict[str, Any]] = {
     "vm.create.plan": SMALL_VM | {"name": "db"},
     "vm.import.plan": {"descriptor": "name: db\nsata0: local:vm-100-disk-0"},
@@ -42,6 +43,13 @@ async def test_the_plan_of_a_shutdown_on_the_node_that_is_asked(node: Node) -> N
     async with calling(node, Role.ADMIN) as client:
         assert (await client.post("/api/v1/cluster/shutdown/plan")).is_success
     assert audited(node) == [("cluster.shutdown.plan", True)]
+
+
+async def test_the_plan_of_a_network_creates_none(node: Node) -> None:
+    async with calling(node, Role.ADMIN) as client:
+        assert (await client.post("/api/v1/networks/lan/plan", json={"bridge": "br0"})).is_success
+    assert audited(node) == [("network.create.plan", True)]
+    assert (await node.get("/networks"))["networks"] == []
 
 
 async def test_by_rest_on_the_node_that_is_asked_and_on_the_one_that_answers(

@@ -270,6 +270,7 @@ async def disks_and_trash(call: Rest) -> None:
 
 
 async def networks(call: Rest) -> None:
+    await call("network.create.plan", name="lan", bridge="br0")
     await call("network.create", name="lan", bridge="br0")
     await call("network.edit", network="lan", default=True)
     await call.task("vm.nic.add", vm="web", network="lan", mac="52:54:00:00:00:01")

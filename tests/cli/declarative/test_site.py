@@ -167,6 +167,6 @@ def test_only_a_rate_limited_change_is_sent_again(run, node, rest, tmp_path):
     limited = (429, {"detail": "slow down", "key": "api.rate_limit"})
     rest.in_turn["/api/v1/networks"] = [(200, {"networks": []}), limited, (200, {}), (200, HANG_UP)]
     status, out, err = run("--data-dir", str(node.root), "apply", str(tmp_path / "site"), "--json")
-    assert [body["name"] for _, body in rest.posted] == ["a", "a", "b"]
+    assert [body["name"] for _, body in rest.posted if "name" in body] == ["a", "a", "b"]
     assert [one["done"] for one in json.loads(out)["items"]] == [True, False]
     assert (status, "outcome is unknown" in err) == (1, True)

@@ -149,6 +149,7 @@ class BackupSchedule(Response):
     problems: list[str] = Field(
         description="VMs that are missing, or whose backup is overdue, failed or failed verification."
     )
+    managed_by: str | None = Field(None, description="The name of the apply file that created it.")
 
 
 class BackupScheduleList(Response):

@@ -56,6 +56,7 @@ class GuestNetwork(Response):
     nic_count: int
     nics: list[NetworkNic] = Field(description="The NICs on the network; empty in lists.")
     nodes: list[NetworkNode]
+    managed_by: str | None = Field(None, description="The name of the apply file that created it.")
 
 
 class NetworkList(Response):

@@ -16,7 +16,7 @@ class TrashEntry(Response):
         description="state: all disks of a VM. disk: one disk. vm: disks of a VM that is no longer on "
         "this node. files: orphaned files."
     )
-    reason: Literal["restore", "rollback", "disk-remove", "fail-over", "orphan"] = Field(
+    reason: Literal["restore", "rollback", "disk-remove", "fail-over", "orphan", "delete"] = Field(
         description="The operation that moved the data to the trash."
     )
     vm: str | None = Field(description="Name of the entry's VM; null for orphaned files.")

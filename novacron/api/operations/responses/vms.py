@@ -125,6 +125,7 @@ class VmSummary(_ListedSettings):
     pending_rollback: str = Field(
         "", description="The failed task that is not rolled back yet, and why; otherwise empty."
     )
+    managed_by: str | None = Field(None, description="The name of the apply file that created it.")
 
 
 class DiskView(Response):
@@ -140,6 +141,7 @@ class DiskView(Response):
     bus: DiskBus | None = Field(None, description="The bus of a disk; null for the other kinds.")
     limit_iops: int | None = Field(None, description="Limit on reads and writes per second.")
     limit_bytes_per_second: int | None = Field(None, description="Limit on the bandwidth.")
+    managed_by: str | None = Field(None, description="The name of the apply file that created it.")
 
 
 class NicView(Response):
@@ -163,6 +165,8 @@ class NicView(Response):
     host_loopback: bool = Field(
         True, description="For a user NIC: whether the guest may reach the host's loopback."
     )
+    publishes: bool = Field(False, description="Whether the VM's published ports lead to it.")
+    managed_by: str | None = Field(None, description="The name of the apply file that created it.")
 
 
 class SnapshotView(Response):

@@ -7,7 +7,7 @@ an older node sees a normal snapshot. A deleted VM's record and directories beco
 from __future__ import annotations
 
 import time
-from typing import Literal
+from typing import Final, Literal
 
 from novacron.component import JsonObject
 from novacron.record import Record
@@ -16,6 +16,8 @@ from novacron.vm.devices.registry import writable_disks
 from novacron.vm.spec import Disk, Displaced, Snapshot, Vm
 
 Kind = Literal["state", "disk", "vm", "files"]
+DELETED: Final = "disk-remove"
+"""The stored reason for all disks of a deleted VM. An older node could not read a new word."""
 
 
 class Folder(Stored):
@@ -49,6 +51,11 @@ class TrashEntry(Record):
         return "vm" if self.folder is not None else self.displaced.scope
 
     @property
+    def reason(self) -> str:
+        is_deleted = (self.displaced.reason, self.displaced.scope) == (DELETED, "state")
+        return "delete" if is_deleted else self.displaced.reason
+
+    @property
     def disks(self) -> list[Disk]:
         return disks_of(self.snapshot) if self.snapshot else []
 
@@ -64,7 +71,7 @@ class TrashEntry(Record):
         return {
             "id": self.id,
             "kind": self.kind,
-            "reason": self.displaced.reason,
+            "reason": self.reason,
             "vm": self.vm.name if self.vm else None,
             "vm_id": self.vm.id if self.vm else None,
             "disks": [disk.name for disk in self.disks],
@@ -83,7 +90,7 @@ class TrashEntry(Record):
                 f"disks of {self.vm.name}: {', '.join(one.name for one in self.disks) or 'none'}"
             )
         until = time.strftime("%Y-%m-%d %H:%M", time.localtime(self.displaced.expires_at))
-        return f"trash entry {self.id[:8]} ({self.displaced.reason}; {content}; kept until {until})"
+        return f"trash entry {self.id[:8]} ({self.reason}; {content}; kept until {until})"
 
 
 def trash_entries_of_vm(vm: Vm, folder: Folder | None = None) -> list[TrashEntry]:

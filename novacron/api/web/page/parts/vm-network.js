@@ -2,7 +2,7 @@
 
 import { call, get, path, post } from "./api.js";
 import { h } from "./dom.js";
-import { bitRate, parseBitRate } from "./format.js";
+import { bitRate, parseBitRate, parseList } from "./format.js";
 import { checkbox, confirm, field, openForm, openOnce, pair, select } from "./forms.js";
 import { automatic, MODELS } from "./hardware-forms.js";
 import { addressField, networkChoices } from "./network-forms.js";
@@ -25,6 +25,12 @@ const filterFields = (nic) => [
   checkbox("Anti-spoofing: drop frames from other addresses", "anti_spoofing", nic.anti_spoofing),
 ];
 
+const newAddressFields = () =>
+  pair(
+    field("New IP addresses", "ips", { parse: parseList, placeholder: "Unchanged" }),
+    field("New MAC address", "mac", { placeholder: "Unchanged" }),
+  );
+
 async function addNic(vm) {
   const { networks } = await get("/networks");
   const fields = [
@@ -38,7 +44,7 @@ async function addNic(vm) {
 function nicTable(vm) {
   const send = (method, nic, body) => call(method, path`/vms/${vm.id}/nics/${nic.mac}`, body);
   const edit = (nic) =>
-    openForm(`Edit NIC ${nic.mac}`, "Save", filterFields(nic), (request) => send("PATCH", nic, { limit_bits_per_second: 0, ...request }));
+    openForm(`Edit NIC ${nic.mac}`, "Save", [vm.state === "stopped" && newAddressFields(), filterFields(nic)], (request) => send("PATCH", nic, { limit_bits_per_second: 0, ...request }));
   const remove = (nic) =>
     confirm(`Remove NIC ${nic.mac}`, "Remove", `${vm.name} will lose its connections and addresses on ${nicNetwork(nic)}.`, () => send("DELETE", nic));
   const remark = (nic) =>

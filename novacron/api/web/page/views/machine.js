@@ -51,6 +51,7 @@ const summaryTab = (vm, { usage, forecast }) => [
       facts({
         Description: vm.description && h("span", { class: "lines" }, vm.description),
         Tags: vm.tags?.join(", "),
+        "Created by apply file": vm.managed_by,
         Node: vm.node,
         Image: vm.image,
         Uptime: vm.uptime_seconds && duration(vm.uptime_seconds),
