@@ -119,7 +119,7 @@ def prepared(node, tmp_path):
 def test_a_site_is_created_changed_and_printed(prepared):
     node = prepared
     guide = (Path(__file__).parents[2] / "docs/guide/apply.md").read_text()
-    assert "3 of 3 would change" in apply(
+    assert "4 of 4 would change" in apply(
         node, re.search("```yaml(.*?)```", guide, re.S)[1], "--dry-run"
     )
     assert node.ask("vms")["vms"] == node.ask("networks")["networks"] == []

@@ -10,7 +10,7 @@ from itertools import product
 from typing import Any
 
 from novacron.cli.declarative.changes import Call, Change, Step
-from novacron.cli.declarative.cluster import Cluster, View
+from novacron.cli.declarative.cluster import Cluster, View, is_reachable
 from novacron.cli.declarative.site import Entry, Site
 from novacron.cli.vm.nic_options import USER_NETWORK
 from novacron.orchestration.networks.addresses import first_free
@@ -55,6 +55,7 @@ class Addresses:
         self._claims: list[tuple[str, _Holder, int]] = []
         self._new_nics: dict[str, list[Entry]] = {}
         self._moves: list[_Move] = []
+        self._asks_for_mac = False
 
     def hold(self, vm: str, nics: Iterable[View]) -> None:
         self._held |= {
@@ -89,9 +90,10 @@ class Addresses:
         path = f"vms/{vm_id}/nics/{nic['network']}"
         self._moves.append(_Move(change, wanted.line, path, nic, fields, giving_up))
 
-    def _claim(self, vm: str, nic: Entry, addresses: Iterable[str]) -> None:
+    def _claim(self, vm: str, nic: Entry, addresses: set[str]) -> None:
         holder = _Holder(vm.lower(), nic.get("network"))
         self._claims += [(address, holder, nic.line) for address in sorted(addresses)]
+        self._asks_for_mac |= nic.get("mac") in addresses
 
     @cached_property
     def _holders(self) -> dict[str, list[_Holder]]:
@@ -101,6 +103,12 @@ class Addresses:
             for nic in self._cluster.get(f"networks/{name}")["nics"]:
                 holder = _Holder(nic["vm"].lower(), name)
                 held |= {(one, holder) for one in _of(nic) if (one, name) not in self._released}
+        # Only the VMs themselves tell the MACs outside guest networks.
+        for name, vms in self._cluster.vms.items() if self._asks_for_mac else ():
+            for vm in filter(is_reachable, () if name in self._site.vms else vms):
+                nics = self._cluster.planned_view(vm["id"])["nics"]
+                outside = _Holder(name, USER_NETWORK)
+                held |= {(nic["mac"].lower(), outside) for nic in nics if not nic.get("network")}
         found: dict[str, list[_Holder]] = {}
         for address, holder in held:
             found.setdefault(address, []).append(holder)

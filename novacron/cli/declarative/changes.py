@@ -72,6 +72,13 @@ class Change:
 Step = tuple[Change, Call]
 
 
+class Plan(Record):
+    changes: Sequence[Change]
+    first_steps: Sequence[Step]
+    address_moves: Sequence[Step]
+    """Their order is that of the addresses, not of the VMs."""
+
+
 class Comparison:
     """The declared values that differ from the current ones. Each is taken or refused."""
 
@@ -124,7 +131,7 @@ def kept_values(
         f"{key.name}: {'(not shown)' if key.hidden else inline(key.write(current[name]))}"
         for name, key in keys.items()
         if name in initial and name not in wanted and current.get(name) is not None
-        if _as_lists(initial[name]) != current[name]
+        if (initial[name] or current[name]) and _as_lists(initial[name]) != current[name]
         # Only `same` knows what auto and a rounded size equal; to it, any list has an empty one.
         if not initial[name] or not key.same(initial[name], current[name])
     ]

@@ -7,7 +7,7 @@ import sys
 
 from novacron.cli.cluster_wide import warn
 from novacron.cli.declarative.addresses import Addresses
-from novacron.cli.declarative.changes import Change, Step
+from novacron.cli.declarative.changes import Change, Plan
 from novacron.cli.declarative.cluster import Cluster
 from novacron.cli.declarative.networks import plan_networks
 from novacron.cli.declarative.pruning import Pruning
@@ -37,7 +37,8 @@ def apply_file(args: argparse.Namespace) -> int:
         )
     with TaskRunner(args) as runner:
         cluster = Cluster(runner)
-        changes, moves = _plan(site, cluster)
+        plan = _plan(site, cluster)
+        changes = plan.changes
         for change in changes:
             say(change.as_text())
         due = [one for one in changes if one.action != "none"]
@@ -45,7 +46,7 @@ def apply_file(args: argparse.Namespace) -> int:
             _confirm(args, site, [text for one in due for text in one.deletions])
         rollout = Rollout(site, cluster)
         try:
-            for change in () if args.dry_run else rollout.run(due, moves):
+            for change in () if args.dry_run else rollout.run(plan):
                 change.done = True
                 change.notes += (remarks := [*dict.fromkeys(change.remarks)])
                 say(cell("; ".join([f"{change.action}d {change.title}", *remarks])))
@@ -67,8 +68,8 @@ def apply_file(args: argparse.Namespace) -> int:
     return 0
 
 
-def _plan(site: Site, cluster: Cluster) -> tuple[list[Change], list[Step]]:
-    """Return the changes in their order, and the calls that move addresses. Raises ArgumentError."""
+def _plan(site: Site, cluster: Cluster) -> Plan:
+    """Raises ArgumentError with all that is wrong in the file."""
     pruning = Pruning(site, cluster)
     unlisted = pruning.plan()
     changes, networks = plan_networks(site, cluster, pruning.networks)
@@ -76,10 +77,9 @@ def _plan(site: Site, cluster: Cluster) -> tuple[list[Change], list[Step]]:
     addresses.release(pruning.nics)
     changes += plan_vms(site, cluster, networks, addresses) + plan_schedules(site, cluster)
     site.raise_problems()
-    pruning.release_rules(changes)
-    moves = addresses.ordered_moves()
+    plan = Plan(unlisted + changes, [*pruning.release_networks(changes)], addresses.ordered_moves())
     site.raise_problems()
-    return unlisted + changes, moves
+    return plan
 
 
 def _confirm(args: argparse.Namespace, site: Site, deletions: list[str]) -> None:

@@ -10,10 +10,12 @@ from novacron.cli.client_errors import NodeDeniedError
 from novacron.cli.declarative import keys
 from novacron.cli.declarative.changes import Change, kept_values
 from novacron.cli.declarative.cluster import Cluster, View
+from novacron.cli.declarative.vm_changes import DEAD_RULES
 from novacron.cli.declarative.vm_creation import create_request
 from novacron.cli.declarative.vm_state import ROOT_DISK, attachment, read_firewall
 from novacron.cli.vm.nic_options import USER_NETWORK
 from novacron.orchestration.hardware_requests import implied_fields
+from novacron.orchestration.networks.firewall_rules import parse_traffic
 from novacron.orchestration.requests import NewNic
 from novacron.placement.processors import AUTO
 from novacron.vm.settings import SETTINGS
@@ -34,7 +36,7 @@ def note_history(
     default_network: str | None,
 ) -> None:
     """Add the notes to *change*. *nics* are those that the VM will have."""
-    current = dict(current)
+    current = {**current, "boot_order": current["stored_boot_order"]}
     if "firewall" not in current:
         current["firewall"] = read_firewall(cluster, current["id"])
     if "user_data" not in current:
@@ -47,8 +49,9 @@ def note_history(
         current["firewall"],
         {"inbound": "allow", "outbound": "allow", "rules": []},
     )
-    if dead := current["firewall"].get("dead_rules"):
+    if (dead := current["firewall"]["dead_rules"]) and DEAD_RULES not in change.differences:
         firewall.append(f"rules: {dead} for deleted VMs")
+    firewall += _kept_port_rules(current["firewall"])
     change.note_kept(
         [
             *kept_values(keys.VM, wanted, current, initial),
@@ -72,6 +75,23 @@ def note_open_policies(change: Change, wanted: View, current: View) -> None:
             change.notes.append(
                 f"firewall: {policy} is allow, because the first rule denies; add `{policy}: deny` to allow only what is listed"
             )
+
+
+def _kept_port_rules(firewall: View) -> Iterator[str]:
+    """On a new VM, a published port is open to everyone exactly if no rule allows it by number."""
+    allowed = [
+        parse_traffic(rule["traffic"])
+        for rule in firewall["rules"]
+        if (rule["action"], rule["direction"]) == ("allow", "in")
+    ]
+    for line in (one for one in firewall.get("effective", ()) if one["origin"] == "published"):
+        protocol, _, port = line["traffic"].partition(":")
+        is_named = any(
+            kind == protocol and ports and ports[0] <= int(port) <= ports[1]
+            for kind, ports in allowed
+        )
+        if is_named == (line["action"] == "allow"):
+            yield f"published port {line['traffic']}: {'open to everyone' if is_named else 'closed'}"
 
 
 def _initial_values(wanted: View) -> dict[str, Any]:

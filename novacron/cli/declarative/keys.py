@@ -81,8 +81,8 @@ def _field(
 
     info = request.model_fields[field]
     default = None if info.is_required() else info.default
-    more = {"about": info.description or "", "kind": info.annotation, "default": default} | more
-    return {field: Key(name or field, read_checked, **more)}
+    more.setdefault("about", info.description or "")
+    return {field: Key(name or field, read_checked, kind=info.annotation, default=default, **more)}
 
 
 def _fields(request: type[BaseModel], *fields: str) -> dict[str, Key]:
@@ -252,9 +252,22 @@ NETWORK: Keys = _fields(CreateNetwork)
 
 SCHEDULE: Keys = {
     **_fields(SetBackupSchedule),
-    **_field(SetBackupSchedule, "target", same=_same_text),
-    **_field(SetBackupSchedule, "vms", same=same_names),
-    **_field(SetBackupSchedule, "tags", several(arguments.parse_tags), same=same_names),
+    **_field(
+        SetBackupSchedule,
+        "target",
+        same=_same_text,
+        about="The backup target. Omitted: the only one.",
+    ),
+    **_field(
+        SetBackupSchedule, "vms", same=same_names, about="The VMs to back up, instead of `all`."
+    ),
+    **_field(
+        SetBackupSchedule,
+        "tags",
+        several(arguments.parse_tags),
+        same=same_names,
+        about="Also back up the VMs that have any of these tags at the time.",
+    ),
     **_field(SetBackupSchedule, "at", one(parse_time_of_day)),
     **_field(SetBackupSchedule, "days", several(parse_weekdays), same=same_names),
     **_field(SetBackupSchedule, "time_zone", same=_same_text),

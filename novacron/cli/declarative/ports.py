@@ -58,9 +58,9 @@ class Ports:
     def plan(self, vm: Entry, current: View, change: Change, nics: Sequence[View]) -> None:
         """Note the ports of a VM that will have *nics*, and withdraw those that it gives up."""
         had = current.get("publish", [])
-        ports = vm.get("publish", had)
+        ports: list[View] = vm.get("publish", had)
         holder, target = current.get("publishing_nic"), port_nic(nics)
-        was_on, goes_on = holder and attachment(holder), target and attachment(target)
+        was_on, goes_on = (attachment(nic) if nic else None for nic in (holder, target))
         differs = not keys.VM["publish"].same(ports, had)
         if not differs and holder and holder in current["pruned_nics"]:
             differs = True

@@ -3,23 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import cached_property
+from typing import Any
 
-from novacron.cli.declarative.changes import Call, Change
+from novacron.cli.declarative.changes import Call, Change, Step
 from novacron.cli.declarative.cluster import Cluster, View, is_reachable
 from novacron.cli.declarative.pruned_devices import unlisted_nics
 from novacron.cli.declarative.site import Site
-from novacron.cli.declarative.values import peer_name, read_peer
+from novacron.cli.declarative.values import peer_name
 from novacron.cli.declarative.vm_creation import referenced_vms
-from novacron.cli.declarative.vm_state import attachment, read_state
+from novacron.cli.declarative.vm_state import attachment, read_firewall, read_state
 
 
 class Pruning:
     def __init__(self, site: Site, cluster: Cluster) -> None:
         self._site = site
         self._cluster = cluster
-        self._peers: set[str] = set()
-        """What is deleted, as firewall rules name it."""
-        self._rules: dict[str, list[View]] = {}
+        self._rules: dict[str, list[dict[str, Any]]] = {}
         self.networks: set[str] = set()
         self.nics: list[View] = []
         """Those of the deleted VMs."""
@@ -77,7 +77,6 @@ class Pruning:
         self._cluster.vms[name].remove(vm)
         if not self._cluster.vms[name]:
             del self._cluster.vms[name]
-            self._peers.add(f"vm:{name}")
 
     def _lines_that_name(self, vm: str) -> Iterator[int]:
         for other in self._site.vms.values():
@@ -94,7 +93,6 @@ class Pruning:
             return
         _delete(change, f"networks/{name}")
         self.networks.add(name)
-        self._peers.add(f"network:{name}")
 
     def _users_of(self, network: str) -> Iterator[str]:
         """Yield the VMs that will have a NIC in *network*, or a firewall rule for it."""
@@ -120,28 +118,38 @@ class Pruning:
             ):
                 yield vm["name"]
 
-    def _rules_of(self, vm: View) -> list[View]:
+    def _rules_of(self, vm: View) -> list[dict[str, Any]]:
         if vm["id"] not in self._rules:
-            firewall = self._cluster.get(f"vms/{vm['id']}/firewall") if is_reachable(vm) else {}
+            firewall = read_firewall(self._cluster, vm["id"]) if is_reachable(vm) else {}
             self._rules[vm["id"]] = firewall.get("rules", [])
         return self._rules[vm["id"]]
 
-    def release_rules(self, changes: Sequence[Change]) -> None:
-        """First remove the replaced rules that name something pruned, which would outlive it."""
-        for change in changes if self._peers else ():
-            name = change.name.lower()
-            if (
-                change.kind != "VM"
-                or change.is_new
-                or "rules" not in self._site.vms[name].get("firewall", {})
-            ):
+    def release_networks(self, changes: Sequence[Change]) -> Iterator[Step]:
+        """Yield the calls after which no firewall names a pruned network. They come first of all.
+
+        Its subnets stand in until the file's rules arrive, so that nothing opens meanwhile.
+        """
+        for change in changes if self.networks else ():
+            if change.kind != "VM" or change.is_new:
                 continue
-            [vm] = self._cluster.vms[name]
-            change.releases += [
-                Call("DELETE", f"vms/{vm['id']}/firewall/rules/{rule['number']}")
-                for rule in reversed(self._rules_of(vm))
-                if rule["peer"] and read_peer(rule["peer"]) in self._peers
-            ]
+            [vm] = self._cluster.vms[change.name.lower()]
+            rules = self._rules_of(vm)
+            if any(peer_name(rule, "network") in self.networks for rule in rules):
+                interim = [rule | {"peer": peer} for rule in rules for peer in self._peers_of(rule)]
+                yield change, Call("PATCH", f"vms/{vm['id']}/firewall", {"rules": interim})
+
+    def _peers_of(self, rule: View) -> Sequence[str | None]:
+        if (network := peer_name(rule, "network")) in self.networks:
+            return list(self._cluster.networks[network]["subnets"])
+        # A node accepts no rule for a VM without an address.
+        if (vm := peer_name(rule, "vm")) and vm not in self._addressed_vms:
+            return []
+        return [rule["peer"]]
+
+    @cached_property
+    def _addressed_vms(self) -> set[str]:
+        networks = (self._cluster.get(f"networks/{name}") for name in self._cluster.networks)
+        return {nic["vm"].lower() for one in networks for nic in one["nics"] if nic["addresses"]}
 
 
 def _delete(change: Change, path: str) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from novacron.cli.actions import quote_segment
-from novacron.cli.declarative.changes import Call, Change, Step
+from novacron.cli.declarative.changes import Call, Change, Plan, Step
 from novacron.cli.declarative.cluster import Cluster, View
 from novacron.cli.declarative.site import Site
 from novacron.cli.declarative.vm_changes import compare_vm, restart_hint
@@ -30,15 +30,17 @@ class Rollout:
         self._handled: dict[str, str] = {}  # VM ids by name
         self.current: Change | None = None
 
-    def run(self, changes: Sequence[Change], moves: Sequence[Step]) -> Iterator[Change]:
-        """Make the *changes*, and yield each once it is complete. Raises NovaCronError."""
+    def run(self, plan: Plan) -> Iterator[Change]:
+        """Make the changes, and yield each once it is complete. Raises NovaCronError."""
+        changes = [one for one in plan.changes if one.action != "none"]
+        self._release(plan.first_steps)
         kept = [one for one in changes if not one.is_deleted]
         self._release((one, call) for one in changes if one.kind == "VM" for call in one.releases)
         for change in (one for one in changes if one.is_deleted):
             self._release((change, call) for call in change.calls)
             yield change
         self._release((one, call) for one in kept if one.kind != "VM" for call in one.releases)
-        self._release(moves)
+        self._release(plan.address_moves)
         self._absent = {one.name.lower() for one in kept if one.kind == "VM" and self._arrives(one)}
         for change in kept:
             self.current = change

@@ -26,6 +26,7 @@ from novacron.vm.devices.cdrom import DRIVE_SLOTS
 from novacron.vm.settings import SETTINGS
 
 IMAGE_KINDS = {"image": "disk", "kernel": "boot", "initrd": "boot"}
+DEAD_RULES = "- firewall rules for deleted VMs"
 _LIMITS = ("limit_iops", "limit_bytes_per_second")
 
 
@@ -41,8 +42,7 @@ def compare_vm(site: Site, cluster: Cluster, vm: View, wanted: View) -> tuple[Ch
         fields["isos"] = [*map(cluster.image_name, wanted["isos"])]
     change = Change("VM", vm["name"])
     current = prune_devices(site, change, wanted, current)
-    # An older node would refuse the mark.
-    _VmComparison(change, fields, current, {} if current["is_older_release"] else site.mark).run()
+    _VmComparison(site, change, fields, current).run()
     if vm["restart_needed"] and not change.calls:
         change.notes.append(restart_hint(vm["name"]))
     return change, current
@@ -74,9 +74,10 @@ def why_addresses_stay(wanted: View, current: View, nic: View) -> str:
 
 
 class _VmComparison:
-    def __init__(self, change: Change, wanted: View, current: View, mark: View) -> None:
+    def __init__(self, site: Site, change: Change, wanted: View, current: View) -> None:
         self._change = change
-        self._mark = mark
+        self._site = site
+        self._mark = {} if current["is_older_release"] else site.mark  # It would refuse the field.
         self._wanted = wanted
         self._current = current
         self._edit: dict[str, Any] = {}
@@ -101,6 +102,14 @@ class _VmComparison:
             self._compare_nics()
         if "firewall" in self._wanted:
             self._compare_firewall(self._wanted["firewall"], self._current["firewall"])
+        order, stored = self._wanted.get("boot_order"), self._current["stored_boot_order"]
+        if (
+            order is not None
+            and self._adds_device
+            and not keys.VM["boot_order"].same(order, stored)
+        ):
+            # The new device may get the name of a removed one, which the stored order still has.
+            settings.differing["boot_order"] = order
         edit = settings.take(*EditVm.model_fields)
         self._patch("", edit | self._edit)
         for name in self._current["pruned_disks"]:  # Only now: the edit may end the protection.
@@ -120,6 +129,11 @@ class _VmComparison:
     @property
     def _keeps_running(self) -> bool:
         return keeps_running(self._wanted, self._current)
+
+    @property
+    def _adds_device(self) -> bool:
+        paths = (call.path for call in self._change.calls)
+        return any(path.endswith(("/disks", "/nics")) or "/cdroms/" in path for path in paths)
 
     def _call(self, method: str, path: str, body: View | None = None) -> None:
         self._change.calls.append(Call(method, f"vms/{self._current['id']}{path}", body))
@@ -222,6 +236,9 @@ class _VmComparison:
 
     def _compare_firewall(self, wanted: View, current: View) -> None:
         firewall = Comparison(self._change, keys.FIREWALL, wanted, current, "firewall: ")
+        if "rules" in wanted and current["dead_rules"] and self._site.prunes:
+            firewall.differing["rules"] = wanted["rules"]
+            self._change.differences.append(DEAD_RULES)
         # In one call, so that the VM is never without its rules.
         self._patch("/firewall", dict(firewall.differing))
         firewall.take("inbound", "outbound")

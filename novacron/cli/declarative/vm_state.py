@@ -46,6 +46,7 @@ def read_state(cluster: Cluster, vm: View, fields: Collection[str]) -> dict[str,
         "isos": isos,
         # The order may still name a device that was removed.
         "boot_order": [name for name in state["boot_order"] if name in devices],
+        "stored_boot_order": state["boot_order"],
         "publish": vm["publish"],
         "host_loopback": any(nic.get("host_loopback") for nic in vm["nics"]),
         "disks": {disk["name"].lower(): _disk(disk) for disk in disks},

@@ -64,6 +64,11 @@ def read_everything(cluster, site):
         )
         values["host_loopback"] = any(nic["host_loopback"] for nic in vm["nics"])
         values |= {f"firewall: {key}": firewall[key] for key in ("inbound", "outbound", "rules")}
+        values["firewall: published ports"] = [
+            (one["traffic"], one["action"])
+            for one in firewall.get("effective", ())
+            if one["origin"] == "published"
+        ]
         for disk in vm["disks"]:
             values[f"disk {disk['name']}"] = True
             for key in ("size_bytes", "bus", "limit_iops"):
@@ -114,6 +119,8 @@ def unshown_differences(after_others, from_empty, shown):
                 ("nics", "NIC", "publish", "host_")
             ):
                 continue
+            if key == "firewall: published ports" and re.search("publish:|firewall:", said):
+                continue  # They follow from these.
             if key == "nics":
                 old = [one for one in old if one in new]
             elif device != key and (device in values) != (device in fresh):

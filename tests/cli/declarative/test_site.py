@@ -164,6 +164,7 @@ def test_a_cpu_model_equals_its_expansion(model):
 
 def test_only_a_rate_limited_change_is_sent_again(run, node, rest, tmp_path):
     (tmp_path / "site").write_text("networks: {a: {bridge: br0}, b: {bridge: br1}}")
+    rest.by_path["/api/v1/cluster/vms"] = (200, {"vms": [], "elsewhere": [], "nodes": []})
     limited = (429, {"detail": "slow down", "key": "api.rate_limit"})
     rest.in_turn["/api/v1/networks"] = [(200, {"networks": []}), limited, (200, {}), (200, HANG_UP)]
     status, out, err = run("--data-dir", str(node.root), "apply", str(tmp_path / "site"), "--json")
