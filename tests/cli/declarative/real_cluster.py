@@ -19,10 +19,11 @@ from novacron.cli.declarative.cluster import Cluster
 from novacron.cli.declarative.command import apply_file
 from novacron.cli.parser import build_parser
 from novacron.errors import NovaCronError
-from novacron.orchestration.networks import host_fit, survey
+from novacron.orchestration.networks import host_fit, nic_publisher, survey
 from novacron.orchestration.networks.records import GuestNetwork
 from tests.api.nodes import Node, running
 from tests.vm.backups.repositories import PASSWORD, quick_repository
+from tests.waiting import wait_until
 
 LAN = [(ip_address("192.0.2.1"), ip_network("192.0.2.0/24"))]
 """Where outside addresses are. Nothing is sent there: these nodes leave the host's network alone."""
@@ -78,6 +79,8 @@ class RealCluster:
                 apply_file(args)
             except NovaCronError as exc:
                 error = exc
+        if "--dry-run" not in options:
+            self.wait_until_released()
         return Outcome(shown.getvalue(), error)
 
     def apply(self, site: str | dict[str, Any], *options: str) -> str:
@@ -95,8 +98,18 @@ class RealCluster:
             if vm["protect"]:
                 self.ask(f"vms/{vm['id']}", "PATCH", protect=False)
             self.ask(f"vms/{vm['id']}", "DELETE")
+        self.wait_until_released()
         for name in self.names("networks"):
             self.ask(f"networks/{name}", "DELETE")
+
+    def wait_until_released(self) -> None:
+        """A node may release the reservations of a removed NIC in the background."""
+
+        def has_no_spare_reservation() -> bool:
+            reserved = sum(one["nic_count"] for one in self.ask("networks")["networks"])
+            return reserved == sum(len(vm["networks"]) for vm in self.ask("vms")["vms"])
+
+        wait_until(has_no_spare_reservation, every=0.05, up_to=1)
 
 
 @contextlib.asynccontextmanager
@@ -110,6 +123,7 @@ async def real_cluster(folder: Path) -> AsyncIterator[RealCluster]:
 
     with (
         patch.object(host_fit, "host_addresses", lambda: LAN),
+        patch.object(nic_publisher, "SETTLE_SECONDS", 60),
         patch("zoneinfo.available_timezones", lambda: {"UTC"}),  # It opens 600 files.
         patch.object(survey.Surveyor, "_examine_host", examine_host),
     ):

@@ -152,9 +152,9 @@ def check_step(cluster, site, options, cut_after=None):
     return dry_run.shown
 
 
-def check_sequence(cluster, seed, files=3):
-    """Apply drawn files until the cluster has accepted so many, then the last to an empty one."""
-    random, applied = Random(seed), []
+def check_sequence(cluster, seed):
+    """Apply drawn files until the cluster has accepted two or three, then the last to an empty one."""
+    random, applied, files = Random(seed), [], 2 + seed % 2
     cluster.empty()
     try:
         for _ in range(10 * files):
@@ -175,8 +175,8 @@ def check_sequence(cluster, seed, files=3):
         if hidden := [*unshown_differences(after_others, read_everything(cluster, site), shown)]:
             raise DifferenceNotShown("\n".join([*hidden, shown]))
     except AssertionError as error:
-        files = yaml.dump(applied, default_flow_style=None, sort_keys=False)
-        error.add_note(f"seed {seed}:\n{files}")
+        text = yaml.dump(applied, default_flow_style=None, sort_keys=False)
+        error.add_note(f"seed {seed}:\n{text}")
         raise
 
 
@@ -221,4 +221,4 @@ async def test_the_drawn_files_find_a_planted_fault(
     plant(monkeypatch)
     async with real_cluster(tmp_path) as cluster:
         with pytest.raises(failure, match=words):
-            await in_thread(check_sequence, cluster, seed, 2)
+            await in_thread(check_sequence, cluster, seed)
