@@ -285,7 +285,7 @@ class Vm(VmSpec):
         """Return the VM with *ids* marked as created by the apply file *name*, if one is given."""
         if not name:
             return self
-        hardware = [self, *(one.hardware for one in self.snapshots if one.hardware)]
+        hardware: list[Hardware] = [self, *(one.hardware for one in self.snapshots if one.hardware)]
         known = {self.id, *(disk.id for one in hardware for disk in one.disks)}
         known |= {nic.id for one in hardware for nic in one.nics}
         kept = {id: file for id, file in self.managed_by.items() if id in known}

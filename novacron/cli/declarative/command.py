@@ -38,7 +38,7 @@ def apply_file(args: argparse.Namespace) -> int:
     with TaskRunner(args) as runner:
         cluster = Cluster(runner)
         plan = _plan(site, cluster)
-        changes = plan.changes
+        changes = [*plan.changes]
         for change in changes:
             say(change.as_text())
         due = [one for one in changes if one.action != "none"]

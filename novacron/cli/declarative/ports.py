@@ -57,7 +57,7 @@ class Ports:
 
     def plan(self, vm: Entry, current: View, change: Change, nics: Sequence[View]) -> None:
         """Note the ports of a VM that will have *nics*, and withdraw those that it gives up."""
-        had = current.get("publish", [])
+        had: list[View] = current.get("publish", [])
         ports: list[View] = vm.get("publish", had)
         holder, target = current.get("publishing_nic"), port_nic(nics)
         was_on, goes_on = (attachment(nic) if nic else None for nic in (holder, target))

@@ -2,7 +2,7 @@
 
 A dry run that passes means that the run passes, also if it is interrupted and repeated. A second run
 changes nothing. Every difference from applying the last file to an empty cluster has been shown.
-``APPLY_SEEDS=100-200`` draws other sequences.
+``APPLY_SEEDS=100-200`` draws more sequences.
 """
 
 import os
@@ -24,9 +24,12 @@ from tests.cli.declarative.real_cluster import (
 
 pytestmark = pytest.mark.slow
 
+POLICY_SEED, PORT_SEED = 16, 2034
+"""These keep a firewall's policy, and move a port to a VM that is listed earlier."""
 FIRST, LAST = map(
-    int, os.environ.get("APPLY_SEEDS", "0-59" if sampling.EVERY else "0-1").split("-")
+    int, os.environ.get("APPLY_SEEDS", "0-59" if sampling.EVERY else "9-9").split("-")
 )
+SEEDS = [POLICY_SEED, PORT_SEED, *range(FIRST, LAST + 1)]
 OWN_TO_EACH = {"id", "created_at", "console_log", "managed_by", "next_run_at", "problems"}
 SHOWN_ELSEWHERE = {
     "name",
@@ -180,10 +183,10 @@ def check_sequence(cluster, seed):
         raise
 
 
-@pytest.mark.parametrize("first", range(FIRST, LAST + 1, 10))
+@pytest.mark.parametrize("first", range(0, len(SEEDS), 3))
 async def test_drawn_files_do_what_their_output_shows(tmp_path, first):
     def check(cluster):
-        for seed in range(first, min(first + 10, LAST + 1)):
+        for seed in SEEDS[first : first + 3]:
             check_sequence(cluster, seed)
 
     async with real_cluster(tmp_path) as cluster:
@@ -211,8 +214,13 @@ def claim_ports_before_releasing_them(monkeypatch):
 @pytest.mark.parametrize(
     ("plant", "seed", "failure", "words"),
     [
-        (keep_firewall_policies_in_silence, 0, DifferenceNotShown, "firewall: inbound is deny"),
-        (claim_ports_before_releasing_them, 0, RunFailed, "published port is in use"),
+        (
+            keep_firewall_policies_in_silence,
+            POLICY_SEED,
+            DifferenceNotShown,
+            "firewall: inbound is deny",
+        ),
+        (claim_ports_before_releasing_them, PORT_SEED, RunFailed, "published port is in use"),
     ],
 )
 async def test_the_drawn_files_find_a_planted_fault(
