@@ -173,8 +173,8 @@ vms: {web: {description: shop, firmware: uefi, user_data: "", disks: {root: {siz
     for words in ("subnets", "bios -> uefi", "user_data", "cannot shrink", "needs the VM stopped"):
         assert words in refused
     assert node.ask("vms/web")["description"] == "shop"
-    assert_round_trip(node, "db")
     assert_round_trip(node, "web")
+    assert_round_trip(node, "db")
 
 
 def test_a_file_reaches_all_nodes_and_continues_after_a_failure(hosts, tmp_path):

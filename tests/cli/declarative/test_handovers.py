@@ -82,3 +82,15 @@ async def test_what_cannot_be_handed_over_is_refused_before_any_change(tmp_path)
 
     async with real_cluster(tmp_path) as cluster:
         await in_thread(check, cluster)
+
+
+async def test_a_published_port_that_was_closed_by_hand_is_shown(tmp_path):
+    def check(cluster):
+        file = site("a")
+        file["vms"]["a"]["firewall"] = {"rules": "allow tcp:22"}
+        assert "published port" not in cluster.apply(file)
+        cluster.ask("vms/a/firewall/rules/2", "DELETE")
+        assert "kept: firewall: published port tcp:80: closed" in cluster.apply(file)
+
+    async with real_cluster(tmp_path) as cluster:
+        await in_thread(check, cluster)

@@ -24,7 +24,7 @@ from tests.cli.declarative.real_cluster import (
 
 pytestmark = pytest.mark.slow
 
-POLICY_SEED, PORT_SEED = 16, 2034
+POLICY_SEED, PORT_SEED = 578, 2034
 """These keep a firewall's policy, and move a port to a VM that is listed earlier."""
 FIRST, LAST = map(
     int, os.environ.get("APPLY_SEEDS", "0-59" if sampling.EVERY else "9-9").split("-")
