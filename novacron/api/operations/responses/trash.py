@@ -17,7 +17,7 @@ class TrashEntry(Response):
         "UEFI variables. vm: disks of a VM that is no longer on this node. files: orphaned files."
     )
     reason: Literal[
-        "restore", "rollback", "disk-remove", "fail-over", "orphan", "firmware-change"
+        "restore", "rollback", "disk-remove", "fail-over", "orphan", "firmware-change", "delete"
     ] = Field(description="The operation that moved the data to the trash.")
     vm: str | None = Field(description="Name of the entry's VM; null for orphaned files.")
     vm_id: str | None = Field(description="Id of the entry's VM; null for orphaned files.")

@@ -7,7 +7,7 @@ an older node sees a normal snapshot. A deleted VM's record and directories beco
 from __future__ import annotations
 
 import time
-from typing import Literal
+from typing import Final, Literal
 
 from novacron.component import JsonObject
 from novacron.record import Record
@@ -17,6 +17,8 @@ from novacron.vm.devices.registry import writable_disks
 from novacron.vm.spec import Disk, Displaced, Hardware, Snapshot, Vm
 
 Kind = Literal["state", "disk", "firmware", "vm", "files"]
+DELETED: Final = "disk-remove"
+"""The stored reason for all disks of a deleted VM. An older node could not read a new word."""
 
 
 class Folder(Stored):
@@ -53,7 +55,10 @@ class TrashEntry(Record):
 
     @property
     def reason(self) -> str:
-        return "firmware-change" if self.kind == "firmware" else self.displaced.reason
+        if self.kind == "firmware":
+            return "firmware-change"
+        is_deleted = (self.displaced.reason, self.displaced.scope) == (DELETED, "state")
+        return "delete" if is_deleted else self.displaced.reason
 
     @property
     def disks(self) -> list[Disk]:
