@@ -47,7 +47,7 @@ class Networks(Group):
         answer="GuestNetwork",
         dry_run="always",
     )
-    async def plan(self, caller: Caller, request: requests.CreateNetwork) -> JsonObject:
+    async def plan(self, caller: Caller, request: requests.PlanNetwork) -> JsonObject:
         """Check with all nodes whether a guest network can be created. Creates nothing."""
         return await (await self._use(GuestNetworks)).networks.plan(request)
 

@@ -9,6 +9,7 @@ from typing import Any
 
 from novacron.cli.actions import add_node_action, add_quiet_option, add_task_options, quote_segment
 from novacron.cli.client import NodeClient, client_for
+from novacron.cli.manual import yield_abbreviations
 from novacron.cli.output.failure import print_error
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import Subparsers, parse_duration
@@ -58,7 +59,9 @@ def register(actions: Subparsers) -> None:
         "web",
     )
     delete.add_argument("-f", "--force", action="store_true", help="delete even a running VM")
-    delete.add_argument("--trash", action="store_true", help="keep the disks in the trash")
+    yield_abbreviations(
+        delete.add_argument("--trash", action="store_true", help="keep the disks in the trash")
+    )
 
     for name, help, description in (
         ("pause", "Pause VMs", "Pause VMs. They keep their memory and use no CPU time."),

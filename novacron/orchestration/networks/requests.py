@@ -52,6 +52,10 @@ class CreateNetwork(Request):
     managed_by: ManagedBy = None
 
 
+class PlanNetwork(CreateNetwork):
+    """A network to check, with its name in the path."""
+
+
 class EditNetwork(OfNetwork):
     """The network settings to change; null leaves a setting unchanged."""
 
