@@ -12,6 +12,7 @@ from novacron.tasks.queue import Task, TaskContext
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.vm.backups.reader import BackupReader
 from novacron.vm.devices.registry import writable_disks
+from novacron.vm.errors import VmError
 
 
 class LiveRestoreTask(TaskArguments):
@@ -60,11 +61,13 @@ class LiveRestores:
         start = await self._tasks.enqueue(
             StartTask(id=vm.id), vm.name, caller=task.task.caller, holds=[vm.id], resumes=True
         )
-        error = (await run_child(self._tasks, start, task)).error
+        started = await run_child(self._tasks, start, task)
         result = dict(restored.result)
-        if error is not None:
+        try:
+            check_done(started)
+        except VmError as exc:
             # The restore stands: its disks are copied while the VM is stopped.
-            why = "; ".join(filter(None, (error["what"], error["why"], error["remedy"])))
+            why = "; ".join(filter(None, (exc.what, exc.why, exc.remedy)))
             notes = result.get("warning"), f"{vm.name} did not start: {why}"
             result["warning"] = "; ".join(filter(None, notes))
         vm = self._inventory.find_vm(vm.id)

@@ -180,6 +180,27 @@ async def test_the_copy_goes_on_after_a_kill_with_or_without_a_guest(a, copying)
     await assert_no_leftovers(a)
 
 
+async def test_a_restore_whose_start_is_cancelled_says_that_the_vm_did_not_start(a, monkeypatch):
+    await create(a, "db")
+    await back_up(a)
+    await do(a, a.vms.delete, DeleteVm(vm="db", force=True))
+    starting = trio.Event()
+
+    async def start_for_ever(vm):
+        starting.set()
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(a.power, "start", start_for_ever)
+    restore = await a.backups.restores.restore(LIVE, "test")
+    await starting.wait()
+    [start] = [one for one in a.tasks.unfinished() if one.kind == "vm.start"]
+    await a.tasks.cancel(start.id)
+    result = (await a.tasks.wait_ended(restore.id)).result
+    assert result["vm"]["state"] == "stopped"
+    assert "db did not start: vm.start of db was cancelled" in result["warning"]
+    await copied(a)
+
+
 async def loads_before_ready(parts):
     """Not the instance's own method: the fixture loads every feature."""
     return await Backups.has_records(parts.node[Backups])
