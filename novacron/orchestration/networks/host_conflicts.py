@@ -12,7 +12,12 @@ from typing import Final
 import trio
 
 from novacron.orchestration.networks.catalog import NetworkCatalog
-from novacron.orchestration.networks.listeners import HostPort, ports_in_use, published_everywhere
+from novacron.orchestration.networks.listeners import (
+    HostPort,
+    ports_of_others,
+    published_everywhere,
+)
+from novacron.orchestration.networks.local_nics import LocalNics
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.vm.networks.messages import Obstacle
 
@@ -20,19 +25,21 @@ MAX_NAMED_PORTS: Final = 3
 
 
 async def find_conflicts(
-    network: GuestNetwork, catalog: NetworkCatalog, *, is_gateway: bool
+    network: GuestNetwork, catalog: NetworkCatalog, nics: LocalNics, *, is_gateway: bool
 ) -> list[Obstacle]:
     """Raises VmUnavailableError."""
     if network.kind != "private":
         return []
     ports = published_everywhere(network.name, catalog)
-    return await trio.to_thread.run_sync(
-        lambda: [*_of_ports(ports, is_gateway), *_of_addresses(network)]
-    )
+    used = await ports_of_others(ports, nics)
+    of_addresses = await trio.to_thread.run_sync(lambda: [*_of_addresses(network)])
+    return [*_of_ports(used, ports, is_gateway), *of_addresses]
 
 
-def _of_ports(ports: Mapping[HostPort, str], is_gateway: bool) -> Iterator[Obstacle]:
-    if used := ports_in_use(ports):
+def _of_ports(
+    used: Sequence[HostPort], ports: Mapping[HostPort, str], is_gateway: bool
+) -> Iterator[Obstacle]:
+    if used:
         effect = "loses its clients" if is_gateway else "would lose its clients to a gateway here"
         yield Obstacle(
             "network.port_in_use",

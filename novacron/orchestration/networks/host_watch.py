@@ -150,7 +150,7 @@ class HostWatch:
 
     async def _find_conflicts(self, network: GuestNetwork) -> list[Obstacle]:
         is_gateway = self._is_gateway(network.name)
-        found = await find_conflicts(network, self._catalog, is_gateway=is_gateway)
+        found = await find_conflicts(network, self._catalog, self._host.nics, is_gateway=is_gateway)
         self._conflicts[network.id] = found, trio.current_time() + RETRY_SECONDS
         return found
 

@@ -14,6 +14,7 @@ import trio
 from novacron.errors import NovaCronError
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import WILDCARDS
+from novacron.orchestration.networks.local_nics import LocalNics
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
 
@@ -34,7 +35,8 @@ LISTENERS: Final = PeerCall("network.listeners", _Ports, _Ports)
 class Listeners:
     """A node that is away, or of an earlier release, is left out; it reports conflicts later."""
 
-    def __init__(self, own: Node, peers: Peers) -> None:
+    def __init__(self, own: Node, peers: Peers, nics: LocalNics) -> None:
+        self._nics = nics
         self._own = own
         self._peers = peers
         LISTENERS.serve(peers, self._examine_host)
@@ -68,7 +70,7 @@ class Listeners:
         return ()
 
     async def _examine_host(self, caller: str, request: _Ports) -> _Ports:
-        return _Ports(ports=tuple(await trio.to_thread.run_sync(ports_in_use, request.ports)))
+        return _Ports(ports=tuple(await ports_of_others(request.ports, self._nics)))
 
 
 def published_everywhere(network: str, catalog: NetworkCatalog) -> dict[HostPort, str]:
@@ -80,6 +82,12 @@ def published_everywhere(network: str, catalog: NetworkCatalog) -> dict[HostPort
         for port in nic.publish
         if port.host_address in WILDCARDS
     }
+
+
+async def ports_of_others(ports: Iterable[HostPort], nics: LocalNics) -> list[HostPort]:
+    """Return those of *ports* that this host serves, unless by the QEMU of the publishing VM."""
+    used = await trio.to_thread.run_sync(ports_in_use, ports)
+    return sorted({*used} - await nics.moved_ports()) if used else []
 
 
 def ports_in_use(ports: Iterable[HostPort]) -> list[HostPort]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 import trio
@@ -33,6 +34,17 @@ class _Running(Record):
     guest: Guest
     nics: tuple[Nic, ...]
     firewall: Firewall | None
+
+
+def _host_ports(nics: Iterable[Nic], kind: str) -> set[tuple[str, int]]:
+    """Return the protocols and numbers that NICs of *kind* publish to other machines."""
+    return {
+        (port.protocol, port.host_port)
+        for nic in nics
+        if nic.kind == kind
+        for port in nic.publish
+        if not port.host_address.startswith("127.")
+    }
 
 
 class LocalNics:
@@ -70,6 +82,17 @@ class LocalNics:
             )
             found[nic.mac] = LocalNic(next(edited, nic), vm.firewall if vm else firewall, True)
         return [one for one in found.values() if one.nic.network is not None]
+
+    async def moved_ports(self) -> set[tuple[str, int]]:
+        """Return the ports that have moved from a running VM's user NIC to its private one.
+
+        QEMU listens on them until the VM restarts, but their clients reach the same VM.
+        """
+        found = set()
+        for vm in [one for id, one in self._inventory.vms.items() if id in self._power.guests]:
+            if now := _host_ports(vm.nics, "private"):
+                found |= now & _host_ports((await self._hypervisor.hardware(vm)).nics, "user")
+        return found
 
     def _is_opening(self, opening: _Opening) -> bool:
         in_time = trio.current_time() < opening.until

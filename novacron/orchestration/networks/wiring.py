@@ -34,10 +34,11 @@ class NetworkServices(FeatureServices):
         inventory, own, peers = host.inventory, context.own, context.peers
         catalog = self.catalog = NetworkCatalog(context.cluster)
         self.availability = NetworkAvailability(catalog)
-        self.reservations = NicReservations(catalog, inventory, host.tasks, Listeners(own, peers))
+        local_nics = LocalNics(inventory, host.hypervisor, host.power)
+        listeners = Listeners(own, peers, local_nics)
+        self.reservations = NicReservations(catalog, inventory, host.tasks, listeners)
         self.saved_networks = SavedNetworks(catalog, inventory, host.records)
         service = NetworkService(context.vm_settings, context.data)
-        local_nics = LocalNics(inventory, host.hypervisor, host.power)
         self.host_networks = HostNetworks(own, service, catalog, inventory, local_nics, peers)
         self.guest_ports = GuestPorts(own, catalog, host.hypervisor, peers)
         self.tunnel_probe = TunnelProbe(catalog, self.host_networks, peers)

@@ -10,10 +10,12 @@ from novacron.monitoring.alerts.core import AlertEvaluator
 from novacron.monitoring.alerts.rules import load
 from novacron.orchestration.networks import host_watch, listeners
 from novacron.orchestration.networks.host_conflicts import find_conflicts
+from novacron.orchestration.networks.local_nics import LocalNics
 from novacron.orchestration.networks.records import NicRecord
 from novacron.orchestration.networks.requests import EditNetwork
 from novacron.vm.errors import VmConflictError
 from novacron.vm.networks.messages import HostReport, Obstacle, PathReport
+from novacron.vm.spec import Nic, Vm
 from tests.orchestration.networks.reserving import add_network, add_vm, nodes
 from tests.orchestration.networks.simulation import private_network, simulate
 from tests.orchestration.networks.watching import BLOCKED, watch_of, without_conflicts
@@ -90,8 +92,12 @@ async def test_ports_routes_and_addresses_that_a_host_gets_later_are_found():
     ports = [PUBLISHED, PUBLISHED | {"host_address": "192.0.2.50", "host_port": 443}]
     nic = NicRecord(vm_id="1", vm_name="web", network=network.name, publish=ports)
 
+    catalog, no_vms = SimpleNamespace(nics={"": nic}), SimpleNamespace(vms={})
+
     async def codes():
-        found = await find_conflicts(network, SimpleNamespace(nics={"": nic}), is_gateway=True)
+        found = await find_conflicts(
+            network, catalog, LocalNics(no_vms, None, None), is_gateway=True
+        )
         return [one.code for one in found]
 
     ip("link set lo up")
@@ -105,6 +111,36 @@ async def test_ports_routes_and_addresses_that_a_host_gets_later_are_found():
     ip("address add 10.1.0.1/16 dev br0")
     with socket.create_server(("192.0.2.10", 8443)):
         assert await codes() == ["network.port_in_use", "network.overlap", "network.address_in_use"]
+
+
+@pytest.mark.usefixtures("own_network")
+@pytest.mark.parametrize(
+    ("forwarded_at", "runs", "conflicts"),
+    [("0.0.0.0", True, False), ("0.0.0.0", False, True), ("127.0.0.1", True, True)],
+)
+async def test_the_port_on_which_a_vms_own_qemu_still_listens_is_no_conflict(
+    forwarded_at, runs, conflicts
+):
+    network = private_network()
+    private = Nic(
+        kind="private", network=network.name, mac="52:54:00:00:00:02", publish=[PUBLISHED]
+    )
+    user = Nic(mac="52:54:00:00:00:01", publish=[PUBLISHED | {"host_address": forwarded_at}])
+    vm = Vm(name="web", memory_bytes=2**26, nics=(user.model_copy(update={"publish": ()}), private))
+
+    async def as_launched(vm):
+        return SimpleNamespace(nics=(user,))
+
+    nics = LocalNics(
+        SimpleNamespace(vms={vm.id: vm}),
+        SimpleNamespace(hardware=as_launched),
+        SimpleNamespace(guests={vm.id} if runs else ()),
+    )
+    record = NicRecord(vm_id=vm.id, vm_name="web", network=network.name, publish=[PUBLISHED])
+    catalog = SimpleNamespace(nics={private.mac: record})
+    with socket.create_server(("0.0.0.0", 8443)):
+        found = await find_conflicts(network, catalog, nics, is_gateway=True)
+    assert [one.code for one in found] == ["network.port_in_use"] * conflicts
 
 
 async def test_a_port_or_address_in_use_on_another_node_is_refused(
