@@ -19,7 +19,12 @@ from novacron.cli.actions import (
 from novacron.cli.client import client_for
 from novacron.cli.output.tables import cell, pairs, print_result, table
 from novacron.cli.stored import ArgumentError, Subparsers
-from novacron.cli.vm.arguments import parse_addresses, parse_integer, parse_network_name
+from novacron.cli.vm.arguments import (
+    parse_addresses,
+    parse_integer,
+    parse_network_name,
+    parse_trunk,
+)
 from novacron.cli.vm.create import format_port
 from novacron.cli.vm.network_summary import on_gateway
 
@@ -68,9 +73,11 @@ def register(subparsers: Subparsers) -> None:
             ("novacron network edit backend --default", "for VMs created without --network"),
             ("novacron network edit backend --gateway-node node-b", "move the gateway"),
             ("novacron network edit backend --outside-address none", ""),
+            ("novacron network edit uplink --trunk 10,20-29", "let trunks use these VLANs"),
         ],
     )
     _add_editable_options(edit, edit)
+    _add_trunk_option(edit)
     edit.add_argument("--gateway-node", metavar="NODE", help="hand the gateway over to this node")
     delete = add_node_action(
         actions,
@@ -133,6 +140,7 @@ def _register_create(actions: Subparsers) -> None:
         metavar="ID",
         help="VLAN id (default: untagged)",
     )
+    _add_trunk_option(lan)
     private = create.add_argument_group("private network")
     _add_editable_options(create, private)
     private.add_argument(
@@ -168,6 +176,16 @@ def _add_editable_options(
     )
 
 
+def _add_trunk_option(container: argparse._ActionsContainer) -> None:
+    container.add_argument(
+        "--trunk",
+        action="append",
+        type=parse_trunk,
+        metavar="VLANS",
+        help="VLANs that the NICs of a lan without --vlan may use as trunks, for example 10,20-29 or all; a new lan has none",
+    )
+
+
 def _add_list_option(
     container: argparse._ActionsContainer,
     flag: str,
@@ -194,7 +212,8 @@ def _parse_bridge(text: str) -> str:
 
 
 def _given_fields(args: argparse.Namespace, *fields: str) -> dict[str, Any]:
-    return {field: value for field in fields if (value := getattr(args, field)) is not None}
+    given = {field: value for field in fields if (value := getattr(args, field)) is not None}
+    return given if args.trunk is None else given | {"trunk": ",".join(args.trunk)}
 
 
 def list_networks(args: argparse.Namespace) -> int:
@@ -251,6 +270,8 @@ def show_network(args: argparse.Namespace) -> int:
         fields |= {
             one: network[one] for one in ("domain", "gateway_node", "nat", "outside_addresses")
         }
+    elif not network["vlan"] and "trunk" in network:  # An earlier release has no trunks.
+        fields["trunk"] = network["trunk"] or "none"
     why = network["encryption_why"]
     fields["encrypted"] = (
         "yes (WireGuard)" if network["encrypted"] else f"no: {why}" if why else "no"
@@ -271,7 +292,17 @@ def show_network(args: argparse.Namespace) -> int:
         table(("node", "state"), nodes, wrap_last=True),
         table(("vm", "mac", "addresses", "published"), nics) if nics else "no VMs",
     ]
+    if blocked := _blocked_trunks(network):
+        blocks.append("\n".join(blocked))
     return print_result(args, network, "\n\n".join(blocks))
+
+
+def _blocked_trunks(network: Network) -> list[str]:
+    return [
+        f"the trunk of {cell(nic['vm'])} lists VLAN {cell(nic['blocked_vlans'])}, which {cell(network['name'])} blocks"
+        for nic in network["nics"]
+        if nic.get("blocked_vlans")
+    ]
 
 
 def create_network(args: argparse.Namespace) -> int:
@@ -288,7 +319,7 @@ def create_network(args: argparse.Namespace) -> int:
 
 def _warn_of_problems(args: argparse.Namespace, network: Network) -> int:
     if not args.json:
-        for line in _problems(network):
+        for line in (*_problems(network), *_blocked_trunks(network)):
             print(f"novacron: warning: {line}", file=sys.stderr)
     return 0
 

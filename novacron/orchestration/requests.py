@@ -94,7 +94,7 @@ class NewNic(Request):
     )
     trunk: TrunkText = Field(
         "",
-        description="The VLANs whose tagged frames pass, such as 10,20-29, or all. Needs a lan without a VLAN, and anti_spoofing false.",
+        description="The VLANs whose tagged frames pass, such as 10,20-29, or all. Needs a lan whose `trunk` allows them, and anti_spoofing false.",
     )
 
 

@@ -35,8 +35,11 @@ def test_networks_nics_and_firewalls_need_no_terminal(node: LocalNode, browser: 
     log_in(browser, node)
     visit(browser, "Networks")
     browser.click("Create LAN")
-    submit(browser, "Create", {"Name": "lan", "Bridge": "br0"})
+    submit(browser, "Create", {"Name": "lan", "Bridge": "br0", "Trunk VLANs": "10"})
     browser.wait_for_text("LAN on br0", ".grid")
+    browser.click("Edit")
+    submit(browser, "Save", {"Trunk VLANs": "10 - 29"})
+    browser.wait_for_text("Trunk VLANs 10-29")
 
     visit(browser, "Networks")
     browser.click("Create private network")

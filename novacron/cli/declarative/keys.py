@@ -90,6 +90,16 @@ def _fields(request: type[BaseModel], *fields: str) -> dict[str, Key]:
     return {name: _field(request, name)[name] for name in chosen}
 
 
+def _trunk(request: type[BaseModel]) -> dict[str, Key]:
+    return _field(
+        request,
+        "trunk",
+        lambda given: arguments.parse_trunk(",".join(map(as_text, values.as_list(given)))),
+        write=lambda vlans: vlans or "none",
+        same=lambda wanted, current: wanted == (current or ""),
+    )
+
+
 def _setting(setting: Declaration) -> Key:
     """A setting with a unit has its option's name, and is written as there: ``memory: 2G``."""
     name, option = setting.name, setting.setting.option
@@ -215,12 +225,7 @@ NIC: Keys = {
         same=lambda wanted, current: set(wanted) <= set(current or ()),
     ),
     **_field(NewNic, "mac", one(arguments.parse_mac), same=_same_text),
-    **_field(
-        NewNic,
-        "trunk",
-        lambda given: arguments.parse_trunk(",".join(map(values.as_text, values.as_list(given)))),
-        same=lambda wanted, current: wanted == (current or ""),
-    ),
+    **_trunk(NewNic),
     **_field(
         NewNic,
         "limit_bits_per_second",
@@ -254,7 +259,7 @@ FILE: Keys = _field(
 SECTIONS = ("vms", "networks", "backup_schedules")
 VM_SECTIONS = ("disks", "nics", "firewall")
 
-NETWORK: Keys = _fields(CreateNetwork)
+NETWORK: Keys = {**_fields(CreateNetwork), **_trunk(CreateNetwork)}
 
 SCHEDULE: Keys = {
     **_fields(SetBackupSchedule),

@@ -94,7 +94,7 @@ def _compare(change: Change, wanted: Entry, network: GuestNetwork) -> GuestNetwo
         change.releases.append(
             Call("PATCH", f"networks/{network.name}", {"outside_addresses": staying})
         )
-    initial: dict[str, Any] = dict.fromkeys(("bridge", "vlan")) | {
+    initial: dict[str, Any] = dict.fromkeys(("bridge", "vlan", "trunk")) | {
         "subnets": [],
         "dns": [],
         "outside_addresses": [],

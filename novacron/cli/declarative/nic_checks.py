@@ -15,12 +15,14 @@ from novacron.cli.declarative.vm_changes import new_addresses, why_addresses_sta
 from novacron.cli.declarative.vm_state import attachment
 from novacron.cli.vm.nic_options import USER_NETWORK
 from novacron.orchestration.networks.addresses import (
+    blocked_vlans,
     parse_mac,
     parse_one_per_version,
     why_unusable,
 )
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.vm.devices.pci import NIC_SLOTS
+from novacron.vm.networks.trunks import format_trunk, parse_trunk
 
 _FILTER_FIELDS = {"ips", "anti_spoofing", "limit_bits_per_second"}
 
@@ -112,6 +114,10 @@ class NicChecks:
             raise ValueError("trunk needs a lan without a vlan")
         if wanted["anti_spoofing"]:
             raise ValueError("trunk needs anti_spoofing: false")
+        if blocked := blocked_vlans(parse_trunk(nic.get("trunk", "")), network):
+            raise ValueError(
+                f"trunk: network {network.name} does not allow VLAN {format_trunk(blocked)}; an admin can add it to the network's trunk"
+            )
 
     def _add_nic(
         self, vm: Entry, nic: Entry, nics: list[dict[str, Any]], *, is_new_vm: bool

@@ -147,7 +147,11 @@ class BackupCreation:
         known = self._networks.networks
         # Earlier releases create these as they are, and must not replace a default network.
         names = sorted(networks_of(vm) & known.keys())
-        return [definition_of(known[name]) | {"default": False} for name in names]
+        requests = [definition_of(known[name]) | {"default": False} for name in names]
+        # They also refuse an unknown key; but they cannot restore a VM with a trunk anyway.
+        for request in () if any(nic.trunk for nic in vm.nics) else requests:
+            request.pop("trunk", None)
+        return requests
 
     async def _outline(self, target: str) -> ClusterOutline | None:
         """None without a quorum: a restore takes a VM that an outline lacks for deleted."""

@@ -27,7 +27,9 @@ def definition_of(network: GuestNetwork) -> JsonObject:
 def create_command(definition: Mapping[str, Any]) -> str:
     """Return the command that creates a network, without what depends on the former hosts."""
     words = [f"novacron network create {definition['name']}"]
-    words += [f"--{key} {definition[key]}" for key in ("bridge", "vlan") if definition.get(key)]
+    words += [
+        f"--{key} {definition[key]}" for key in ("bridge", "vlan", "trunk") if definition.get(key)
+    ]
     for key, option in (("subnets", "subnet"), ("gateways", "gateway"), ("dns", "dns")):
         words += [f"--{option} {one}" for one in definition.get(key, ())]
     return " ".join(words if definition.get("nat", True) else [*words, "--no-nat"])

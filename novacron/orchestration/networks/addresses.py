@@ -10,6 +10,7 @@ from typing import Final
 
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.vm.errors import VmInvalidError
+from novacron.vm.networks.trunks import Trunk, format_trunk, ids_of, parse_trunk, ranges_of, without
 from novacron.vm.spec import Nic, StaticAddressing
 
 IpAddress = IPv4Address | IPv6Address
@@ -100,16 +101,39 @@ def why_misfit(nic: Nic, network: GuestNetwork) -> str:
     return next(filter(None, reasons), "")
 
 
-def check_trunk(nic: Nic, network: GuestNetwork, what: str) -> None:
-    """Raise VmInvalidError if *nic* is a trunk, but cannot be one in *network*."""
-    if not nic.trunk:
-        return
+def blocked_vlans(trunk: Trunk, network: GuestNetwork) -> Trunk:
+    """Return the VLANs of *trunk* that *network* does not allow."""
+    return trunk and without(trunk, parse_trunk(network.trunk or ""))
+
+
+def allowed_vlans(trunk: Trunk, network: GuestNetwork) -> Trunk:
+    return without(trunk, blocked_vlans(trunk, network))
+
+
+def check_untagged_lan(network: GuestNetwork, what: str) -> None:
     if network.kind != "lan" or network.vlan is not None:
         found = f"VLAN {network.vlan}" if network.vlan else "a private network"
         raise VmInvalidError(
             what,
             why=f"a trunk needs a lan without a VLAN of its own, but {network.name} is {found}",
-            remedy=f"create one: novacron network create NAME --bridge {network.bridge or 'BRIDGE'}",
+            remedy=f"create one: novacron network create NAME --bridge {network.bridge or 'BRIDGE'} --trunk VLANS",
+        )
+
+
+def check_trunk(nic: Nic, network: GuestNetwork, what: str, had: Trunk = ()) -> None:
+    """Raise VmInvalidError if *nic* is a trunk, but cannot be one in *network*.
+
+    It may keep the VLANs that it *had*: its port blocks those that are no longer allowed.
+    """
+    if not nic.trunk:
+        return
+    check_untagged_lan(network, what)
+    if blocked := blocked_vlans(without(nic.trunk, had), network):
+        wider = format_trunk(ranges_of(ids_of(blocked + parse_trunk(network.trunk or ""))))
+        raise VmInvalidError(
+            what,
+            why=f"network {network.name} does not allow VLAN {format_trunk(blocked)} in trunks; it allows {network.trunk or 'none'}",
+            remedy=f"ask an admin to run `novacron network edit {network.name} --trunk {wider}`",
         )
     if nic.anti_spoofing:
         raise VmInvalidError(

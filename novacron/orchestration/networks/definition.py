@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from novacron.orchestration.networks.addresses import (
     IpAddress,
     IpSubnet,
+    check_untagged_lan,
     parse_address,
     parse_one_per_version,
     subnet_of,
@@ -84,6 +85,7 @@ def define(request: CreateNetwork) -> GuestNetwork:
         created_at=time.time(),
         bridge=request.bridge,
         vlan=request.vlan,
+        trunk=request.trunk or None,
         subnets=tuple(map(str, subnets)),
         gateways=_parse_gateways(request.gateways, subnets, what, required=not lan),
         mtu=request.mtu or DEFAULT_MTU,
@@ -92,6 +94,8 @@ def define(request: CreateNetwork) -> GuestNetwork:
         managed_by=request.managed_by,
     )
     check_ipv6_mtu(network, what)
+    if request.trunk:
+        check_untagged_lan(network, what)
     return network.model_copy(
         update={
             "dns": _parse_dns(request.dns, network, what),
@@ -107,6 +111,10 @@ def edited(network: GuestNetwork, request: EditNetwork) -> GuestNetwork:
         given = {"NAT": bool(request.nat), "a gateway node": request.gateway_node is not None}
         _refuse_on_lan(given | {"an outside address": bool(request.outside_addresses)}, what)
     changes = request.model_dump(include={"nat", "default"}, exclude_none=True)
+    if request.trunk:
+        check_untagged_lan(network, what)
+    if request.trunk is not None:
+        changes["trunk"] = request.trunk or None
     if request.dns is not None:
         changes["dns"] = _parse_dns(request.dns, network, what)
     if request.outside_addresses is not None:

@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from novacron.orchestration.networks.addresses import blocked_vlans
 from novacron.orchestration.networks.effective_firewall import (
     Directory,
     EffectiveRule,
@@ -21,6 +22,7 @@ from novacron.vm.networks.implied_rules import (
     gateway_addresses,
     has_firewall,
 )
+from novacron.vm.networks.trunks import format_trunk
 from novacron.vm.spec import Firewall, FirewallRule, Nic, Vm
 
 Line = dict[str, Any]
@@ -144,6 +146,8 @@ def _notes_on_networks(nics: Iterable[Nic], directory: Directory) -> Iterator[st
         network = directory.networks.get(nic.network or "")
         if network is None:
             yield f"network {nic.network} is unknown here, so its NIC passes nothing"
+        elif blocked := blocked_vlans(nic.trunk, network):
+            yield f"network {network.name} does not allow VLAN {format_trunk(blocked)} in trunks, so those frames are dropped"
         elif network.kind == "private" and network.nat:
             yield f"whatever the rules allow, only published ports lead into {network.name}, and from it to the nodes or to another private network; cloud metadata addresses are blocked"
         elif network.kind == "private":

@@ -12,6 +12,7 @@ from ipaddress import ip_address, ip_interface, ip_network
 
 from pydantic import ValidationError
 
+from novacron.orchestration.networks.addresses import allowed_vlans
 from novacron.orchestration.networks.checkpoints import checkpoints_of, needs_checkpoints
 from novacron.orchestration.networks.effective_firewall import (
     CLOSED,
@@ -236,7 +237,8 @@ class _Builder:
             default_route=reservation is None or reservation.default_route,
             anti_spoofing=nic.anti_spoofing,
             limit_bits_per_second=nic.limit_bits_per_second,
-            trunk=nic.trunk,
+            # Whatever way the NIC came by, and whenever the network's list was narrowed.
+            trunk=allowed_vlans(nic.trunk, self._directory.networks[nic.network or ""]),
             inbound=firewall.inbound,
             outbound=firewall.outbound,
             rules=rules,

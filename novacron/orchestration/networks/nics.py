@@ -218,7 +218,9 @@ class Nics:
         )
         if request.trunk is not None:
             changes["trunk"] = parse_trunk(request.trunk)
-            await self._catalog.cluster.load()
+            if name := find_nic(self._inventory.find_vm(request.vm), request.nic).network:
+                with contextlib.suppress(VmNotFoundError):  # The trunk can still be removed.
+                    await self._reservations.find_network(name, latest=bool(request.trunk))
 
         def with_changed_nic(vm: Vm) -> Vm:
             nic = find_nic(vm, request.nic)
@@ -231,7 +233,7 @@ class Nics:
                 )
             changed = nic.model_copy(update=changes)
             if changed.trunk:
-                check_trunk(changed, self._catalog.find(nic.network or ""), what)
+                check_trunk(changed, self._catalog.find(nic.network or ""), what, nic.trunk)
             return _with_nics(vm, (changed if one is nic else one for one in vm.nics))
 
         if request.ips is None and request.mac is None:

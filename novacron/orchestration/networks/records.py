@@ -21,6 +21,8 @@ class GuestNetwork(SharedRecord):
     created_at: float
     bridge: str | None = None
     vlan: int | None = None
+    trunk: Annotated[str | None, OMITTED_IF_EMPTY] = None
+    """The VLANs that the NICs of an untagged lan may carry tagged, such as ``10,20-29``."""
     subnets: tuple[str, ...] = ()
     """At most one per IP version, IPv4 first; so are the gateways and outside addresses."""
     gateways: tuple[str, ...] = ()

@@ -50,6 +50,10 @@ class CreateNetwork(Request):
     )
     default: bool = Field(False, description="Attach VMs that are created without a network.")
     managed_by: ManagedBy = None
+    trunk: TrunkText = Field(
+        "",
+        description="For a lan without `vlan`: the VLANs that its NICs' trunks may use, such as 10,20-29, or all.",
+    )
 
 
 class EditNetwork(OfNetwork):
@@ -65,6 +69,10 @@ class EditNetwork(OfNetwork):
     default: bool | None = Field(None, description="Attach VMs that are created without a network.")
     gateway_node: str | None = Field(
         None, min_length=1, max_length=255, description="Hand the gateway over to this node."
+    )
+    trunk: TrunkText | None = Field(
+        None,
+        description="The VLANs that trunks may use; or all, or none. Replaces the list, and blocks a removed VLAN at once.",
     )
 
 

@@ -20,6 +20,7 @@ from novacron.cluster.state.store import Revision
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks.addresses import (
     addresses_of,
+    allowed_vlans,
     check_trunk,
     first_free,
     parse_mac,
@@ -175,7 +176,8 @@ class NicReservations:
         drafts = [_Draft(new, fixed_mac=True, fixed_addresses=True)] if new.network else []
         try:
             async with self._reserving(_with_nic(vm, old, new), drafts) as reserved:
-                yield next(one for one in reserved.nics if one.id == old.id)
+                new_nic = next(one for one in reserved.nics if one.id == old.id)
+                yield new_nic.model_copy(update={"trunk": old.trunk})
             if new.mac != old.mac.lower():
                 await self.release(old)
         finally:
@@ -247,10 +249,13 @@ class NicReservations:
         macs = [mac for mac, one in self._catalog.nics.items() if one.vm_id == vm_id]
         await self.publisher.release(macs, lambda old: old.vm_id == vm_id)
 
-    async def find_network(self, name: str) -> GuestNetwork:
-        """Return a network, even one that has not reached the replica. Raises VmNotFoundError."""
+    async def find_network(self, name: str, *, latest: bool = False) -> GuestNetwork:
+        """Return a network, even one that has not reached the replica. Raises VmNotFoundError.
+
+        *latest*: with the changes that have not reached it either, if there is a quorum.
+        """
         await self._catalog.cluster.load()
-        if name.lower() not in self._catalog.networks and self._catalog.own_id:
+        if (latest or name.lower() not in self._catalog.networks) and self._catalog.own_id:
             with contextlib.suppress(StateUnavailableError):
                 collections = await self._catalog.cluster.start()
                 await collections.read(NETWORKS, name.lower(), within=LOAD_SECONDS)
@@ -291,7 +296,7 @@ class NicReservations:
             return Nic(
                 mac=mac, slot=slot, model=model, host_loopback=not loopback_guard.is_wanted(vm)
             )
-        network = await self.find_network(name)
+        network = await self.find_network(name, latest=bool(request.trunk))
         addresses = {one.version: str(one) for one in parse_one_per_version(request.ips, what)}
         for address in addresses.values():
             if why := self._why_unusable(address, network):
@@ -450,7 +455,8 @@ class NicReservations:
         self, vm: Vm, draft: _Draft, network: GuestNetwork, lost: set[str]
     ) -> Nic:
         """Fit a NIC to *network*. Nothing may be awaited between this and :meth:`_commit`."""
-        nic = draft.nic
+        # A copy of a VM loses the VLANs that it cannot have here; a request has been refused.
+        nic = draft.nic.model_copy(update={"trunk": allowed_vlans(draft.nic.trunk, network)})
         check_trunk(nic, network, f"cannot connect {vm.name} to network {network.name}")
         if (why := why_misfit(nic, network)) and draft.fixed_addresses:
             raise VmConflictError(

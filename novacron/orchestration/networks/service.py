@@ -16,6 +16,7 @@ from novacron.component import JsonObject
 from novacron.orchestration.host.context import NodeContext
 from novacron.orchestration.host.inventory import Inventory
 from novacron.orchestration.networks import definition, host_fit
+from novacron.orchestration.networks.addresses import blocked_vlans
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.ledger import address_key
 from novacron.orchestration.networks.listeners import published_everywhere
@@ -23,9 +24,11 @@ from novacron.orchestration.networks.network_store import change_network
 from novacron.orchestration.networks.records import NETWORKS, GuestNetwork, NicRecord
 from novacron.orchestration.networks.reservations import NicReservations
 from novacron.orchestration.networks.survey import NodeSurvey
+from novacron.orchestration.networks.vm_filters import VmFilters
 from novacron.orchestration.peers import Node
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.networks.description import DNS_SUFFIX
+from novacron.vm.networks.trunks import format_trunk
 
 if TYPE_CHECKING:
     from novacron.orchestration.networks.requests import CreateNetwork, EditNetwork
@@ -61,6 +64,7 @@ class NetworkAdministration:
         self._own = context.own
         self._catalog = catalog
         self._inventory = inventory
+        self._vm_filters = VmFilters(catalog, inventory)
         self._reservations = reservations
         self._peers = context.peers
         self._hosts = hosts
@@ -162,12 +166,14 @@ class NetworkAdministration:
 
     async def view(self, name: str) -> JsonObject:
         network = await self._reservations.find_network(name)
+        blocked = self._blocked_vlans(network)
         nics = [
             {
                 "vm": nic.vm_name,
                 "mac": mac,
                 "addresses": [*nic.addresses],
                 "publish": [port.model_dump() for port in nic.publish],
+                "blocked_vlans": blocked.get(mac) or None,
             }
             for mac, nic in sorted(self._catalog.nics.items(), key=lambda one: one[1].vm_name)
             if nic.network == network.name
@@ -180,6 +186,16 @@ class NetworkAdministration:
         networks = sorted(self._catalog.networks.items())
         return {"networks": [self._describe(one, counts[name]) for name, one in networks]}
 
+    def _blocked_vlans(self, network: GuestNetwork) -> dict[str, str]:
+        """Return, by MAC, the VLANs that trunks list although *network* does not allow them."""
+        vms = self._vm_filters.all().values() if network.kind == "lan" else ()
+        return {
+            nic.mac.lower(): format_trunk(blocked_vlans(nic.trunk, network))
+            for vm in vms
+            for nic in vm.nics
+            if nic.network == network.name
+        }
+
     def _describe(self, network: GuestNetwork, nic_count: int) -> JsonObject:
         private = network.kind == "private"
         gateway = self._catalog.gateways.get(network.name) if private else None
@@ -191,6 +207,7 @@ class NetworkAdministration:
             if private
             else "a lan's traffic crosses the LAN as it is",
             "managed_by": network.managed_by,
+            "trunk": network.trunk,
             "nic_count": nic_count,
             "nics": [],
             "nodes": [self._describe_node(network, node) for node in nodes],

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from novacron.address import join_address
 from novacron.component import JsonObject
 from novacron.vm.networks.drivers import driver_of
+from novacron.vm.networks.trunks import format_trunk, without
 from novacron.vm.spec import Hardware, Nic, Publish, Vm
 
 
@@ -21,10 +22,10 @@ def notes_on_import(original: Hardware, vm: Vm) -> list[str]:
 
 
 def notes_on_clone(original: Hardware, clone: Vm) -> list[str]:
-    """Describe the static addresses that became DHCP. Other new addresses are no surprise."""
-    return [
-        _dhcp_note(old) for old, new in _pairs(original, clone) if old.static and not new.static
-    ]
+    """Describe lost VLANs, and static addresses that became DHCP. Other new ones are no surprise."""
+    pairs = _pairs(original, clone)
+    notes = [_dhcp_note(old) for old, new in pairs if old.static and not new.static]
+    return notes + [note for old, new in pairs for note in _lost_vlans(old, new)]
 
 
 def notes_on_restore(before: Vm, saved: Hardware, after: Vm) -> list[str]:
@@ -57,6 +58,12 @@ def _losses(old: Nic, new: Nic) -> Iterator[str]:
         )
     if old.kind != "bridge" and (ports := [one for one in old.publish if one not in new.publish]):
         yield f"no longer published: {', '.join(map(_format_port, ports))} (see `novacron vm edit --publish`)"
+    yield from _lost_vlans(old, new)
+
+
+def _lost_vlans(old: Nic, new: Nic) -> Iterator[str]:
+    if lost := without(old.trunk, new.trunk):
+        yield f"the trunk has lost VLAN {format_trunk(lost)}, which network {new.network} does not allow"
 
 
 def _dhcp_note(old: Nic) -> str:

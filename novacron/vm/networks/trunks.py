@@ -43,6 +43,10 @@ def normalize_trunk(text: str) -> str:
     return format_trunk(parse_trunk(text))
 
 
+def without(trunk: Trunk, other: Trunk) -> Trunk:
+    return ranges_of(ids_of(trunk) - ids_of(other))
+
+
 def ids_of(trunk: Trunk) -> set[int]:
     return {id for first, last in trunk for id in range(max(first, 1), min(last, MAX_VLAN) + 1)}
 

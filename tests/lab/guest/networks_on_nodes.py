@@ -104,7 +104,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch, own_trio_threads: None) -> Iterator
 def create_networks_and_guests(a: Host, b: Host) -> None:
     private = f"--subnet {address(BACKEND, 0)}/24 --outside-address {OUTSIDE_ADDRESS}"
     assert novacron(a, f"network create backend {private} --encryption on")["encrypted"]
-    novacron(a, f"network create office --bridge {BRIDGE}")
+    novacron(a, f"network create office --bridge {BRIDGE} --trunk 10-30")
     novacron(a, f"network create dmz --bridge {BRIDGE} --vlan 20")
     for host in a, b:
         wait_until(lambda host=host: _ready_nodes(host) == [2, 2, 2], "the networks", 2)

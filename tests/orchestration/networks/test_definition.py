@@ -4,6 +4,7 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
+from novacron.orchestration.backups.network_definitions import create_command, definition_of
 from novacron.orchestration.networks.addresses import first_free, parse_mac
 from novacron.orchestration.networks.definition import check_new, define, edited
 from novacron.orchestration.networks.host_fit import check_outside_address, fitted
@@ -91,6 +92,24 @@ def test_a_network_must_fit_the_others(fields, cause):
 def test_a_lan_gets_no_nat_by_an_edit():
     with pytest.raises(VmError, match="only to a private"):
         edited(define(request(bridge="br0")), EditNetwork(network="backend", nat=True))
+
+
+@pytest.mark.parametrize("fields", [{"subnets": ["10.0.0.0/24"]}, {"bridge": "br0", "vlan": 20}])
+def test_only_an_untagged_lan_allows_trunks(fields):
+    with pytest.raises(VmError, match="needs a lan without"):
+        define(request(trunk="10", **fields))
+    with pytest.raises(VmError, match="needs a lan without"):
+        edited(define(request(**fields)), EditNetwork(network="backend", trunk="10"))
+
+
+def test_the_allowed_vlans_are_stored_and_backed_up_only_if_there_are_any():
+    lan = define(request(bridge="br0", trunk="20, 10"))
+    assert define(CreateNetwork(**definition_of(lan))).trunk == "10,20"
+    assert "--bridge br0 --trunk 10,20" in create_command(definition_of(lan))
+    assert edited(lan, EditNetwork(network="backend", default=True)).trunk == "10,20"
+    emptied = edited(lan, EditNetwork(network="backend", trunk="none"))
+    for network in emptied, define(request(bridge="br0")):
+        assert "trunk" not in network.model_dump() | definition_of(network)
 
 
 def test_the_hosts_decide_mtu_and_encryption():

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from novacron.orchestration.networks.host_description import describe_host
 from novacron.orchestration.networks.local_nics import LocalNic
 from novacron.orchestration.networks.records import GatewayRecord, NicRecord, NodeRecord
@@ -33,6 +35,17 @@ def test_only_the_gateway_gets_hosts_and_forwards():
     gateway = describe(gateways=["net1"]).description.networks[0].gateway
     assert [host.name for host in gateway.hosts] == ["web"]
     assert [(one.port, str(one.target)) for one in gateway.forwards] == [(443, "10.1.0.5")]
+
+
+@pytest.mark.parametrize(
+    ("allowed", "passing"),
+    [(None, ()), ("5-12,20,40", ((10, 12), (20, 20))), ("1-4094", ((10, 29),))],
+)
+def test_a_port_gets_only_the_vlans_that_its_lan_allows(allowed, passing):
+    lan = private_network().model_copy(update={"kind": "lan", "bridge": "br0", "trunk": allowed})
+    nic = Nic(kind="lan", network="net1", mac=MAC, anti_spoofing=False, trunk=((10, 29),))
+    described = describe_host({"net1": lan}, {}, {}, {}, [LocalNic(nic, None)], (), None)
+    assert [port.trunk for port in described.description.ports] == [passing]
 
 
 def test_a_gateway_gets_the_names_of_its_guests_other_private_networks():

@@ -12,6 +12,7 @@ from novacron.orchestration.networks.requests import (
     AddFirewallRule,
     AddNic,
     EditFirewall,
+    EditNetwork,
     EditNic,
     OfNic,
     RemoveFirewallRule,
@@ -123,7 +124,7 @@ async def test_a_trunk_needs_an_untagged_lan_and_no_anti_spoofing(new_data_direc
             return (await parts.nics.edit(EditNic(vm="web", nic="office", **changes)))["nics"][0]
 
         await add_network(a)
-        await add_lan(a)
+        await add_lan(a, trunk="all")
         await add_lan(a, "dmz", "10.8.0.0/24", vlan=20)
         await create(parts, "web", start=False)
         await remove(parts, "user")
@@ -145,6 +146,42 @@ async def test_a_trunk_needs_an_untagged_lan_and_no_anti_spoofing(new_data_direc
         assert (await edit(trunk="30", anti_spoofing=False))["trunk"] == "30"
         await restore(parts, "before")
         assert parts.inventory.find_vm("web").nics[0].trunk == ((30, 30),)
+
+
+async def test_a_trunk_gets_only_the_vlans_that_its_lan_allows(new_data_directory, tmp_path):
+    async with nodes("a", new_data_directory, tmp_path) as [a]:
+        parts, trunk = a.parts, {"trunk": "10,20", "anti_spoofing": False}
+
+        async def allow(vlans):
+            return await a.networks.edit(EditNetwork(network="office", trunk=vlans))
+
+        async def edit(**changes):
+            return (await parts.nics.edit(EditNic(vm="web", nic="office", **changes)))["nics"][-1]
+
+        await add_lan(a)
+        await create(parts, "web", start=False)
+        with pytest.raises(VmInvalidError, match="--trunk 10,20"):
+            await add(parts, "office", **trunk)
+        with pytest.raises(VmInvalidError, match="VLAN 10,20"):
+            await create(parts, "router", start=False, nics=[{"network": "office", **trunk}])
+        assert (await allow("10-20"))["trunk"] == "10-20"
+        await add(parts, "office", **trunk)
+        with pytest.raises(VmInvalidError, match="VLAN 21"):
+            await edit(trunk="10-21")
+        await take(parts, "wide")
+
+        assert [nic["blocked_vlans"] for nic in (await allow("10"))["nics"]] == ["20"]
+        shown = await parts.firewalls.read(OfVm(vm="web"))
+        [passing] = [one["reason"] for one in shown["effective"] if one["traffic"] == "vlan"]
+        assert passing.endswith("VLANs 10")
+        assert any("VLAN 20" in note for note in shown["notes"])
+        assert (await edit(trunk="10,20", ips=["10.9.0.7"]))["trunk"] == "10,20"
+
+        # Imports, clones and restores all reserve their NICs in this way.
+        await remove(parts, "office")
+        assert "VLAN 20" in (await restore(parts, "wide"))["warning"]
+        assert parts.inventory.find_vm("web").nics[-1].trunk == ((10, 10),)
+        assert (await allow("none"))["trunk"] is None
 
 
 async def test_a_failed_hot_plug_leaves_nothing(new_data_directory, tmp_path):

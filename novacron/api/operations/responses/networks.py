@@ -15,6 +15,9 @@ class NetworkNic(Response):
     mac: str
     addresses: list[str] = Field(description="The IP addresses that are reserved for the NIC.")
     publish: list[PublishedPortView] = Field(description="Ports that the gateway forwards to it.")
+    blocked_vlans: str | None = Field(
+        None, description="The VLANs that its trunk lists, but that the network does not allow."
+    )
 
 
 class NetworkNode(Response):
@@ -58,6 +61,9 @@ class GuestNetwork(Response):
     nics: list[NetworkNic] = Field(description="The NICs on the network; empty in lists.")
     nodes: list[NetworkNode]
     managed_by: str | None = Field(None, description="The name of the apply file that created it.")
+    trunk: str | None = Field(
+        None, description="The VLANs that the trunks of a lan's NICs may use; null if none."
+    )
 
 
 class NetworkList(Response):

@@ -21,6 +21,13 @@ export const networkProblems = ({ name, kind, nodes, gateway_node }) => [
 const listField = (label, name, value, more) => field(label, name, { value: value?.join(", "), parse: parseList, blank: [], ...more });
 const numberField = (label, name, more) => field(label, name, { type: "number", parse: Number, ...more });
 const mtuField = () => numberField("MTU", "mtu", { placeholder: "Automatic" });
+const trunkField = (value) =>
+  field("Trunk VLANs", "trunk", {
+    value: value ?? "",
+    blank: value ? "none" : undefined,
+    placeholder: "None",
+    hint: "The tagged VLANs that operators may give to NICs, for example 10,20-29. Needs an untagged LAN",
+  });
 const defaultCheckbox = (checked) => checkbox("Default for new VMs", "default", checked);
 
 const privateFields = (network) => [
@@ -50,6 +57,7 @@ export const createLan = () =>
   openCreateForm(
     "Create LAN",
     pair(field("Bridge", "bridge", { required: true, hint: "An existing bridge of the hosts" }), numberField("VLAN", "vlan", { placeholder: "Untagged" })),
+    trunkField(),
     listField("Subnets", "subnets", null, { hint: "Only needed to give VMs static addresses" }),
     listField("Gateway addresses", "gateways"),
     pair(listField("DNS servers", "dns"), mtuField()),
@@ -61,7 +69,7 @@ export function editNetwork(network) {
   const fields =
     network.kind === "private"
       ? [select("Gateway node", "gateway_node", gatewayChoices), privateFields(network)]
-      : listField("DNS servers", "dns", network.dns);
+      : [listField("DNS servers", "dns", network.dns), network.vlan ? [] : trunkField(network.trunk)];
   openForm(`Edit ${network.name}`, "Save", [fields, defaultCheckbox(network.default)], (request) =>
     call("PATCH", networkPath(network), request),
   );

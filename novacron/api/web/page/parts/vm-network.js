@@ -26,7 +26,7 @@ const filterFields = (nic) => [
     value: nic.trunk ?? "",
     blank: nic.trunk ? "none" : undefined,
     placeholder: "None",
-    hint: "Tagged VLANs, for example 10,20-29. Needs a lan, and anti-spoofing off",
+    hint: "Tagged VLANs, for example 10,20-29. Needs a lan that allows them, and anti-spoofing off",
   }),
   checkbox("Anti-spoofing: drop frames from other addresses", "anti_spoofing", nic.anti_spoofing),
 ];

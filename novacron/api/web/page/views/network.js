@@ -9,7 +9,7 @@ import { formatPorts } from "../parts/vm-forms.js";
 import { badge, card, facts, grid, heading, link, list, note, warning } from "../parts/widgets.js";
 
 const NIC_COLUMNS = [
-  { title: "VM", cell: (nic) => link(nic.vm, "machines", nic.vm, "network") },
+  { title: "VM", cell: (nic) => [link(nic.vm, "machines", nic.vm, "network"), note(nic.blocked_vlans && `Blocked: VLAN ${nic.blocked_vlans}`)] },
   { ...listColumn("Addresses", (nic) => nic.addresses), minor: false },
   { title: "MAC address", minor: true, value: (nic) => nic.mac },
   { title: "Published ports", minor: true, wraps: true, value: formatPorts },
@@ -25,6 +25,7 @@ const listed = (values) => values.length > 0 && list(values);
 const settings = (network) =>
   facts({
     Kind: formatKind(network),
+    "Trunk VLANs": network.kind === "lan" && !network.vlan && (network.trunk ?? "None"),
     Subnets: listed(network.subnets),
     "Gateway addresses": listed(network.gateways),
     "Gateway node": network.gateway_node,
