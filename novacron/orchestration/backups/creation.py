@@ -14,14 +14,13 @@ import trio
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.backups.catalog import BackupCatalog, byte_progress
-from novacron.orchestration.backups.network_definitions import definition_of
+from novacron.orchestration.backups.network_definitions import definition_of, definitions_for
 from novacron.orchestration.backups.records import SCHEDULES, BackupStatus
 from novacron.orchestration.backups.requests import CreateBackup
 from novacron.orchestration.backups.targets import backup_view
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.host import Host
 from novacron.orchestration.host.fence import Fence
-from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.networks.catalog import NetworkCatalog
 from novacron.orchestration.networks.records import NETWORKS
 from novacron.orchestration.storage.temporary_snapshots import (
@@ -126,7 +125,8 @@ class BackupCreation:
             await writer.store_files(backup, vm, self._inventory.images)
             await self._check_still_owned(vm, snapshot)
         task.progress("storing the manifest")
-        networks, outline = self._network_requests(vm), await self._outline(repository.name)
+        networks = definitions_for(vm, self._networks.networks)
+        outline = await self._outline(repository.name)
         backup = await writer.commit(backup, vm, capture.state, networks, outline)
         task.progress("merging overlays")
         await self._snapshots.wait_deleted(vm, snapshot)
@@ -142,16 +142,6 @@ class BackupCreation:
                 f"cannot back up {vm.name}",
                 why="the VM was deleted or taken over during the backup",
             )
-
-    def _network_requests(self, vm: Vm) -> list[JsonObject]:
-        known = self._networks.networks
-        # Earlier releases create these as they are, and must not replace a default network.
-        names = sorted(networks_of(vm) & known.keys())
-        requests = [definition_of(known[name]) | {"default": False} for name in names]
-        # They also refuse an unknown key; but they cannot restore a VM with a trunk anyway.
-        for request in () if any(nic.trunk for nic in vm.nics) else requests:
-            request.pop("trunk", None)
-        return requests
 
     async def _outline(self, target: str) -> ClusterOutline | None:
         """None without a quorum: a restore takes a VM that an outline lacks for deleted."""

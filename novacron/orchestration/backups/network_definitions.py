@@ -9,10 +9,12 @@ from typing import Any
 import trio
 
 from novacron.component import JsonObject
+from novacron.orchestration.host.guest_networks import networks_of
 from novacron.orchestration.networks.host_fit import host_addresses
 from novacron.orchestration.networks.records import GuestNetwork
 from novacron.orchestration.networks.requests import CreateNetwork
 from novacron.vm.errors import VmError
+from novacron.vm.spec import Vm
 
 
 def definition_of(network: GuestNetwork) -> JsonObject:
@@ -22,6 +24,18 @@ def definition_of(network: GuestNetwork) -> JsonObject:
         | {"nat": network.nat or network.kind == "lan"}
         | {"encryption": "on" if network.encrypted else "off"}
     )
+
+
+def definitions_for(vm: Vm, known: Mapping[str, GuestNetwork]) -> list[JsonObject]:
+    """Return the requests for the networks of *vm*, which earlier releases create as they are."""
+    # They must not replace a default network.
+    names = sorted(networks_of(vm) & known.keys())
+    requests = [definition_of(known[name]) | {"default": False} for name in names]
+    # They refuse an unknown key; but they cannot restore a VM with a trunk anyway.
+    if not any(nic.trunk for nic in vm.nics):
+        for request in requests:
+            request.pop("trunk", None)
+    return requests
 
 
 def create_command(definition: Mapping[str, Any]) -> str:

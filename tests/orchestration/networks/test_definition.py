@@ -4,7 +4,11 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
-from novacron.orchestration.backups.network_definitions import create_command, definition_of
+from novacron.orchestration.backups.network_definitions import (
+    create_command,
+    definition_of,
+    definitions_for,
+)
 from novacron.orchestration.networks.addresses import first_free, parse_mac
 from novacron.orchestration.networks.definition import check_new, define, edited
 from novacron.orchestration.networks.host_fit import check_outside_address, fitted
@@ -12,6 +16,7 @@ from novacron.orchestration.networks.requests import CreateNetwork, EditNetwork
 from novacron.orchestration.networks.survey import NodeSurvey
 from novacron.orchestration.peers import Node
 from novacron.vm.errors import VmError
+from novacron.vm.spec import Nic, Vm
 
 V4, V6 = "10.20.0.0/24", "fd00:20::/64"
 
@@ -110,6 +115,14 @@ def test_the_allowed_vlans_are_stored_and_backed_up_only_if_there_are_any():
     emptied = edited(lan, EditNetwork(network="backend", trunk="none"))
     for network in emptied, define(request(bridge="br0")):
         assert "trunk" not in network.model_dump() | definition_of(network)
+
+
+@pytest.mark.parametrize("trunk", [(), ((10, 10),)])
+def test_the_backup_of_a_vm_without_a_trunk_has_no_key_that_earlier_releases_refuse(trunk):
+    nic = Nic(kind="lan", network="backend", mac="52:54:00:00:00:01", trunk=trunk)
+    lan = define(request(bridge="br0", trunk="10"))
+    [saved] = definitions_for(Vm(name="web", memory_bytes=2**26, nics=(nic,)), {"backend": lan})
+    assert ("trunk" in saved) == bool(trunk)
 
 
 def test_the_hosts_decide_mtu_and_encryption():
