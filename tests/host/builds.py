@@ -25,7 +25,10 @@ from tests.host.manual import CHECKOUT
 CACHE = CHECKOUT / ".lab/host"
 BASE_PACKAGES = ("systemd-sysv", "dbus", "sudo", "python3", "openssh-client", "man-db")
 CEPH_PACKAGES = ("python3-rados", "python3-rbd", "qemu-block-extra")
-DOWNLOADED_PACKAGES = ("etcd-server", "python3-venv", "needrestart", "nginx", *CEPH_PACKAGES)
+DOWNLOADED_PACKAGES = (
+    *("etcd-server", "python3-venv", "needrestart", "nginx", "ovmf"),
+    *CEPH_PACKAGES,
+)
 """Left in apt's cache, so that a host without a network can install them."""
 PACKAGED = (
     "configs",

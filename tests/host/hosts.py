@@ -70,6 +70,11 @@ class Shell(ABC):
         others = {one["check"] for one in findings if one["status"] != "ok"}
         return {one["check"] for one in findings} - others
 
+    def finding(self, check: str) -> dict[str, Any]:
+        """What the doctor says about one check, which may have failed."""
+        findings = json.loads(self.attempt("sudo novacron doctor --json").stdout)["findings"]
+        return next(one for one in findings if one["check"] == check)
+
     def qemu_pids(self) -> set[str]:
         return set(self.attempt("pgrep -u novacron-vm qemu-system").stdout.split())
 

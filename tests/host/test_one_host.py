@@ -21,6 +21,25 @@ from tests.vm.backups.damage import flip_a_bit, middle_of_disk
 UNITS = sorted(
     unit.name for unit in manual.CHECKOUT.glob("configs/systemd/*") if "@" not in unit.name
 )
+VMX = """\
+displayName = "desk"
+memsize = "128"
+sata0.present = "TRUE"
+sata0:0.present = "TRUE"
+sata0:0.fileName = "desk.vmdk"
+"""
+OFFICE = """\
+name: office
+networks:
+  inner: {subnets: [10.30.0.0/24]}
+vms:
+  wiki: {image: debian-13, memory: 64M, nics: [inner], state: stopped}
+"""
+CLOSED_INPUT = """\
+table inet site {
+  chain input { type filter hook input priority 0; policy drop; iif lo accept; }
+}
+"""
 
 
 @pytest.fixture(scope="module")
@@ -93,6 +112,24 @@ def test_a_packed_vmdk_is_converted_in_the_services_sandbox(host: Host) -> None:
     assert "debian/13" in host.novacron("image catalog")
 
 
+def test_a_packed_vmware_folder_is_imported(host: Host) -> None:
+    (host.home / "desk.vmx").write_text(VMX)
+    host.run("qemu-img convert -f raw -O vmdk -o subformat=monolithicFlat /bin/bash desk.vmdk")
+    host.run("tar czf desk.tgz desk.vmx desk.vmdk desk-flat.vmdk")
+    host.novacron("vm import desk.tgz --pool nvme")
+    disk = f"/srv/vms/machines/{host.json('vm show desk')['id']}/root_*.qcow2"
+    host.run(f"qemu-img compare /bin/bash {disk}", "root")
+
+
+def test_the_imported_vm_gets_secure_boot_once_the_host_has_the_firmware(host: Host) -> None:
+    host.run("sudo apt install ovmf")
+    host.novacron("vm firmware desk --secure-boot")
+    assert "Microsoft" in " ".join(host.json("vm show desk")["secure_boot_certificates"])
+    # QEMU runs as another user than the node, which wrote the variables.
+    host.novacron("vm start desk")
+    host.novacron("vm delete desk --force")
+
+
 def test_the_package_is_complete(host: Host) -> None:
     assert host.run("sudo dpkg --verify novacron") == ""
     assert "vm create" in host.run("man novacron")
@@ -125,6 +162,36 @@ def test_a_vm_on_a_bridge_has_a_tap(host: Host) -> None:
     assert "LOWER_UP" in host.run("ip link show master br0")
     host.novacron("vm delete lan --force")
     wait_for(lambda: not host.run("ip link show master br0"), "the tap to go")
+
+
+def test_the_doctors_probe_passes_or_names_the_firewall_that_stops_it(host: Host) -> None:
+    def wait_for_summary(check: str, words: str) -> dict:
+        # On a busy machine, a probe may end before dnsmasq answers.
+        return wait_for(lambda: words in (one := host.finding(check))["summary"] and one, words)
+
+    (host.home / "office.yaml").write_text(OFFICE)
+    host.run("sudo ip route add default dev eth0")
+    host.novacron("apply office.yaml")
+    all_passed = "a probe passed: bridged traffic, DHCP, DNS, outbound traffic"
+    wait_for_summary("bridge br0", "a probe passed: bridged traffic")
+    wait_for_summary("network inner", all_passed)
+
+    (host.home / "site.nft").write_text(CLOSED_INPUT)
+    host.run("sudo nft -f site.nft")
+    blocked = wait_for_summary("network inner", "chain input of the nftables table inet site")
+    assert (blocked["status"], blocked["code"]) == ("failed", "path.blocked")
+    host.run("; ".join(blocked["commands"]), "root")
+    wait_for_summary("network inner", all_passed)
+    host.run("sudo nft delete table inet site; sudo ip route delete default")
+
+
+def test_apply_prunes_only_what_its_file_created(host: Host) -> None:
+    host.novacron("vm create own --image debian-13 --memory 64M --no-start")
+    (host.home / "office.yaml").write_text("name: office\nvms: {}\n")
+    host.novacron("apply office.yaml --prune --yes")
+    assert [vm["name"] for vm in host.json("vm list")["vms"]] == ["own"]
+    assert not host.json("network list")["networks"]
+    host.novacron("vm delete own")
 
 
 def test_a_tpm_outlives_the_node_and_ends_with_its_vm(host: Host) -> None:

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import json
+import select
 import shlex
+import socket
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
 
+from bench.lab.netns import Namespace
 from tests.host import guests
 from tests.host.download import Download
 from tests.host.guests import wait_for_counting
-from tests.host.hosts import DATA, HOME, Host, Site, wait_for
+from tests.host.hosts import DATA, DEADLINE_SECONDS, HOME, Host, Site, wait_for
 from tests.host.witnessed import Witnessed
 from tests.model.cluster.site import fill
 from tests.model.cluster.witness import build_image
@@ -50,6 +53,11 @@ def db(hosts: list[Host]) -> str:
     hosts[0].novacron(f"{create} --on {hosts[2].name}")
     wait_for_counting(hosts[2], "db")
     return "db"
+
+
+@pytest.fixture(scope="module")
+def client(site: Site) -> Namespace:
+    return site.add_client()
 
 
 def test_the_doctor_finds_etcd_and_the_shared_pool_in_order(hosts: list[Host]) -> None:
@@ -95,7 +103,7 @@ def test_a_vm_migrates_with_its_disk_and_leaves_before_a_reboot(
 
 
 def test_web_finds_db_and_a_download_goes_on_while_each_node_is_drained(
-    site: Site, hosts: list[Host]
+    hosts: list[Host], client: Namespace
 ) -> None:
     def gateway(asked: Host) -> str | None:
         return asked.json("network show backend")["gateway_node"]
@@ -107,7 +115,7 @@ def test_web_finds_db_and_a_download_goes_on_while_each_node_is_drained(
     page = "sudo novacron vm exec web -- wget -qO- http://db/cgi-bin/index.cgi"
     wait_for(lambda: "This is db" in first.attempt(page).stdout, "web to find db")
 
-    with closing(Download(first, "web", site.add_client(), OUTSIDE_ADDRESS)) as download:
+    with closing(Download(first, "web", client, OUTSIDE_ADDRESS)) as download:
         for host in first, rebooted, third:
             host.novacron("node drain")
             wait_for(lambda host=host: not host.qemu_pids(), f"the VMs to leave {host.name}")
@@ -117,10 +125,58 @@ def test_web_finds_db_and_a_download_goes_on_while_each_node_is_drained(
         download.finish()
     assert "This is db" in first.run(page)
 
-    for vm in "web", "db":
+
+def test_a_rule_that_names_a_published_port_limits_its_clients(
+    hosts: list[Host], client: Namespace
+) -> None:
+    admitted, other = "192.0.2.101", "192.0.2.100"
+    client.configure(f"address add {admitted}/24 dev eth0")
+
+    def port_rules() -> list[str]:
+        rules = hosts[1].json("vm firewall web")["effective"]
+        return [rule["action"] for rule in rules if rule["origin"] == "published"]
+
+    def other_connects() -> bool:
+        """Its request is sent first, so the admitted client's answer ends the wait for it."""
+        port = OUTSIDE_ADDRESS, 80
+        with client.entered(), socket.socket() as early:
+            early.bind((other, 0))
+            early.setblocking(False)
+            early.connect_ex(port)
+            with socket.create_connection(port, DEADLINE_SECONDS, (admitted, 0)) as late:
+                late.sendall(b"GET /cgi-bin/index.cgi HTTP/1.0\r\n\r\n")
+                assert late.recv(1)
+            return bool(select.select([], [early], [], 0)[1])
+
+    hosts[1].novacron("vm firewall web allow tcp:22 --from db")
+    assert port_rules() == ["allow"]
+    wait_for(other_connects, "the port to admit everyone")
+    hosts[1].novacron(f"vm firewall web allow tcp:80 --from {admitted}")
+    assert port_rules() == ["deny"]
+    wait_for(lambda: not other_connects(), "the port to admit only one client")
+
+
+def test_a_guest_in_two_networks_resolves_the_names_of_both(hosts: list[Host]) -> None:
+    def resolves(vm: str) -> bool:
+        lookup = "nslookup -type=a cache.storage.internal 10.20.0.1; true"
+        return "10.21.0.7" in guests.in_guest(hosts[0], vm, lookup)
+
+    hosts[0].novacron("network create storage --subnet 10.21.0.0/24")
+    options = "--image counter --pool team --memory 64M --network storage --ip 10.21.0.7"
+    hosts[0].novacron(f"vm create cache {options} --no-start")
+    hosts[0].novacron("vm nic add web --network storage")
+    wait_for(lambda: resolves("web"), "the gateway of backend to name cache")
+    assert not resolves("db")
+
+
+def test_deleted_networks_leave_nothing_on_the_hosts(hosts: list[Host]) -> None:
+    first = hosts[0]
+    for vm in "web", "db", "cache":
         first.novacron(f"vm delete {vm} --force")
-    wait_for(lambda: not first.json("network show backend")["nics"], "the addresses to be released")
-    first.novacron("network delete backend")
+    for name in "backend", "storage":
+        show = f"network show {name}"
+        wait_for(lambda show=show: not first.json(show)["nics"], "the addresses to be released")
+        first.novacron(f"network delete {name}")
     for host in hosts:
         left = "ip -o link | grep ': nc' || pgrep dnsmasq || sudo nft list tables | grep novacron"
         wait_for(lambda host=host, left=left: not host.succeeds(left), "the network to go")
