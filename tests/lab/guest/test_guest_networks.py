@@ -16,7 +16,7 @@ from novacron.vm.networks.description import Lan, Peer
 from novacron.vm.networks.kernel.port_filter import PortFilter
 from tests.lab.guest.commands import run
 from tests.vm.networks.kernel import gateway_site as gs
-from tests.vm.networks.kernel.test_dnsmasq import offer, resolve
+from tests.vm.networks.kernel.test_dnsmasq import AAAA, offer, resolve
 from tests.vm.networks.reconciled_hosts import Host, port, private
 
 _ALL_PROTOCOLS = 3
@@ -167,3 +167,34 @@ def test_the_gateway_and_the_port_filter_work_on_debians_kernel(tmp_path: Path) 
         gs.eventually(lambda: "ncb7" not in b.namespace.run(leased))
         site.send(web, gs.lan(4, 1), 7000)
         assert gs.received(far) == []
+
+
+def test_dns_views_and_checkpoints_work_on_debians_kernel(tmp_path: Path) -> None:
+    with Lab() as lab, contextlib.closing(gs.Site(lab, tmp_path, br_netfilter=False)) as site:
+        web, proxy = site.guest(site.b, 5), site.guest(site.b, 6)
+        hosts = [gs.reservation("web", 5, other_networks=["other"]), gs.reservation("proxy", 6)]
+        addresses = [gs.private(version, 9, gs.OTHER) for version in gs.VERSIONS]
+        db = {"name": "db", "mac": gs.mac(9, gs.OTHER), "addresses": addresses}
+        gateway = gs.gateway(
+            hosts=hosts,
+            other_zones=[{"network": "other", "hosts": [db]}],
+            forwards=[
+                gs.forward(version, number, 5, number, protocol="udp")
+                for version in gs.VERSIONS
+                for number in (80, 81, 82)
+            ],
+        )
+        guarded = {"addresses": hosts[0]["addresses"], "policy": "deny"}
+        rule = {"action": "allow", "direction": "in", "protocol": "udp", "ports": (80, 81)}
+        checkpoints = [guarded | {"rules": [rule]}, guarded | {"port": ("udp", 81)}]
+        site.a.serve(gs.network(gs.BACKEND, gateway), gs.network(gs.OTHER), checkpoints=checkpoints)
+
+        assert resolve(site, web, "db.other.internal") == socket.inet_aton(addresses[0])
+        assert resolve(site, web, "db", AAAA, 6) == socket.inet_pton(socket.AF_INET6, addresses[1])
+        assert resolve(site, proxy, "db.other.internal") == b""
+
+        allowed, *denied = (site.listen(web, number, socket.SOCK_DGRAM) for number in (80, 81, 82))
+        for version in gs.VERSIONS:
+            for number in (82, 81, 80):
+                site.send(site.outside, gs.outside_address(version), number, b"in")
+            assert (allowed.recv(100), list(map(gs.received, denied))) == (b"in", [[], []])
