@@ -76,6 +76,13 @@ def test_the_guest_can_write_nothing_on_the_host(tmp_path: Path) -> None:
     assert command[-2:] == ["--exec", f"sh {tmp_path}/script"]
 
 
+def test_the_clock_is_slowed_only_for_a_cluster(tmp_path: Path) -> None:
+    laboratory = prepared(tmp_path)
+    for slow in False, True:
+        command = boot_command(laboratory, tmp_path / "script", cluster=slow)
+        assert ("tsc_early_khz=" in command[command.index("--append") + 1]) is slow
+
+
 @pytest.mark.parametrize("status", [0, 1, 5])
 def test_the_script_passes_on_arguments_output_and_status(tmp_path: Path, status: int) -> None:
     laboratory = prepared(tmp_path)

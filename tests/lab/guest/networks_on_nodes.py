@@ -22,6 +22,7 @@ import pytest
 from bench.lab.netns import Lab, Namespace
 from bench.network import cluster as bench_cluster
 from bench.network.cluster import API_PORT, BRIDGE, OUTSIDE_ADDRESS, Cluster, Host, wait_until
+from novacron.cli import client
 from novacron.vm.networks.description import WIREGUARD_PORT, Lan, Port, port_name
 from novacron.vm.networks.kernel.interfaces import Interfaces
 from novacron.vm.networks.kernel.tagged_vlans import announce_trunk
@@ -52,6 +53,7 @@ def novacron(host: Host, line: str) -> Any:
     with host.namespace.entered():
         done = run_here(*line.split(), "--json", *host.options)
     print(f"{time.monotonic() - started:4.0f} s {host.name}: {line[:70]}")
+    print(done.err, end="")
     assert done.status == 0, f"{line}\n{done.out}{done.err}"
     return json.loads(done.out)
 
@@ -80,8 +82,15 @@ def wire_up(cluster: Cluster) -> None:
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch, own_trio_threads: None) -> Iterator[Cluster]:
     monkeypatch.setattr(bench_cluster, "DEADLINE_SECONDS", 400.0)
+    monkeypatch.setattr(client, "TIMEOUT_SECONDS", 300.0)
+    monkeypatch.setattr(client, "WRITE_TIMEOUT_SECONDS", 300.0)
+    monkeypatch.setitem(client.NodeClient.post.__kwdefaults__, "timeout_seconds", 300.0)
     run("modprobe", "-a", "tun", "vhost_net")  # elsewhere, udev creates their devices beforehand
+    # The kernel would load these on demand, but from the boot's root, which has no cache.
+    run("modprobe", "-a", "wireguard", "vxlan", "nf_tables", "nft_chain_nat", "nft_nat", "nft_ct")
+    phases = ("pre_init", "core", "services", "post_init", "total")
     settings = {"vm.accelerator": "tcg", "api.request_timeout": "300"}
+    settings |= {f"boot.deadlines.{phase}": "400" for phase in phases}
     with tempfile.TemporaryDirectory() as directory, Lab() as lab:
         Path(directory).chmod(0o755)  # QEMU runs as another user
         cluster = Cluster(lab, Path(directory), settings, record=False)
@@ -96,9 +105,14 @@ def cluster(monkeypatch: pytest.MonkeyPatch, own_trio_threads: None) -> Iterator
             b.start()
             novacron(a, f"image import {disk} --kind disk --name echo --pool team")
             b.wait_ready()
+            wait_until(lambda: _etcd_states(a) == ["serves"] * 2, "etcd on both nodes", 3)
             yield cluster
         finally:
             print(cluster.logs(40))
+
+
+def _etcd_states(host: Host) -> list[str]:
+    return [member["state"] for member in host.request("cluster")["voters"]]
 
 
 def create_networks_and_guests(a: Host, b: Host) -> None:
@@ -181,6 +195,17 @@ def assert_everything_is_connected(cluster: Cluster, *trunk: int) -> None:
     print(f"       connected, with the trunk {trunk}")
 
 
+def assert_doctor_approves_the_networks(host: Host) -> None:
+    with host.namespace.entered():
+        done = run_here("doctor", "--timeout", "5m", "--json", *host.options)
+    findings = {one["check"]: one for one in json.loads(done.out)["findings"]}
+    for check, one in findings.items():
+        print(f"       {one['status']:8}{check}: {one['summary']}")
+    # The other checks judge the emulated host, which has no KVM and little memory.
+    checks = ("guest-networks", "network backend", "network office", "network dmz")
+    assert [check for check in checks if findings[check]["status"] != "ok"] == []
+
+
 def test_a_filtering_bridge_follows_a_trunk_and_forgets_its_old_place(tmp_path: Path) -> None:
     run("modprobe", "tun")
     with Lab() as lab:
@@ -243,3 +268,4 @@ def test_guests_keep_wireguard_vlans_and_a_trunk_across_migrations(cluster: Clus
     novacron(b, "vm start router")
     assert answer(cluster, OUTSIDE_ADDRESS).heard == 0
     assert_in_vlans(cluster, ROUTER, 20, 30)
+    assert_doctor_approves_the_networks(a)

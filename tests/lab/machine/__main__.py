@@ -26,6 +26,7 @@ from tests.lab.machine.watch import Limits, watch
 CHECKOUT = Path(__file__).resolve().parents[3]
 TESTS = "tests/lab/guest"
 IOMMU_TESTS = f"{TESTS}/pci_passthrough.py"
+CLUSTER_TESTS = f"{TESTS}/networks_on_nodes.py"
 
 TEST_SECONDS = 600
 """For one test: a Python that imports half the node takes 15 s under emulation, and two of them on
@@ -54,7 +55,12 @@ def main(arguments: list[str]) -> int:
         defaults = ["-v", "-p", "no:xdist", f"--timeout={TEST_SECONDS}"]
         script.write_text(guest_script(laboratory, [*defaults, *which, *arguments]))
         watched = watch(
-            boot_command(laboratory, script, iommu=any(IOMMU_TESTS in one for one in arguments)),
+            boot_command(
+                laboratory,
+                script,
+                iommu=any(IOMMU_TESTS in one for one in arguments),
+                cluster=any(CLUSTER_TESTS in one for one in arguments),
+            ),
             _environment(laboratory, Path(folder)),
             LIMITS,
             sys.stdout.buffer,

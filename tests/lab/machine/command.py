@@ -20,6 +20,10 @@ STATUS_BASE = 100
 HIDDEN = ("/dev", "/proc", "/run", "/sys", "/var/cache", "/var/log", "/var/tmp")
 """What the guest has of its own where the host has other things."""
 
+SLOW_CLOCK = "tsc_early_khz=10000000 tsc=reliable clocksource=tsc no_timer_check"
+"""The guest takes the host's cycle counter for one of 10 GHz, so its second lasts three to five.
+That stretches the deadlines and leases inside a node, which no setting does."""
+
 IOMMU_DEVICES = (
     "intel-iommu,intremap=on",
     "edu,addr=0x10",
@@ -80,10 +84,13 @@ def find(checkout: Path) -> Laboratory:
     return laboratory
 
 
-def boot_command(laboratory: Laboratory, script: Path, *, iommu: bool = False) -> list[str]:
+def boot_command(
+    laboratory: Laboratory, script: Path, *, iommu: bool = False, cluster: bool = False
+) -> list[str]:
     """The arguments that boot the guest, which runs the shell *script* and ends.
 
-    Standard output is then the script's, standard error the guest's console.
+    Standard output is then the script's, standard error the guest's console. *cluster* is for
+    tests that run whole nodes.
     """
     # No KVM: behaviour is what is tested, and nested virtualisation that opens but stalls is common
     # on hosted machines. An oops means that nothing the guest says afterwards can be relied on.
@@ -92,6 +99,8 @@ def boot_command(laboratory: Laboratory, script: Path, *, iommu: bool = False) -
     append = "oops=panic virtme_link_mods=/var/empty mitigations=off cryptomgr.notests"
     share = "local,path=/,mount_tag=host,security_model=none,readonly=on,multidevs=remap"
     devices = ""
+    if cluster:
+        append += f" {SLOW_CLOCK}"
     if iommu:
         append += " intel_iommu=on"
         devices = "".join(f" -device {device}" for device in IOMMU_DEVICES)
