@@ -33,6 +33,8 @@ from novacron.errors import DwcpError, NovaCronError
 logger = logging.getLogger("novacron.dwcp")
 
 IDLE_TIMEOUT_SECONDS: Final = 60.0
+IDLE: Final = "idle timeout"
+"""Ends the reason why an unused link was closed, on both of its nodes."""
 DIAL_TIMEOUT_SECONDS: Final = 10.0
 MAX_CONCURRENT_DIALS: Final = 32
 MIN_BACKOFF_SECONDS: Final = 0.2
@@ -465,7 +467,7 @@ class NativeLinkSupervisor:
                     )
                 )
             elif self._initiator and now - idle_since >= IDLE_TIMEOUT_SECONDS:
-                self.end(LinkLostError("the link was closed", why="idle timeout"))
+                self.end(LinkLostError("the link was closed", why=IDLE))
 
     async def _tune_stream_count(self) -> None:
         before = self.link.counters()

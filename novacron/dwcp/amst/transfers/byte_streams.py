@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from novacron.dwcp.amst.links.supervisor import IDLE
 from novacron.dwcp.amst.transfers.client import (
     REQUEST_TIMEOUT_SECONDS,
     TransferClient,
@@ -53,6 +54,8 @@ _QUEUE_BYTES: Final = 1 << 20
 """Bytes that wait between the engine and the local end of a stream."""
 _REASON_TIMEOUT_SECONDS: Final = 1.0
 """How long to wait for the link to report why a stream broke."""
+_CLOSE_NOTICE_SECONDS: Final = 5.0
+"""How long to wait for the peer to say why it has closed a link."""
 _numbers = itertools.count(1)
 _FIRST_REVERSE_NUMBER: Final = 1 << 31
 _SERVICE: Final = re.compile(r"[a-z][a-z0-9.-]{0,63}")
@@ -236,20 +239,29 @@ class ByteStreams:
           NovaCronError: the node is unreachable, or is still starting at the timeout.
         """
         context = self._context
-        try:
-            peer = await resolve_node(context.network, node)
-            link, number = await self._link_once_started(peer), next_object_number()
+
+        async def open_on(link: Link) -> ByteStream:
             if buffers and LANES not in link.codecs:
                 raise TransferRefusedError(f"the link to node {peer} does not support lanes")
-            id, back = secrets.token_bytes(16), _FIRST_REVERSE_NUMBER + number
+            id, number = secrets.token_bytes(16), next_object_number()
+            back = _FIRST_REVERSE_NUMBER + number
             plain = OpenStream(id, link.link_id, number, back, window_bytes, service)
             request = OpenLane(plain, lane if LANES in link.codecs else 0, buffers)
             client = TransferClient(context.network, context.bodies, peer)
-            return await self._connect(link, request, client, attach, compress=compress)
-        except BaseException:
-            if attach is not None:
-                attach.close()
-            raise
+            # A failed attempt closes its socket.
+            own = None if attach is None else attach.dup()
+            return await self._connect(link, request, client, own, compress=compress)
+
+        with attach or contextlib.nullcontext():
+            peer = await resolve_node(context.network, node)
+            link = await self._link_once_started(peer)
+            try:
+                return await open_on(link)
+            except LinkLostError:
+                # The peer may close an unused link while the request is on its way.
+                if not await _was_closed_as_idle(link):
+                    raise
+            return await open_on(await self._link_once_started(peer))
 
     async def accept(self, link: Link, request: OpenLane) -> None:
         """Accept a peer's byte stream and start its handler; raise DwcpError to refuse it."""
@@ -375,6 +387,12 @@ class ByteStreams:
         finally:
             await _close_transmissions(sending, receiving)
             stream._end(failure)
+
+
+async def _was_closed_as_idle(link: Link) -> bool:
+    with trio.move_on_after(_CLOSE_NOTICE_SECONDS):
+        return (await link.wait_ended()).why.endswith(IDLE)
+    return False
 
 
 async def _close_transmissions(*objects: Transmission) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import socket
 from collections.abc import AsyncIterator, Callable
@@ -14,10 +15,12 @@ import trio
 
 from novacron._native.ffi import NativeClosedError
 from novacron.config.schema import DwcpSettings
+from novacron.dwcp.amst.links.supervisor import IDLE
+from novacron.dwcp.amst.transfers import byte_streams
 from novacron.dwcp.amst.transfers.byte_streams import ByteStream
 from novacron.dwcp.amst.transfers.context import TransferContext
 from novacron.dwcp.amst.transfers.transfers import Transfers
-from novacron.dwcp.errors import StreamDeniedError, TransferRefusedError
+from novacron.dwcp.errors import LinkLostError, StreamDeniedError, TransferRefusedError
 from novacron.dwcp.link import LANES, Coding
 from tests.dwcp.amst.sides import Side, sides
 from tests.network.authority import Certificates
@@ -92,6 +95,33 @@ async def test_attached_sockets_carry_a_compressed_stream_unless_the_peer_is_old
         if older:
             with pytest.raises(TransferRefusedError, match="lanes"):
                 await streams.open(nodes.b.id, "disk", buffers=True)
+
+
+async def test_a_stream_opens_although_the_peer_just_closes_the_idle_link(
+    tmp_path: Path, certificates: MakeCertificates, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (client, near), (server, far) = socket_pair(), socket_pair()
+
+    async def supply(peer: str) -> socket.socket:
+        return far
+
+    async with pair(tmp_path, certificates) as nodes, client, server:
+        links = nodes.b.transfers.streams._context.links
+        idle = await links.link_to(nodes.a.id)
+
+        def close_instead(id: bytes) -> None:
+            del links.find
+            idle.end(LinkLostError("the link was closed", why=IDLE))
+
+        monkeypatch.setattr(byte_streams, "_CLOSE_NOTICE_SECONDS", math.inf)
+        links.find = close_instead
+        nodes.b.transfers.streams.register("disk", ByteStream.wait_closed, attach=supply)
+        async with await nodes.a.transfers.streams.open(nodes.b.id, "disk", attach=near):
+            await say(client, b"block")
+            assert await read_all(server) == b"block"
+            await say(server, b"done")
+            assert await read_all(client) == b"done"
+        assert await links.link_to(nodes.a.id) is not idle
 
 
 async def test_an_attached_socket_is_closed_by_a_refusal_and_by_a_lost_link(

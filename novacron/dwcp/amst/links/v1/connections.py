@@ -10,7 +10,7 @@ import trio
 
 from novacron.dwcp.amst.links.metrics import CONNECTIONS_REFUSED
 from novacron.dwcp.amst.links.negotiation import LinkParameters
-from novacron.dwcp.amst.links.supervisor import IDLE_TIMEOUT_SECONDS
+from novacron.dwcp.amst.links.supervisor import IDLE, IDLE_TIMEOUT_SECONDS
 from novacron.dwcp.amst.links.v1.link import V1Link
 from novacron.dwcp.amst.links.v1.outbound import NodeRateLimit
 from novacron.dwcp.amst.links.wire import LINK_ID_BYTES
@@ -224,7 +224,7 @@ class V1LinkSupervisor:
             if link.busy:
                 idle_since = now
             elif self._initiator and now - idle_since >= IDLE_TIMEOUT_SECONDS:
-                self.end(LinkLostError("the link was closed", why="idle timeout"))
+                self.end(LinkLostError("the link was closed", why=IDLE))
 
     async def aclose(self) -> None:
         if self.link is not None:
