@@ -50,7 +50,11 @@ async def lines_of_a_create(here, other, name):
         return count
 
     def enter(frame, event, argument):
-        return count if any(part in frame.f_code.co_filename for part in COUNTED) else None
+        code = frame.f_code
+        # Health checks run by the clock, and this part of them once for each loop.
+        if code.co_qualname.startswith(("Feature.health_problem", "BackgroundWork.health_problem")):
+            return None
+        return count if any(part in code.co_filename for part in COUNTED) else None
 
     def is_known():
         [one] = other.neighbours.cached()
@@ -82,6 +86,7 @@ async def test_no_line_runs_once_for_each_vm(tmp_path, new_data_directory, monke
             host = Host(new_data_directory().root)
             host.peers, host.state = board.node(node.id), state_of(node)
             host.without_work |= {"update the metrics of VMs", "update references to renamed VMs"}
+            host.without_work.add("index images")
             both.append(await stack.enter_async_context(host.running()))
         here, other = both
         await other.admission.cordon("")
