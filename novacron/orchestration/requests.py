@@ -26,7 +26,9 @@ from novacron.vm.versions import FIRST_SPEC_VERSION
 
 Bytes = Annotated[int, Field(gt=0, lt=2**63)]
 Name = Annotated[str, Field(pattern=NAME_PATTERN)]
-TrunkText = Annotated[str, AfterValidator(normalize_trunk)]
+TrunkText = Annotated[
+    str, AfterValidator(normalize_trunk), Field(json_schema_extra={"format": "vlans"})
+]
 Reference = Annotated[str, Field(**REFERENCE_LIMITS)]
 """A name, an id, or the first four or more characters of an id."""
 ImageReference = Annotated[

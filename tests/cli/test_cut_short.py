@@ -63,7 +63,7 @@ CHANGES = {
     "vm disk remove": "web data",
     "vm nic add": "web backend",
     "vm nic remove": "web backend",
-    "vm import": __file__,
+    "vm import": "web.tar",
     "vm migrate": "web --to b",
     "vm recover": "web",
     "vm place": "web",
@@ -162,7 +162,11 @@ def test_no_command_that_streams_or_waits_is_left_out() -> None:
     assert found == WAITING_MODULES.keys()
 
 
-def test_no_change_is_sent_twice(command: Run, rest: Answers) -> None:
+def test_no_change_is_sent_twice(
+    command: Run, rest: Answers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("web.tar").write_text("an export")
     rest.by_path[f"{API}/vms/web/place"] = (200, {"node": "b", "candidates": [{"node_id": "b"}]})
     rest.otherwise = (200, HANG_UP)
     for name, arguments in (CHANGES | {"vm exec": "-n web true"}).items():

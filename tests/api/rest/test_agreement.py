@@ -78,6 +78,8 @@ def values(schema: dict[str, Any]) -> st.SearchStrategy[Any]:
             schema.get("maximum"),
             exclude_min="exclusiveMinimum" in schema,
         )
+    if schema.get("format") == "vlans":
+        return st.sampled_from(["", "none", "all", "1", "10,20-29", "4094"])
     if kind == "string":
         least, most = schema.get("minLength", 0), schema.get("maxLength", 40)
         if "pattern" in schema:

@@ -319,7 +319,7 @@ async def test_a_full_disk_refuses_what_should_be_recorded_and_recovers_by_itsel
                 await log.append("a", "me")
             assert caught.value.why == "the disk is full"
             assert caught.value.key == "security.audit_on_failure"
-            assert "audit-broken" in caught.value.remedy
+            assert "runbook full-disk" in caught.value.remedy
         assert log.status()["failure"] == "the disk is full"
         disk.full = False
         await log.append("b", "me")
