@@ -68,6 +68,8 @@ class Ports:
         elif not differs and holder and was_on != goes_on:
             change.notes.append(f"publish: stays on the NIC on {was_on}")
         network = goes_on if differs else was_on
+        if ports and network and network == goes_on != self._port_network_anew(vm, nics):
+            change.notes.append(f"publish: leads to the NIC on {network}, unlike on a new VM")
         line = vm.line_of("publish")
         if differs:
             with self._site.checking(line):
@@ -91,6 +93,14 @@ class Ports:
         if differs and was_on == USER_NETWORK and keeps_running(vm, current):
             own = own._replace(network=USER_NETWORK, until_stopped=True)
             self._listeners += [own._replace(port=port) for port in had]
+
+    def _port_network_anew(self, vm: Entry, nics: Sequence[View]) -> str | None:
+        """Return where the ports would lead without kept NICs, and without their kept order."""
+        if "nics" not in vm:
+            return next((name for name, one in self._networks.items() if one.default), USER_NETWORK)
+        by_place = {attachment(nic): nic for nic in nics}
+        nic = port_nic([by_place[one] for one in map(attachment, vm["nics"]) if one in by_place])
+        return attachment(nic) if nic else None
 
     def _check_usable(self, ports: Sequence[View], network: str | None) -> None:
         if ports and network is None:

@@ -29,7 +29,9 @@ POLICY_SEED, PORT_SEED = 578, 2034
 FIRST, LAST = map(
     int, os.environ.get("APPLY_SEEDS", "0-59" if sampling.EVERY else "9-9").split("-")
 )
-SEEDS = [POLICY_SEED, PORT_SEED, *range(FIRST, LAST + 1)]
+KEPT_NIC_SEED = 26
+"""Here a NIC that the file no longer lists gets the published port."""
+SEEDS = [POLICY_SEED, PORT_SEED, KEPT_NIC_SEED, *range(FIRST, LAST + 1)]
 OWN_TO_EACH = {"id", "created_at", "console_log", "managed_by", "next_run_at", "problems"}
 SHOWN_ELSEWHERE = {
     "name",
