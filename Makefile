@@ -12,7 +12,7 @@ BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input
 NATIVE := $(wildcard native/*.py native/include/* native/src/*/* native/launcher/* native/loopback_guard/*)
 WEB := novacron/api/web
-C_FILES := $(wildcard native/include/*.h native/src/*/*.c native/src/*/*.h native/launcher/*.c native/launcher/*.h native/loopback_guard/*.c native/tests/*.c native/tests/*.h native/fuzz/*.c bench/lab/*.c bench/lab/*.h bench/network/*.c guest/*.c tests/security/*.c tests/model/cluster/*.c)
+C_FILES = $(shell find native bench guest tests -name '*.[ch]' ! -name _nc.c ! -path '*/build/*')
 PY_DIRS := novacron native tests bench guest docs setup.py
 
 # A developer's user-wide pip settings can break a virtual environment.
